@@ -89,6 +89,24 @@ class Unread(unittest.TestCase):
         wait_for(lambda: records.watermarks(on, "busy")[0])
         self.assertEqual(on.payloads("rare"), VALUES)
 
+    def test_a_stopped_group_holds_a_topic_in_which_it_has_not_committed_yet(self):
+        on = self.on
+        for topic in ("busy", "rare"):
+            on.admin(f"topics create-subscription {topic} -s queue")
+        with records.consumer(on, "g") as group:
+            group.subscribe(["busy", "rare"])
+            wait_for(lambda: group.poll(0.1) and len(group.assignment()) == 2)
+            group.commit(offsets=[rdkafka.TopicPartition("busy", 0, len(VALUES))], asynchronous=False)
+        on.admin("namespaces unload pulsar/kafka")
+        for first in range(0, len(VALUES), 10):
+            for topic in ("rare", "busy"):
+                on.admin(f"topics unload {topic}")
+                records.produce(on, topic, VALUES[first : first + 10])
+        for topic in ("rare", "busy"):
+            on.admin(f"topics clear-backlog {topic} -s queue")
+        wait_for(lambda: records.watermarks(on, "busy")[0])
+        self.assertEqual(on.payloads("rare"), VALUES)
+
     def test_an_inactive_topic_is_kept_while_a_kafka_group_lags_in_it(self):
         on = self.on
         group = records.consumer(on, "g")

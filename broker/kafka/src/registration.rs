@@ -27,7 +27,9 @@ use super::nodes::Node;
 use super::quotas::Quotas;
 use super::state::{Kafka, State, TopicDescription};
 use super::{KafkaConfig, KafkaHandler, KafkaPort, connection};
-use crate::groups::{CommittedOffset, Description, GroupName, Partition, SHARDS, STATE_TOPIC};
+use crate::groups::{
+    CommittedOffset, Description, GroupName, HOLD_PARTITION, Partition, SHARDS, STATE_TOPIC,
+};
 
 /// The Kafka protocol implementation of one broker.
 pub struct KafkaProtocol {
@@ -365,6 +367,7 @@ fn group<'a>(
     description: &Description,
     offsets: impl Iterator<Item = (&'a Partition, &'a CommittedOffset)>,
 ) -> Group {
+    let offsets = offsets.filter(|(partition, _)| partition.1 != HOLD_PARTITION);
     Group {
         namespace: name.namespace.clone(),
         name: name.local.clone(),

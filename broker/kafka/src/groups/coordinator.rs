@@ -345,18 +345,9 @@ impl Coordinator {
         .await
     }
 
-    /// Returns whether a member subscribes to a topic of its tenant in which its group has not committed yet. A group that has
-    /// never committed anything does not count, because it may never do so.
+    /// Returns whether a group reads a topic of its tenant, or did so when it stopped, and has not committed there yet.
     pub(crate) async fn has_reader_without_commit(&self, topic: TopicName) -> Result<bool, Code> {
-        self.call(move |table| {
-            Ok(table.groups.iter().any(|(name, group)| {
-                name.namespace.tenant() == topic.namespace().tenant()
-                    && !group.offsets().is_empty()
-                    && !group.has_offset_on(&topic)
-                    && group.topics(name).is_some_and(|topics| topics.contains(&topic))
-            }))
-        })
-        .await
+        self.call(move |table| Ok(table.groups.iter().any(|(name, group)| group.holds(name, &topic)))).await
     }
 
     /// Counts the subscriptions and consumers that the group `only`, or else all groups of this coordinator,

@@ -19,6 +19,7 @@ use super::consumer::{ConsumerHeartbeat, ConsumerHeartbeatResponse, Consumers, M
 use super::group::{CommittedOffset, Group, Partition};
 use super::headroom::Growth;
 use super::headroom::Headroom;
+use super::holds::HOLD_PARTITION;
 use super::member::MemberIdentity;
 use super::outbox::{Outbox, Reply};
 use super::pending::{JoinedTransaction, RecentEnds, bytes_of};
@@ -168,6 +169,7 @@ impl Table {
         let is_new = !self.groups.contains_key(name);
         let group = self.groups.entry(name.clone()).or_insert_with(|| Group::empty_since(self.out.now_ms));
         let epoch_before = group.epoch();
+        let offsets_before = group.offsets().len();
         let records_before = self.out.records.len();
         let outcome = work(group, &mut self.out);
         if is_new && is_unused(group) {
@@ -182,10 +184,27 @@ impl Table {
         );
         assert!(!group.has_unwritten_changes(), "the records of a change are queued before its response");
         self.deadline = group.deadline(self.out.now).map_or(self.deadline, |at| at.min(self.deadline));
+        if group.epoch() != epoch_before || group.offsets().len() > offsets_before {
+            self.update_holds(name);
+        }
+        self.recharge(name);
+        outcome
+    }
+
+    fn update_holds(&mut self, name: &GroupName) {
+        self.recharge(name);
+        let headroom = self.headroom(name);
+        if let Some(group) = self.groups.get_mut(name) {
+            group.update_holds(name, headroom, &mut self.out);
+        }
+    }
+
+    /// Charges a group's current size to its namespace.
+    fn recharge(&mut self, name: &GroupName) {
+        let Some(group) = self.groups.get_mut(name) else { return };
         let bytes = group.bytes() + name.local.len();
         let before = std::mem::replace(&mut group.charged_bytes, bytes);
         self.charge(&name.namespace, before, bytes);
-        outcome
     }
 
     pub(super) fn join(&mut self, name: &GroupName, join: Join, reply: Reply<JoinResponse>) {
@@ -405,8 +424,10 @@ impl Table {
                 if read.contains(&partition.0) {
                     return Code::GroupSubscribedToTopic;
                 }
-                if group.offsets().contains_key(&partition) {
-                    group.store_offset(name, partition, None, out);
+                for key in [(partition.0.clone(), HOLD_PARTITION), partition] {
+                    if group.offsets().contains_key(&key) {
+                        group.store_offset(name, key, None, out);
+                    }
                 }
                 Code::None
             };

@@ -18,7 +18,7 @@ pub(crate) type UsageByTopic = BTreeMap<TopicName, ConsumerUsage>;
 
 impl Group {
     pub(super) fn has_offset_on(&self, topic: &TopicName) -> bool {
-        self.offsets().range((topic.clone(), i32::MIN)..=(topic.clone(), i32::MAX)).next().is_some()
+        self.offsets().range((topic.clone(), 0)..=(topic.clone(), i32::MAX)).next().is_some()
     }
 
     /// Returns the topics of the member that a request updates or replaces. A new member has none.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::Kafka;
-use crate::groups::{CommittedOffset, GroupName, Partition};
+use crate::groups::{CommittedOffset, GroupName, HOLD_PARTITION, Partition};
 
 /// Maximum number of offsets in one exported value. With the largest metadata, it fits into a request between brokers.
 const OFFSETS_PER_VALUE: usize = 32;
@@ -69,7 +69,8 @@ impl Kafka {
                 let described =
                     self.describe(&topic, Duration::ZERO).await.map_err(|_| Code::CoordinatorNotAvailable)?;
                 let Some(described) = described else { continue };
-                for offset in &mut exported.offsets {
+                for offset in exported.offsets.iter_mut().filter(|offset| offset.partition != HOLD_PARTITION)
+                {
                     offset.topic_id = format!("{:x}", described.id);
                 }
             }

@@ -1,0 +1,73 @@
+//! Remembers the topics that a group subscribes to and has not committed in, so that they keep their messages while the
+//! group is stopped. No IO.
+//!
+//! A hold is stored as an offset on a partition that no client can name, with an id that no topic has. It therefore
+//! expires, is deleted and is backed up like the group's other offsets, and earlier releases can load it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use magnetar_common::topic_name::TopicName;
+
+use super::GroupName;
+use super::group::{CommittedOffset, Group};
+use super::headroom::Headroom;
+use super::outbox::Outbox;
+
+/// The partition number of a hold.
+pub(crate) const HOLD_PARTITION: i32 = -1;
+
+impl Group {
+    /// Returns whether the group needs all messages of a topic, because it reads it and has not committed there yet.
+    pub(super) fn holds(&self, name: &GroupName, topic: &TopicName) -> bool {
+        name.namespace.tenant() == topic.namespace().tenant()
+            && !self.has_offset_on(topic)
+            && (self.offsets().contains_key(&(topic.clone(), HOLD_PARTITION))
+                || self.committing_subscription(name).contains(topic))
+    }
+
+    /// Returns the topics of the members, or none if the group has never committed, because it may never do so.
+    fn committing_subscription(&self, name: &GroupName) -> BTreeSet<TopicName> {
+        if self.offsets().keys().all(|(_, number)| *number == HOLD_PARTITION) {
+            return BTreeSet::new();
+        }
+        self.topics(name).unwrap_or_default()
+    }
+
+    /// Makes the stored holds match the members' subscriptions. The holds stay when the last member unsubscribes or leaves.
+    pub(super) fn update_holds(&mut self, name: &GroupName, headroom: Headroom, out: &mut Outbox) {
+        let mut topics = self.committing_subscription(name);
+        if topics.is_empty() {
+            return;
+        }
+        topics.retain(|topic| {
+            let fits_a_key = i16::try_from(topic.as_str().len()).is_ok();
+            fits_a_key && name.namespace.tenant() == topic.namespace().tenant() && !self.has_offset_on(topic)
+        });
+        self.delete_offsets(
+            name,
+            |(topic, number), _| *number == HOLD_PARTITION && !topics.contains(topic),
+            out,
+        );
+
+        let hold = CommittedOffset {
+            offset: -1,
+            leader_epoch: -1,
+            metadata: String::new(),
+            at_ms: out.now_ms,
+            expires_ms: None,
+            topic_id: 0,
+        };
+        let mut added = BTreeMap::new();
+        for topic in topics {
+            let partition = (topic, HOLD_PARTITION);
+            if !self.offsets().contains_key(&partition) {
+                added.insert(partition, hold.clone());
+            }
+        }
+        if headroom.allows(self.commit_growth(&added)) {
+            for (partition, hold) in added {
+                self.store_offset(name, partition, Some(hold), out);
+            }
+        }
+    }
+}
