@@ -218,6 +218,15 @@ class Backups(unittest.TestCase):
             write(topic, "uvwxy")
             self.assertEqual("".join(on.payloads(topic)), "abcuvwxy")
 
+    def test_a_partitioned_topic_that_was_never_used_is_restored_alone(self):
+        on = self.standalone("--object-store store")
+        on.admin("topics create-partitioned-topic t --partitions 3")
+        backup(on, "create")
+        on.admin("topics delete-partitioned-topic t")
+        for topic, flags in (("t", ""), ("t", ""), ("copy", "--as copy")):
+            backup(on, f"restore latest --topic t {flags}")
+            self.assertEqual(on.admin(f"topics get-partitioned-topic-metadata {topic}")["partitions"], 3)
+
     def test_a_restore_brings_back_no_access_that_was_withdrawn(self):
         on = self.enterContext(Stage()).with_users(f"--object-store {self.enterContext(Stage()).folder}")
         for topic in ("t", "shop/eu/t", "shop/eu/u"):

@@ -54,7 +54,7 @@ async fn choose(job: &Job, id: &str, selection: &Selection) -> Result<(Manifest,
             continue;
         }
         let contents: Contents = job.read_json(&contents_name(&known)).await?;
-        if selection.is_in(&contents.definitions, &contents.topics()?) {
+        if selection.is_in(&contents.definitions, &contents.topics()?, &manifest.problems) {
             if is_foreign_part {
                 of_other_cluster = Some((manifest, contents));
             } else if is_preferred {

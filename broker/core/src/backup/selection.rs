@@ -8,6 +8,7 @@ use magnetar_common::layout;
 use magnetar_common::topic_name::{Domain, Form, NamespaceName, TopicName};
 use serde_json::{Map, Value};
 
+use super::catalog::Problem;
 use super::definitions::{Definitions, RETENTION, namespace_of_key, of_namespaces};
 use crate::access::users::is_user_key;
 use crate::namespace::internal_topics::is_internal;
@@ -169,11 +170,24 @@ impl Selection {
     }
 
     /// Returns whether a backup with these definitions and topics has what is selected.
-    pub(super) fn is_in(&self, definitions: &Definitions, topics: &[(usize, TopicName)]) -> bool {
+    pub(super) fn is_in(
+        &self,
+        definitions: &Definitions,
+        topics: &[(usize, TopicName)],
+        left_out: &[Problem],
+    ) -> bool {
         match self {
             Selection::All => true,
             Selection::Namespace { from, .. } => definitions.records.contains_key(&layout::namespace(from)),
-            Selection::Topic { .. } => topics.iter().any(|(_, topic)| self.topic_after(topic).is_some()),
+            Selection::Topic { from, .. } => {
+                let is_selected = |topic: &TopicName| self.topic_after(topic).is_some();
+                let is_left_out = left_out
+                    .iter()
+                    .any(|problem| problem.topic.parse::<TopicName>().is_ok_and(|topic| is_selected(&topic)));
+                // A partitioned topic that was never used has no stored partition.
+                let is_partitioned = definitions.records.contains_key(&layout::partitioned_topic(from));
+                (is_partitioned && !is_left_out) || topics.iter().any(|(_, topic)| is_selected(topic))
+            }
         }
     }
 
