@@ -227,6 +227,21 @@ class Backups(unittest.TestCase):
             backup(on, f"restore latest --topic t {flags}")
             self.assertEqual(on.admin(f"topics get-partitioned-topic-metadata {topic}")["partitions"], 3)
 
+    def test_a_restored_topic_keeps_its_retention_if_its_namespace_now_retains_less(self):
+        on = self.standalone("--object-store store")
+        on.send("t", VALUES)
+        backup(on, "create")
+        backup(on, "restore latest --topic t --as inheriting")
+        self.assertEqual(on.text(f"{TOPICS}/inheriting/retention"), "")
+        on.admin("namespaces set-retention public/default --time -1 --size 1M")
+        on.admin("topics delete t")
+        for topic, flags in (("t", ""), ("copy", "--as copy")):
+            printed = on.run(f"backup restore latest --topic t {flags}")
+            on.send(topic, ["x" * 100_000] * 20)
+            on.text(f"{TOPICS}/{topic}/trim", {})
+            self.assertEqual(len(on.payloads(topic)), len(VALUES) + 20)
+            self.assertIn("keeps the backup's retention", printed)
+
     def test_a_restore_brings_back_no_access_that_was_withdrawn(self):
         on = self.enterContext(Stage()).with_users(f"--object-store {self.enterContext(Stage()).folder}")
         for topic in ("t", "shop/eu/t", "shop/eu/u"):

@@ -240,6 +240,22 @@ impl Definitions {
         Ok(None)
     }
 
+    /// Returns the retention that a namespace's topics inherit, if there is one.
+    pub(super) fn retention_of(&self, namespace: &NamespaceName) -> Option<Value> {
+        let own = self.records.get(&layout::namespace(namespace))?.get(RETENTION);
+        own.filter(|retention| !retention.is_null()).or(self.default_retention.as_ref()).cloned()
+    }
+
+    /// Gives a topic a retention policy. Returns false if it has one already.
+    pub(super) fn add_retention(&mut self, topic: &TopicName, retention: Value) -> bool {
+        let record = self.records.entry(topic_policies_key(topic)).or_insert_with(|| Map::new().into());
+        let is_unset = record.is_object() && record[RETENTION].is_null();
+        if is_unset {
+            record[RETENTION] = retention;
+        }
+        is_unset
+    }
+
     /// Returns each property of the records of namespaces and of topics' policies, with its record's key.
     pub fn policies(&self) -> impl Iterator<Item = (&str, &str, &Value)> {
         let has_policies = |key: &str| {

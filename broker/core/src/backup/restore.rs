@@ -11,10 +11,10 @@ use magnetar_common::bookies::Bookies;
 use magnetar_common::layout;
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, decode};
 use magnetar_proto_base::ids::LedgerId;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::catalog::{Contents, Manifest, Problem, RESTORED, RestoreNotice, contents_name};
-use super::definitions::{Definitions, Existing, namespace_of_key, namespaces, restore_topic};
+use super::definitions::{Definitions, Existing, RETENTION, namespace_of_key, namespaces, restore_topic};
 use super::error::BackupError;
 use super::hold;
 use super::job::{CONCURRENCY, Job, log_env};
@@ -78,6 +78,15 @@ async fn restore_locked(job: &Job, id: &str, selection: &Selection) -> Result<Ma
         let warning =
             super::registries::missing_schemas(service, records, from.namespace(), to.namespace()).await?;
         manifest.warnings.extend(warning);
+        if from.namespace() == to.namespace()
+            && let Some(retention) = contents.definitions.retention_of(from.namespace())
+            && inherits_less(service, to, &retention).await?
+            && contents.definitions.add_retention(from, retention)
+        {
+            manifest.warnings.push(format!(
+                "the namespace now retains less, so {to} keeps the backup's retention as a policy of its own"
+            ));
+        }
     }
     selection.select_records(&mut contents.definitions);
     job.progress.lock().topics = topics.len() as u64;
@@ -140,6 +149,23 @@ async fn restore_locked(job: &Job, id: &str, selection: &Selection) -> Result<Ma
     };
     manifest.problems.extend(problems.into_iter().flatten());
     Ok(manifest)
+}
+
+/// Returns whether the topic's namespace exists, and would delete messages that `retention` keeps.
+async fn inherits_less(
+    service: &BrokerService,
+    topic: &TopicName,
+    retention: &Value,
+) -> Result<bool, BackupError> {
+    if service.store.namespace(topic.namespace()).await?.is_none() {
+        return Ok(false);
+    }
+    let mut own = Map::new();
+    let current = service.policies.with_own(topic, &own).await?.retention;
+    own.insert(RETENTION.to_owned(), retention.clone());
+    let earlier = service.policies.with_own(topic, &own).await?.retention;
+    Ok(current.time.unwrap_or(Duration::MAX) < earlier.time.unwrap_or(Duration::MAX)
+        || current.size_bytes.unwrap_or(u64::MAX) < earlier.size_bytes.unwrap_or(u64::MAX))
 }
 
 fn has_offsets(groups: &GroupOffsets, selection: &Selection) -> bool {

@@ -9,7 +9,7 @@ use magnetar_common::topic_name::{Domain, Form, NamespaceName, TopicName};
 use serde_json::{Map, Value};
 
 use super::catalog::Problem;
-use super::definitions::{Definitions, RETENTION, namespace_of_key, of_namespaces};
+use super::definitions::{Definitions, namespace_of_key, of_namespaces};
 use crate::access::users::is_user_key;
 use crate::namespace::internal_topics::is_internal;
 use crate::namespace::topic_list::is_system;
@@ -192,8 +192,7 @@ impl Selection {
     }
 
     pub(super) fn select_records(&self, definitions: &mut Definitions) {
-        let of_source = self.source().and_then(|source| definitions.records.get(&layout::namespace(source)));
-        let inherited_retention = of_source.map(|record| record[RETENTION].clone()).unwrap_or_default();
+        let inherited_retention = self.source().and_then(|source| definitions.retention_of(source));
         let mut selected = BTreeMap::new();
         for (key, mut record) in std::mem::take(&mut definitions.records) {
             let Some(key) = self.key_after(&key) else { continue };
@@ -214,20 +213,22 @@ impl Selection {
             }
             selected.insert(key, record);
         }
-        // A topic's copy must not inherit the clusters of its new namespace, nor lose the retention of its old one.
+        // A topic's copy must not inherit the clusters of its new namespace.
         if let Selection::Topic { from, to } = self
             && from != to
         {
             let record = selected.entry(topic_policies_key(to)).or_insert_with(|| Map::new().into());
             if let Some(record) = record.as_object_mut() {
                 record.insert("replication_clusters".into(), vec![definitions.cluster.clone()].into());
-                let has_retention = record.get(RETENTION).is_some_and(|retention| !retention.is_null());
-                if from.namespace() != to.namespace() && !has_retention && !inherited_retention.is_null() {
-                    record.insert(RETENTION.into(), inherited_retention);
-                }
             }
         }
         definitions.records = selected;
+        if let Selection::Topic { from, to } = self
+            && from.namespace() != to.namespace()
+            && let Some(retention) = inherited_retention
+        {
+            definitions.add_retention(to, retention);
+        }
     }
 
     /// Returns a group's offsets on one topic as they are restored, or `None` if they are not.
@@ -262,6 +263,7 @@ fn whole_topic(name: &str) -> Result<TopicName, String> {
 mod tests {
     use serde_json::json;
 
+    use super::super::definitions::RETENTION;
     use super::*;
 
     fn topic(name: &str) -> TopicName {
