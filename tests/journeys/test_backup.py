@@ -145,7 +145,7 @@ class Backups(unittest.TestCase):
         backup(on, "create")
         self.assertEqual(backup(on, "prune --keep 1")["inUse"], [second["id"]])
         other.admin("topics delete kept")
-        for path in [path for path in folder.rglob("*") if path.is_file() and "restored" not in path.parts]:
+        for path in [path for path in folder.rglob("*") if path.is_file() and path.name != "magnetar-store" and "restored" not in path.parts]:
             intact = path.read_bytes()
             path.write_bytes(intact[:-1] + bytes([intact[-1] ^ 1]))
             outcomes = [on.attempt(f"backup verify {name}") for name in (second["id"], "latest")]
@@ -242,6 +242,21 @@ class Backups(unittest.TestCase):
             self.assertEqual(len(on.payloads(topic)), len(VALUES) + 20)
             self.assertIn("keeps the backup's retention", printed)
 
+    def test_an_empty_mount_point_does_not_pass_for_the_store(self):
+        on = self.standalone("--object-store store")
+        first = backup(on, "create")["id"]
+        store, unmounted = on.folder / "store", on.folder / "unmounted"
+        store.rename(unmounted)
+        store.mkdir()
+        self.assertIn("mount the store", on.attempt("backup create").stderr)
+        on.process.terminate()
+        on.process.wait()
+        on.broker("standalone --object-store store")
+        self.assertIn("mount the store", on.attempt("backup create").stderr)
+        store.rmdir()
+        unmounted.rename(store)
+        self.assertEqual([listed["id"] for listed in backup(on, "list")], [first])
+
     def test_a_restore_brings_back_no_access_that_was_withdrawn(self):
         on = self.enterContext(Stage()).with_users(f"--object-store {self.enterContext(Stage()).folder}")
         for topic in ("t", "shop/eu/t", "shop/eu/u"):
@@ -330,6 +345,7 @@ class Backups(unittest.TestCase):
         line = f"broker {etcd} --ensemble 1 --write-quorum 1 --ack-quorum 1"
         on.broker(f"{line} --object-store one").send("t", VALUES)
         other = on.serve(f"{line} --object-store other --bind 127.0.0.1 --broker-port 0 --http-port 0")
+        (on.folder / "other/magnetar-store").touch()
         self.assertIn("do not share", on.attempt(f"backup create --admin-url {other.told['http']}").stderr)
 
     def test_definitions_move_as_a_file_without_a_store(self):

@@ -107,7 +107,7 @@ impl Role {
             config.ack_quorum
         );
         let env = Environment::system();
-        let tier = config.object_stores.connect(&env.clock)?;
+        let object_stores = config.object_stores.connect(&env.clock)?;
         anyhow::ensure!(
             !config.security.tls_required || config.security.peer_tls.is_some(),
             "--tls-required needs --tls-ca, because brokers connect to each other"
@@ -146,6 +146,7 @@ impl Role {
         let client = magnetar_ledger::ClientConfig { tls: config.security.peer_tls, ..Default::default() };
         let ledgers = magnetar_ledger::Client::new(store.clone(), env.clone(), client);
         let ledgers = ledgers.await.context("cannot start the ledger client")?;
+        let tier = object_stores.register(&store).await?;
         let stores = Stores { metadata: store, ledgers, tier };
         let rocketmq = &config.protocols.rocketmq;
         let drain_timeout =

@@ -4,7 +4,6 @@
 
 use std::io;
 use std::ops::Range;
-use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -18,6 +17,7 @@ use percent_encoding::{CONTROLS, utf8_percent_encode};
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use super::bucket::{Bucket, Clients};
+use super::directory::Directory;
 use super::secrets::Secrets;
 
 /// The niceness of the threads that run the requests.
@@ -40,7 +40,7 @@ type Request<'a, T> = BoxFuture<'a, Result<T, ObjectError>>;
 #[derive(Clone)]
 enum Place {
     Bucket(Arc<Bucket>),
-    Directory(Arc<std::path::Path>, Clients),
+    Directory(Arc<Directory>, Clients),
 }
 
 #[derive(Clone)]
@@ -79,15 +79,15 @@ impl Adapter {
         Ok(Adapter { place: Place::Bucket(Arc::new(bucket)), prefix: prefix.into(), runtime: runtime()? })
     }
 
-    pub(super) fn of_directory(files: LocalFileSystem, path: PathBuf) -> io::Result<Self> {
+    pub(super) fn of_directory(files: LocalFileSystem, directory: Arc<Directory>) -> io::Result<Self> {
         let files = Arc::new(files);
         let clients = Clients { quick: files.clone(), patient: files, secrets: Arc::default() };
-        Ok(Adapter { place: Place::Directory(path.into(), clients), prefix: "".into(), runtime: runtime()? })
+        Ok(Adapter { place: Place::Directory(directory, clients), prefix: "".into(), runtime: runtime()? })
     }
 
     fn directory(&self) -> Option<&std::path::Path> {
         match &self.place {
-            Place::Directory(path, _) => Some(path),
+            Place::Directory(directory, _) => Some(directory.path.as_path()),
             Place::Bucket(_) => None,
         }
     }
@@ -113,7 +113,10 @@ impl Adapter {
         let work = async move {
             let clients = match &place {
                 Place::Bucket(bucket) => bucket.clients(),
-                Place::Directory(_, clients) => clients.clone(),
+                Place::Directory(directory, clients) => {
+                    Arc::clone(directory).check_mounted().await?;
+                    clients.clone()
+                }
             };
             let secrets = Arc::clone(&clients.secrets);
             request(clients).await.map_err(|error| {

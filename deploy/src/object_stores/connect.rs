@@ -15,6 +15,7 @@ use tokio_rustls::rustls::crypto::ring;
 
 use super::adapter::Adapter;
 use super::bucket::Bucket;
+use super::directory::Directory;
 use super::location::{Cloud, Credentials, Encryption, Location, Place, Provider};
 use super::secrets::Secrets;
 
@@ -22,7 +23,8 @@ use super::secrets::Secrets;
 const RETRIES_MAX: usize = 3;
 const RETRY_TIME: Duration = Duration::from_secs(10);
 
-pub(super) fn connect(location: Location) -> Result<Store> {
+/// Builds a store. If it is a directory, it is added to `directories`.
+pub(super) fn connect(location: Location, directories: &mut Vec<Arc<Directory>>) -> Result<Store> {
     let Location { name, place, accepts_offloading } = location;
     let info = StoreInfo { name, accepts_offloading, ..StoreInfo::default() };
     let cloud = match place {
@@ -31,7 +33,9 @@ pub(super) fn connect(location: Location) -> Result<Store> {
             std::fs::create_dir_all(&path).with_context(|| format!("cannot create {}", path.display()))?;
             let files = LocalFileSystem::new_with_prefix(&path)?.with_fsync(true);
             let info = StoreInfo { driver: "directory", bucket: info.name.clone(), ..info };
-            return Ok(Store::new(info, Arc::new(Adapter::of_directory(files, path)?)));
+            let directory = Arc::new(Directory::new(info.name.clone(), path));
+            directories.push(Arc::clone(&directory));
+            return Ok(Store::new(info, Arc::new(Adapter::of_directory(files, directory)?)));
         }
     };
     // The call fails only if an earlier store has installed the provider.

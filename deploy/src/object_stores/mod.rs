@@ -5,6 +5,7 @@
 mod adapter;
 mod bucket;
 mod connect;
+mod directory;
 mod location;
 mod secrets;
 
@@ -13,7 +14,9 @@ use std::sync::Arc;
 use anyhow::{Context, ensure};
 use magnetar_broker_log::offload::{Store, Tier, TierSettings};
 use magnetar_common::clock::SharedClock;
+use magnetar_common::metadata::SharedMetadata;
 
+use self::directory::Directory;
 use self::location::Location;
 
 #[derive(Clone, Default)]
@@ -31,21 +34,39 @@ impl std::fmt::Debug for Settings {
 }
 
 impl Settings {
-    /// Returns the broker's stores, or `None` if it has none. No request is sent, so a broker starts while a store is down.
-    pub(crate) fn connect(&self, clock: &SharedClock) -> anyhow::Result<Option<Arc<Tier>>> {
+    /// Builds the broker's stores. No request is sent, so a broker starts while a store is down.
+    pub(crate) fn connect(&self, clock: &SharedClock) -> anyhow::Result<Connected> {
+        let mut directories = Vec::new();
         let mut stores: Vec<Store> = Vec::new();
         for (number, text) in (1..).zip(&self.stores) {
             let location = Location::parse(text)
                 .with_context(|| format!("value {number} of --object-store is invalid"))?;
             let name = location.name.clone();
-            let store =
-                connect::connect(location).with_context(|| format!("cannot use object store {name}"))?;
+            let store = connect::connect(location, &mut directories)
+                .with_context(|| format!("cannot use object store {name}"))?;
             ensure!(
                 stores.iter().all(|other| other.info.name != name && other.info.bucket != store.info.bucket),
                 "object store {name} has the name or the bucket of another one; write each as NAME=LOCATION"
             );
             stores.push(store);
         }
-        Ok((!stores.is_empty()).then(|| Tier::new(stores, self.tier, Arc::clone(clock))))
+        let tier = (!stores.is_empty()).then(|| Tier::new(stores, self.tier, Arc::clone(clock)));
+        Ok(Connected { tier, directories })
+    }
+}
+
+/// A broker's stores before it has reached the metadata store.
+pub(crate) struct Connected {
+    tier: Option<Arc<Tier>>,
+    directories: Vec<Arc<Directory>>,
+}
+
+impl Connected {
+    /// Registers the directories. Returns the broker's stores, or `None` if it has none.
+    pub(crate) async fn register(self, metadata: &SharedMetadata) -> anyhow::Result<Option<Arc<Tier>>> {
+        for directory in &self.directories {
+            directory.register(metadata).await.context("cannot read the record of a directory store")?;
+        }
+        Ok(self.tier)
     }
 }

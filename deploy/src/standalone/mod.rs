@@ -86,7 +86,7 @@ impl Standalone {
     pub(crate) async fn start(config: Config) -> anyhow::Result<Self> {
         let data_dir = DataDir::open(&config.data_dir, config.bookies)?;
         let env = Environment::system();
-        let tier = config.object_stores.connect(&env.clock)?;
+        let object_stores = config.object_stores.connect(&env.clock)?;
         // Loopback sockets would cost system calls for each message and would let every local user read the
         // ledgers.
         let bookie_env = Environment { network: Arc::new(PrivateNetwork::default()), ..env.clone() };
@@ -140,6 +140,7 @@ impl Standalone {
         for bookie in &bookies {
             recoveries.push(Recovery::start(ledgers.clone(), bookie, Some(Settings::default())).await?);
         }
+        let tier = object_stores.register(&metadata).await?;
         let stores = Stores { metadata: metadata.clone(), ledgers, tier };
         let broker = Broker::start(broker_config, config.protocols, stores, env)
             .await

@@ -1,0 +1,75 @@
+//! Tells a directory store from the empty mount point that is left while its file system is not mounted.
+//!
+//! The first broker writes a marker file and records that in the metadata store. From then on, a directory without the file
+//! is an unavailable store.
+
+use std::fs::File;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use magnetar_broker_log::offload::ObjectError;
+use magnetar_common::metadata::{Expect, MetadataError, SharedMetadata};
+
+const MARKER: &str = "magnetar-store";
+
+/// The parent key of the names of the stores that have a marker.
+const MARKED: &str = "/magnetar/directory-stores";
+const RECORD: &[u8] = br#"{"version":1}"#;
+
+pub(super) struct Directory {
+    name: String,
+    pub(super) path: PathBuf,
+    needs_marker: AtomicBool,
+}
+
+impl Directory {
+    pub(super) fn new(name: String, path: PathBuf) -> Self {
+        Directory { name, path, needs_marker: AtomicBool::new(false) }
+    }
+
+    /// Marks the directory if the cluster has never marked a store of this name.
+    pub(super) async fn register(&self, metadata: &SharedMetadata) -> Result<(), MetadataError> {
+        let key = format!("{MARKED}/{}", self.name);
+        if metadata.get(&key).await?.is_none() {
+            // Neither a read-only directory nor a full metadata store may keep the broker from starting.
+            if let Err(error) = self.write_marker() {
+                tracing::warn!(store = %self.name, %error, "could not mark the store; a missing mount is not detected");
+                return Ok(());
+            }
+            if let Err(error) = metadata.put(&key, Bytes::from_static(RECORD), Expect::Any).await {
+                tracing::warn!(store = %self.name, %error, "could not record the store; the next start retries");
+            }
+        }
+        self.needs_marker.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn write_marker(&self) -> io::Result<()> {
+        let marker = self.path.join(MARKER);
+        if marker.try_exists()? {
+            return Ok(());
+        }
+        File::create(marker)?.sync_all()?;
+        File::open(&self.path)?.sync_all()
+    }
+
+    /// Fails if the directory has lost its marker.
+    pub(super) async fn check_mounted(self: Arc<Self>) -> Result<(), ObjectError> {
+        if !self.needs_marker.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let check = move || match std::fs::metadata(self.path.join(MARKER)) {
+            Ok(_) => Ok(()),
+            Err(error) => Err(ObjectError::Unavailable(format!(
+                "cannot find {MARKER} in {}: {error}; mount the store, or create that file if the directory is new",
+                self.path.display()
+            ))),
+        };
+        tokio::task::spawn_blocking(check)
+            .await
+            .map_err(|error| ObjectError::Unavailable(error.to_string()))?
+    }
+}
