@@ -67,6 +67,22 @@ class Migration(unittest.TestCase):
         source.text(f"{namespace}/backlogQuota", {"limitSize": 1 << 20, "policy": "producer_exception"})
         moving.start(self, source, on)
 
+    def test_a_message_that_expires_before_it_is_copied_keeps_the_migration_from_finishing(self):
+        source, on = (self.enterContext(Stage()).broker(f"standalone --cluster {name}") for name in ("old", "new"))
+        moving.prepare(source, "old")
+        flags = moving.start(self, source, on)
+        ttl = f"/admin/v2/persistent/{TOPIC}/messageTTL"
+        source.admin("tenants update shop --allowed-clusters old")
+        source.text(ttl, 1)
+        source.send(TOPIC, ["skipped"])
+        wait_for(lambda: source.backlog(TOPIC, "pulsar.repl.new") == 0)
+        source.text(ttl, 0)
+        source.admin("tenants update shop --allowed-clusters old,new")
+        source.send(TOPIC, ["last"])
+        wait_for(lambda: on.payloads(TOPIC)[-2:] == ["m99", "last"])
+        self.assertIn("has skipped message", on.attempt(f"migrate finish {flags}").stderr)
+        self.assertIn("clients can move", on.run(f"migrate finish {flags} --skip-comparison"))
+
     def test_a_topic_that_is_left_out_for_its_name_is_reported(self):
         source, on = (self.enterContext(Stage()).broker(f"standalone --cluster {name}") for name in ("old", "new"))
         moving.prepare(source, "old")

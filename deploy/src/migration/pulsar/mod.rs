@@ -2,6 +2,7 @@
 //!
 //! This cluster retains every message until the migration ends, because a subscription may not exist here yet.
 
+mod gaps;
 mod policies;
 mod survey;
 
@@ -14,6 +15,7 @@ use magnetar_common::text::count;
 use magnetar_common::topic_name::NamespaceName;
 use serde_json::{Value, json};
 
+use self::gaps::Comparison;
 use self::survey::{EARLIEST, Partition, Survey};
 use super::{Attempt, Report, Source};
 use crate::admin::{Refused, Rest, encode, topic_path};
@@ -23,8 +25,7 @@ const CHECK_SETTING: &str = "clusterMigrationCheckDurationSeconds";
 /// The lag up to which clients are redirected. Producers wait while the source sends the rest.
 const REDIRECT_LAG_MAX: u64 = 10_000;
 const URLS: [&str; 4] = ["serviceUrl", "serviceUrlTls", "brokerServiceUrl", "brokerServiceUrlTls"];
-const NOT_COPIED: &str =
-    "messages that their producers have excluded from replication are neither copied nor counted";
+const NOT_COPIED: &str = "messages that their producers have excluded from replication are not copied";
 
 /// Whether subscriptions move to their positions in the source. A position cannot move back, while the source may still
 /// rewind it, so it is copied as late as possible.
@@ -93,6 +94,10 @@ fn urls_of(record: &Value) -> Value {
             .filter(|(_, url)| !url.is_null())
             .collect(),
     )
+}
+
+fn unlimited_retention() -> Value {
+    json!({ "retentionTimeInMinutes": -1, "retentionSizeInMB": -1 })
 }
 
 /// Adds a name to a JSON list. Returns false if the list has it already.
@@ -268,6 +273,39 @@ impl PulsarSource {
         Ok(missing)
     }
 
+    /// Fails if the source has skipped a message that it still stores. Returns notes on what was not compared.
+    fn check_gaps(&self, survey: &Survey) -> Result<Vec<String>> {
+        let mut notes = Vec::new();
+        if !self.compares {
+            return Ok(notes);
+        }
+        for partition in survey.partitions().filter(|partition| partition.entries > 0) {
+            let name = &partition.name;
+            let retention = policies::read_of_topic(
+                &self.target.rest,
+                &format!("{}/retention?applied=true", partition.path),
+            )?;
+            // Compaction leaves gaps too, and so does the retention that an earlier `finish` has set here.
+            let comparison = if partition.is_compacted || retention != unlimited_retention() {
+                Comparison::Partial
+            } else {
+                gaps::compare(&self.source.rest, &self.target.rest, partition)
+                    .with_context(|| format!("cannot compare {name}; see --skip-comparison"))?
+            };
+            match comparison {
+                Comparison::Complete => {}
+                Comparison::Partial => {
+                    notes.push(format!("{name} was not fully searched for skipped messages"))
+                }
+                Comparison::Missing((ledger, entry)) => bail!(
+                    "the source has skipped message {ledger}:{entry} of {name}, as a TTL or a backlog quota does; \
+                     remove the cause and migrate anew, or accept the loss with --skip-comparison"
+                ),
+            }
+        }
+        Ok(notes)
+    }
+
     fn link_report(&self, survey: &Survey) -> Report {
         survey.report(|partition| match &partition.link {
             None => (
@@ -294,6 +332,7 @@ impl PulsarSource {
             self.milestone = Some(milestone);
             return Ok(Attempt::Waiting(reason));
         }
+        self.check_gaps(&milestone)?;
         let urls = urls_of(&self.source.rest.get(&self.target.record_path())?);
         // Only the namespace is marked as migrated, and not the whole cluster.
         self.source.rest.set(format!("{}/migrate?migrated=false", self.source.record_path()), urls)?;
@@ -326,10 +365,7 @@ impl Source for PulsarSource {
         )?;
         target
             .ensure(self.namespace_path(""), Some(policies::initial(&policies, &self.source.name, name)))?;
-        target.set(
-            self.namespace_path("/retention"),
-            json!({ "retentionTimeInMinutes": -1, "retentionSizeInMB": -1 }),
-        )?;
+        target.set(self.namespace_path("/retention"), unlimited_retention())?;
         self.follow_all(&survey, Positions::Leave)?;
 
         // A record that exists is kept, because an operator may have given it credentials.
@@ -400,6 +436,7 @@ impl Source for PulsarSource {
         {
             return Ok(Attempt::Waiting(reason));
         }
+        report.notes.extend(self.check_gaps(&survey)?);
         self.follow_all(&survey, Positions::Copy)?;
         report.notes.push(NOT_COPIED.into());
         for name in survey.topics.keys() {

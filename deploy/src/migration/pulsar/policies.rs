@@ -85,8 +85,8 @@ pub(super) fn apply_deferred(policies: &Value, target: &Rest, path: &str) -> Res
     if is_set(&policies[retention]) { Ok(()) } else { target.remove(format!("{path}/{suffix}")) }
 }
 
-/// Reads a topic's policy in the source. Returns `null` if it is not set.
-fn read_of_topic(source: &Rest, path: &str) -> Result<Value> {
+/// Reads a topic's policy. Returns `null` if it is not set.
+pub(super) fn read_of_topic(source: &Rest, path: &str) -> Result<Value> {
     // A source responds with 405 if it has no topic-level policies, and with 404 if its release lacks this one.
     match Refused::tolerate(404, Refused::tolerate(405, source.text(path)))? {
         Some(Some(text)) if !text.trim().is_empty() => Ok(serde_json::from_str(&text)?),

@@ -36,6 +36,8 @@ pub(super) struct Partition {
     pub(super) name: String,
     pub(super) path: String,
     pub(super) entries: u64,
+    /// The number of entries in each stored ledger.
+    pub(super) ledgers: BTreeMap<i64, u64>,
     /// The position of the last message, if any is stored.
     pub(super) last: Option<SourcePosition>,
     /// The mark-delete position of each durable subscription.
@@ -44,7 +46,7 @@ pub(super) struct Partition {
     pub(super) link: Option<Link>,
     pub(super) has_producers: bool,
     pub(super) has_consumers: bool,
-    is_compacted: bool,
+    pub(super) is_compacted: bool,
     /// The clusters to which the source replicates the partition, or from which a replicator is connected.
     peers: BTreeSet<String>,
 }
@@ -54,9 +56,23 @@ pub(super) struct Link {
     pub(super) is_connected: bool,
 }
 
-fn position(text: &Value) -> Option<SourcePosition> {
+pub(super) fn position(text: &Value) -> Option<SourcePosition> {
     let (ledger, entry) = text.as_str()?.split_once(':')?;
     Some((ledger.parse().ok()?, entry.parse().ok()?))
+}
+
+fn ledgers(internal: &Value) -> BTreeMap<i64, u64> {
+    let listed = internal["ledgers"].as_array().into_iter().flatten();
+    let mut ledgers = BTreeMap::from_iter(
+        listed.filter_map(|ledger| ledger["ledgerId"].as_i64().zip(ledger["entries"].as_u64())),
+    );
+    // Apache Pulsar lists the open ledger without entries.
+    if let Some((ledger, entry)) = position(&internal["lastConfirmedEntry"])
+        && let Some(entries) = ledgers.get_mut(&ledger)
+    {
+        *entries = u64::try_from(entry).map_or(0, |last| last + 1);
+    }
+    ledgers
 }
 
 fn has_items(list: &Value) -> bool {
@@ -106,6 +122,7 @@ impl Partition {
             name: name.to_string(),
             path,
             entries,
+            ledgers: ledgers(&internal),
             last: last["ledgerId"].as_i64().zip(last["entryId"].as_i64().filter(|entry| *entry >= 0)),
             positions,
             link: link["replicationBacklog"]
