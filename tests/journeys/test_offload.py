@@ -1,7 +1,10 @@
 """Tiered storage with a real S3 server, official clients and Apache Pulsar's offloader."""
 
+import concurrent.futures
+import contextlib
 import os
 import random
+import signal
 import time
 import unittest
 import uuid
@@ -68,6 +71,17 @@ class Offloading(unittest.TestCase):
     def stored_ledgers(self, folder=None):
         """Returns the ledger id in the name of each object."""
         return sorted(int(name.split("-")[6]) for name in self.s3.objects(folder or self.folder))
+
+    @contextlib.contextmanager
+    def silent_store(self):
+        """Leaves requests without a response. Yields a function that returns whether one has arrived."""
+        with self.s3.failing():
+            closed = set(self.s3.links)
+        self.s3.process.send_signal(signal.SIGSTOP)
+        try:
+            yield lambda: self.s3.links - closed
+        finally:
+            self.s3.process.send_signal(signal.SIGCONT)
 
     def is_failing(self):
         return metric(scrape(self.on.process), "magnetar_object_store_failing")
@@ -137,6 +151,29 @@ class Offloading(unittest.TestCase):
         consumer.assign([rdkafka.TopicPartition(topic, 0, 0) for topic in ("cold", "hot")])
         self.assertEqual(consumer.poll(SOON).value(), b"live")
         self.assertFalse(self.is_failing(), "the record must arrive before any request to the store has timed out")
+
+    def test_a_request_that_waits_for_the_store_does_not_hold_up_publishing(self):
+        on = self.start(is_cluster=False)
+        waiting = self.enterContext(concurrent.futures.ThreadPoolExecutor())
+        requests = {
+            "peek": lambda: on.text(f"{TOPICS}/peek/subscription/s/position/1"),
+            "reset": lambda: on.text(f"{TOPICS}/reset/subscription/s/resetcursor/1", {}),
+            "find": lambda: on.text(f"{TOPICS}/find/messageid/1"),
+            "last": lambda: on.client.subscribe("last", "late").get_last_message_id(),
+            "offsets": lambda: records.read(on, "offsets"),
+        }
+        for topic in requests:
+            on.admin(f"topics create-subscription {topic} -s s")
+            on.send(topic, VALUES)
+            self.release(topic)
+        for topic, request in requests.items():
+            with self.subTest(topic):
+                with self.silent_store() as has_request:
+                    response = waiting.submit(request)
+                    wait_for(has_request)
+                    waiting.submit(on.send, topic, ["new"]).result(15)
+                response.result(SOON)
+                self.assertEqual(on.backlog(topic, "s"), len(VALUES) + 1)
 
     def test_a_store_takes_new_keys_and_a_replica_takes_the_place_of_its_bucket(self):
         on = self.start()

@@ -75,7 +75,9 @@ impl Handle {
     /// transaction.
     #[magnetar_common::boxed]
     pub async fn last_position(&self) -> Result<Option<Position>, TopicError> {
-        self.run(|topic| {
+        let locate =
+            |topic: &Topic| topic.base.readable_up_to().filter(|_| topic.base.transactions.is_some());
+        self.run_reading(locate, |topic| {
             Box::pin(async {
                 let last = topic.base.readable_up_to().filter(|_| topic.base.log.is_stored());
                 if topic.base.transactions.is_none() || last.is_none() {
@@ -132,13 +134,16 @@ impl Handle {
     /// Returns the entry at `position` like [`Self::read`], converted to the given form.
     #[magnetar_common::boxed]
     pub async fn read_as(&self, position: Position, form: Form) -> Result<Option<Entry>, TopicError> {
-        let found = self.run(move |topic| {
-            async move {
-                let found = Finder::of(&topic.base)?.read_at_or_after(position).await?;
-                Ok(found.filter(|entry| entry.position == position && topic.base.is_readable(position)))
-            }
-            .boxed()
-        });
+        let found = self.run_reading(
+            move |_| Some(position),
+            move |topic| {
+                async move {
+                    let found = Finder::of(&topic.base)?.read_at_or_after(position).await?;
+                    Ok(found.filter(|entry| entry.position == position && topic.base.is_readable(position)))
+                }
+                .boxed()
+            },
+        );
         self.converted(found.await?, form).await
     }
 
@@ -154,6 +159,10 @@ impl Handle {
     /// Returns the position of the first entry published at or after `unix_ms`, or `None` if there is none.
     #[magnetar_common::boxed]
     pub async fn find_by_time(&self, unix_ms: u64) -> Result<Option<Position>, TopicError> {
+        if let Some((list, reader)) = self.run_sync(|topic| Ok(topic.offloaded_log())).await? {
+            let finder = Finder::from_snapshot(&list, reader);
+            return finder.find_by_time(unix_ms).await;
+        }
         self.run(move |topic| async move { Finder::of(&topic.base)?.find_by_time(unix_ms).await }.boxed())
             .await
     }
@@ -355,9 +364,13 @@ impl Handle {
     /// disconnected and the new position is durable.
     #[magnetar_common::boxed]
     pub async fn seek(&self, key: ConsumerKey, target: SeekTarget) -> Result<(), TopicError> {
-        if let Some(name) = self.run_sync(move |topic| Ok(topic.subscriptions.of(key).cloned())).await? {
-            self.end_decided_transactions(name).await?;
-        }
+        let target = match self.run_sync(move |topic| Ok(topic.subscriptions.of(key).cloned())).await? {
+            Some(name) => {
+                self.end_decided_transactions(Arc::clone(&name)).await?;
+                self.resolve_seek(name, target).await?
+            }
+            None => target,
+        };
         self.run(move |topic| {
             async move {
                 let name = topic.subscriptions.of(key).cloned();
@@ -373,6 +386,7 @@ impl Handle {
     #[magnetar_common::boxed]
     pub async fn reset_cursor(&self, subscription: &str, target: SeekTarget) -> Result<(), TopicError> {
         self.end_decided_transactions(subscription.into()).await?;
+        let target = self.resolve_seek(subscription.into(), target).await?;
         let name = subscription.to_owned();
         self.run(move |topic| async move { topic.reset_cursor(&name, target).await }.boxed()).await
     }
@@ -418,7 +432,11 @@ impl Handle {
     #[magnetar_common::boxed]
     pub async fn peek_as(&self, subscription: &str, n: u64, form: Form) -> Result<Option<Entry>, TopicError> {
         let name = subscription.to_owned();
-        let found = self.run(move |topic| {
+        let located = name.clone();
+        let locate = move |topic: &Topic| {
+            topic.subscriptions.nth_unacked(&located, n.max(1), &topic.base).ok().flatten()
+        };
+        let found = self.run_reading(locate, move |topic| {
             async move { topic.subscriptions.peek(&name, n, &mut topic.base).await }.boxed()
         });
         self.converted(found.await?, form).await
@@ -449,7 +467,13 @@ impl Handle {
     /// Returns the id of the last message that the consumer can read.
     #[magnetar_common::boxed]
     pub async fn last_message_id(&self, key: ConsumerKey) -> Result<LastMessageId, TopicError> {
-        self.run(move |topic| topic.last_message_id(key).boxed()).await
+        let locate = move |topic: &Topic| {
+            let name = topic.subscriptions.of(key)?;
+            let compacted = topic.compacted().filter(|_| topic.subscriptions.reads_compacted(name));
+            let horizon = compacted.map(|compacted| compacted.horizon());
+            topic.base.readable_up_to().filter(|last| Some(*last) > horizon)
+        };
+        self.run_reading(locate, move |topic| topic.last_message_id(key).boxed()).await
     }
 
     /// Returns the stats of one consumer.

@@ -31,6 +31,7 @@ mod index;
 mod log;
 mod mailbox;
 pub mod meters;
+mod offloaded_reads;
 mod offloading;
 mod opening;
 mod policy_changes;

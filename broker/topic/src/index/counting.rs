@@ -106,7 +106,7 @@ impl Topic {
         Ok(indexed)
     }
 
-    /// Indexes the topic, or returns the uncounted ledgers if they are too large to count inline. First
+    /// Indexes the topic, or returns the uncounted ledgers if they are large or offloaded. First
     /// closes the current ledger, so that no ledger is only partly stamped.
     async fn begin_index(
         &mut self,
@@ -127,7 +127,9 @@ impl Topic {
         let left = ml.uncounted().into_iter().filter(|id| !counted.contains_key(id));
         let left: Vec<_> = left.filter_map(|id| LedgerView::of(ml, id)).collect();
         let bytes: u64 = left.iter().filter_map(|view| Some(ml.ledgers().get(view.id)?.closed_size())).sum();
-        if bytes > INLINE_COUNT_BYTES_MAX && !is_last {
+        let needs_objects =
+            left.iter().any(|view| ml.ledgers().get(view.id).is_some_and(|info| info.is_released()));
+        if (bytes > INLINE_COUNT_BYTES_MAX || needs_objects) && !is_last {
             return Ok(Err(left));
         }
         for view in left {
