@@ -175,6 +175,15 @@ class Offloading(unittest.TestCase):
                 response.result(SOON)
                 self.assertEqual(on.backlog(topic, "s"), len(VALUES) + 1)
 
+    def test_a_topic_has_stats_while_its_backlog_cannot_be_read_from_the_store(self):
+        on = self.start(is_cluster=False)
+        on.admin("topics create-subscription t -s s")
+        on.send("t", VALUES)
+        self.release("t")
+        for outage in (self.s3.failing(403), self.silent_store()):
+            with outage:
+                self.assertEqual(on.backlog("t", "s"), len(VALUES))
+
     def test_a_store_takes_new_keys_and_a_replica_takes_the_place_of_its_bucket(self):
         on = self.start()
         self.send("t", VALUES)

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::FutureExt;
 use magnetar_broker_message::{Entry, Form};
@@ -14,6 +15,7 @@ use super::converter::Converter;
 use super::delivery::{Backlog, Finder, History, peeked};
 use super::error::TopicError;
 use super::handle::Handle;
+use super::offloaded_reads::has_released;
 use super::request::Name;
 use super::request::{Acked, ConsumerKey, LastMessageId, PeekedEntry, SeekTarget, StartPosition};
 use super::stats::{ConsumerStats, InternalStats, TopicStats};
@@ -23,6 +25,9 @@ use super::why::Why;
 
 /// The topic property that marks a terminated topic whose log is kept open for the markers of open transactions.
 pub(super) const SEALED_PROPERTY: &str = "magnetar.sealed";
+
+/// Maximum time for which a topic's stats wait for an object store.
+const OFFLOADED_MEASURE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Requests that apply to the whole topic.
 impl Handle {
@@ -51,17 +56,30 @@ impl Handle {
     }
 
     /// Returns the topic's stats with the exact size and age of every backlog. This reads two entries per
-    /// subscription from bookies, without blocking the topic.
+    /// subscription from bookies, without blocking the topic. If an object store fails, the sizes stay estimates.
     #[magnetar_common::boxed]
     pub async fn measured_stats(&self) -> Result<TopicStats, TopicError> {
         let snapshot = self.run_sync(|topic| {
             let backlog_starts = topic.subscriptions.backlog_starts(&topic.base).unwrap_or_default();
             let log = topic.base.log.stored().map(|ml| (ml.ledgers().clone(), ml.reader())).ok();
-            Ok((topic.stats(), backlog_starts, log, topic.base.now_ms()))
+            Ok((topic.stats(), backlog_starts, log, topic.base.env.environment.clock.clone()))
         });
-        let (mut stats, backlog_starts, log, now_ms) = snapshot.await?;
+        let (mut stats, backlog_starts, log, clock) = snapshot.await?;
+        let now_ms = clock.unix_ms();
         if let Some((list, reader)) = log.filter(|_| !backlog_starts.is_empty()) {
-            measure(&mut stats, &backlog_starts, &list, reader, now_ms).await?;
+            let measuring = measure(&mut stats, &backlog_starts, &list, reader, now_ms);
+            if has_released(&list) {
+                let is_measured = tokio::select! {
+                    biased;
+                    outcome = measuring => outcome.is_ok(),
+                    () = clock.sleep(OFFLOADED_MEASURE_TIMEOUT) => false,
+                };
+                if !is_measured {
+                    return self.stats().await;
+                }
+            } else {
+                measuring.await?;
+            }
         }
         Ok(stats)
     }
