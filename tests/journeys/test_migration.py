@@ -1,8 +1,10 @@
 """Moves a namespace from one standalone to another with `magnetar migrate`."""
 
+import random
 import unittest
 
 import moving
+import pulsar
 from moving import TOPIC, numbered, texts
 from stage import Stage, receive, wait_for
 
@@ -82,6 +84,15 @@ class Migration(unittest.TestCase):
         wait_for(lambda: on.payloads(TOPIC)[-2:] == ["m99", "last"])
         self.assertIn("has skipped message", on.attempt(f"migrate finish {flags}").stderr)
         self.assertIn("clients can move", on.run(f"migrate finish {flags} --skip-comparison"))
+
+    def test_a_compressed_message_in_chunks_is_migrated(self):
+        source, on = (self.enterContext(Stage()).broker(f"standalone --cluster {name}") for name in ("old", "new"))
+        value = random.randbytes(6 << 20)
+        source.admin("topics create-subscription t -s s")
+        source.send("t", [value], chunking_enabled=True, compression_type=pulsar.CompressionType.LZ4)
+        for verb in ("start", "finish"):
+            on.run(f"migrate {verb} --from {source.http} --namespace public/default")
+        self.assertTrue(receive(on.client.subscribe("t", "s"), 1)[0].data() == value)
 
     def test_a_topic_that_is_left_out_for_its_name_is_reported(self):
         source, on = (self.enterContext(Stage()).broker(f"standalone --cluster {name}") for name in ("old", "new"))

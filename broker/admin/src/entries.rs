@@ -172,7 +172,9 @@ pub(super) fn messages_in(entry: &PeekedEntry) -> AdminResult<u32> {
 /// Builds a response from an entry that was read as [`Form::Uncompressed`]: the payload becomes the body, and
 /// the metadata becomes headers.
 async fn entry_response(topic: &Handle, entry: Entry) -> AdminResult<Payload> {
-    if !Form::Uncompressed.fits(&entry) {
+    // A message is compressed before it is split, so one chunk is returned as it is stored.
+    let is_chunk = entry.summary.chunk.as_ref().is_some_and(|chunk| chunk.total > 1);
+    if !is_chunk && !Form::Uncompressed.fits(&entry) {
         return Err(AdminError::internal(
             "cannot decompress the message: its payload does not match its metadata, or is larger than 64 \
              MiB",
