@@ -232,6 +232,15 @@ pub(super) fn change(
     }
     let mut configs = before.clone();
     apply(&mut configs)?;
+    let reports_zeros = !is_compacted(&before) && retention.unwrap_or(inherited) == Retention::NONE;
+    if reports_zeros && LIMITS.iter().all(|(limit, _)| configs.contains_key(limit.name)) {
+        // Tools write back the settings that they have read. As a real limit, a reported 0 would delete every record.
+        for (limit, _) in LIMITS {
+            if limit.number(&configs) == 0 {
+                configs.remove(limit.name);
+            }
+        }
+    }
     if [LAG_MS_MIN, LAG_MS_MAX].iter().any(|lag| before.get(lag.name) != configs.get(lag.name)) {
         check_together(&configs)?;
     }

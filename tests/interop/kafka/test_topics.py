@@ -83,6 +83,17 @@ class Topics(Case):
         own = {name: entry.value for name, entry in future.result(SOON).items() if entry.source == ConfigSource.DYNAMIC_TOPIC_CONFIG.value}
         self.assertEqual(own, settings)
 
+    def test_writing_back_the_settings_of_a_topic_without_retention_sets_no_limit_of_zero(self):
+        for topic, change in (("echoed", {"max.message.bytes": "2000000"}), ("prolonged", {"retention.ms": "2592000000"})):
+            self.on.admin(f"topics create {topic}")
+            read = {name: value for name, value in self.configs(topic).items() if name.startswith("retention.")}
+            (altered,) = self.admin.alter_configs([ConfigResource("topic", topic, set_config=read | change)]).values()
+            altered.result(SOON)
+            (described,) = self.admin.describe_configs([ConfigResource("topic", topic)]).values()
+            entries = described.result(SOON).values()
+            own = {entry.name: entry.value for entry in entries if ConfigSource(entry.source) == ConfigSource.DYNAMIC_TOPIC_CONFIG}
+            self.assertEqual(own, change)
+
     def test_concurrent_changes_of_different_settings_all_hold(self):
         self.on.create("at-once")
         admins = {name: self.on.kafka_admin() for name in ("retention.ms", "max.message.bytes", "segment.ms")}
