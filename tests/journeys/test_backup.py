@@ -229,7 +229,8 @@ class Backups(unittest.TestCase):
 
     def test_a_restored_topic_keeps_its_retention_if_its_namespace_now_retains_less(self):
         on = self.standalone("--object-store store")
-        on.send("t", VALUES)
+        values = ["x" * 100_000] * 20
+        on.send("t", values)
         backup(on, "create")
         backup(on, "restore latest --topic t --as inheriting")
         self.assertEqual(on.text(f"{TOPICS}/inheriting/retention"), "")
@@ -237,9 +238,9 @@ class Backups(unittest.TestCase):
         on.admin("topics delete t")
         for topic, flags in (("t", ""), ("copy", "--as copy")):
             printed = on.run(f"backup restore latest --topic t {flags}")
-            on.send(topic, ["x" * 100_000] * 20)
+            on.send(topic, values)
             on.text(f"{TOPICS}/{topic}/trim", {})
-            self.assertEqual(len(on.payloads(topic)), len(VALUES) + 20)
+            self.assertEqual(len(on.payloads(topic)), 2 * len(values))
             self.assertIn("keeps the backup's retention", printed)
 
     def test_an_empty_mount_point_does_not_pass_for_the_store(self):
