@@ -184,6 +184,18 @@ class Offloading(unittest.TestCase):
             with outage:
                 self.assertEqual(on.backlog("t", "s"), len(VALUES))
 
+    def test_a_large_read_on_a_silent_connection_ends_after_the_ordinary_timeout(self):
+        self.stores += "&timeout=3s"
+        on = self.start(is_cluster=False)
+        on.send("t", [bytes(3 << 20)] * 4)
+        self.release("t")
+        # This caches the index. Nothing is read ahead of the last entry.
+        on.text(f"{TOPICS}/t/examinemessage")
+        with self.silent_store():
+            reader = on.client.create_reader("t", pulsar.MessageId.earliest)
+            wait_for(self.is_failing, seconds=40)
+        self.assertEqual(len(reader.read_next(SOON * 1000).data()), 3 << 20)
+
     def test_a_store_takes_new_keys_and_a_replica_takes_the_place_of_its_bucket(self):
         on = self.start()
         self.send("t", VALUES)

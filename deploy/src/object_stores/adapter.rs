@@ -81,7 +81,12 @@ impl Adapter {
 
     pub(super) fn of_directory(files: LocalFileSystem, directory: Arc<Directory>) -> io::Result<Self> {
         let files = Arc::new(files);
-        let clients = Clients { quick: files.clone(), patient: files, secrets: Arc::default() };
+        let clients = Clients {
+            quick: files.clone(),
+            patient: files.clone(),
+            downloading: files,
+            secrets: Arc::default(),
+        };
         Ok(Adapter { place: Place::Directory(directory, clients), prefix: "".into(), runtime: runtime()? })
     }
 
@@ -167,7 +172,7 @@ impl ObjectStore for Adapter {
         let path = self.path(name);
         let read = self.run(|clients| async move {
             let client = if LARGE_READ_BYTES.contains(&(range.end - range.start)) {
-                clients.patient
+                clients.downloading
             } else {
                 clients.quick
             };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use magnetar_common::clock::{Clock, SystemClock};
-use object_store::ObjectStore;
+use object_store::{ClientOptions, ObjectStore};
 use parking_lot::Mutex;
 
 use super::connect::client;
@@ -21,8 +21,10 @@ const KEYS_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub(super) struct Clients {
     pub(super) quick: Arc<dyn ObjectStore>,
-    /// The client for requests that carry much data.
+    /// The client for large writes.
     pub(super) patient: Arc<dyn ObjectStore>,
+    /// The client for large reads. It gives up on a silent connection, because other reads wait for the memory.
+    pub(super) downloading: Arc<dyn ObjectStore>,
     pub(super) secrets: Arc<Secrets>,
 }
 
@@ -42,11 +44,15 @@ struct State {
 
 fn build(cloud: &Cloud, sends_checksums: bool) -> Result<Clients> {
     let mut secrets = Secrets::default();
-    let mut with_timeout = |timeout| client(cloud, timeout, sends_checksums, &mut secrets);
-    let built = with_timeout(cloud.timeout)
-        .and_then(|quick| Ok((quick, with_timeout(cloud.timeout.saturating_mul(TRANSFER_TIMEOUT_FACTOR))?)));
-    let (quick, patient) = built.map_err(|error| anyhow!(secrets.hidden(&format!("{error:#}"))))?;
-    Ok(Clients { quick, patient, secrets: Arc::new(secrets) })
+    let mut with_timeouts = |options: ClientOptions| {
+        let built = client(cloud, options, sends_checksums, &mut secrets);
+        built.map_err(|error| anyhow!(secrets.hidden(&format!("{error:#}"))))
+    };
+    let transfer = ClientOptions::new().with_timeout(cloud.timeout.saturating_mul(TRANSFER_TIMEOUT_FACTOR));
+    let quick = with_timeouts(ClientOptions::new().with_timeout(cloud.timeout))?;
+    let patient = with_timeouts(transfer.clone())?;
+    let downloading = with_timeouts(transfer.with_read_timeout(cloud.timeout))?;
+    Ok(Clients { quick, patient, downloading, secrets: Arc::new(secrets) })
 }
 
 fn read_keys(cloud: &Cloud) -> Option<Vec<u8>> {

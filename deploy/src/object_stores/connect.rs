@@ -56,16 +56,16 @@ pub(super) fn connect(location: Location, directories: &mut Vec<Arc<Directory>>)
     Ok(Store::new(info, Arc::new(Adapter::of_bucket(Bucket::connect(cloud)?)?)))
 }
 
-/// Builds a client whose requests end after `timeout`. Its keys are added to `secrets`.
+/// Builds a client with the given timeouts. Its keys are added to `secrets`.
 pub(super) fn client(
     cloud: &Cloud,
-    timeout: Duration,
+    timeouts: ClientOptions,
     sends_checksums: bool,
     secrets: &mut Secrets,
 ) -> Result<Arc<dyn ObjectStore>> {
     let retry = RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRY_TIME, ..RetryConfig::default() };
     let is_plaintext = cloud.endpoint.as_ref().is_some_and(|url| url.starts_with("http://"));
-    let mut options = ClientOptions::new().with_allow_http(is_plaintext).with_timeout(timeout);
+    let mut options = timeouts.with_allow_http(is_plaintext);
     if let Some(ca) = &cloud.ca {
         let certificates = Certificate::from_pem_bundle(read(ca)?.as_bytes())?;
         options = certificates.into_iter().fold(options, ClientOptions::with_root_certificate);
