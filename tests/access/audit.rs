@@ -28,6 +28,20 @@ fn each_change_logs_one_line_with_role_address_and_old_and_new_value() -> Result
 }
 
 #[test]
+fn a_request_to_abort_a_transaction_is_audited() -> Result<()> {
+    let mut broker = Secured::start()?;
+    let path = "/admin/v3/transactions/abortTransaction/0/1";
+    broker.secrets.call(Some("tenant"), "POST", &format!("{}{path}", broker.url("http")), "")?;
+    broker.process.terminate(STEP_TIMEOUT)?;
+    let log = broker.process.log();
+    assert!(
+        log.iter().any(|line| line.contains(r#" audit: role="tenant""#) && line.contains(path)),
+        "{log:#?}"
+    );
+    Ok(())
+}
+
+#[test]
 fn no_secret_is_in_the_log_at_any_level() -> Result<()> {
     let mut broker = Secured::start_with(Secrets::new()?, "RUST_LOG=trace standalone --bookies 1")?;
     let logins = [

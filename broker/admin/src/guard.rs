@@ -75,7 +75,9 @@ async fn authorize_and_run(
     let is_routine = match requirement {
         Requirement::Publish => !head.headers.contains_key(cross_site::SCRIPT_HEADER),
         Requirement::Schema(operation) => operation == Operation::Read,
-        other => matches!(other, Requirement::Login | Requirement::Lookup | Requirement::Broker),
+        // Such a route checks the permission itself. A path without a route changes nothing.
+        Requirement::Login => route.is_empty(),
+        other => matches!(other, Requirement::Lookup | Requirement::Broker),
     };
     let permit = admitted.as_ref().map(|admitted| &admitted.permit);
     let payer = match permit.and_then(Permit::produced_topic).filter(|_| requirement == Requirement::Publish)
