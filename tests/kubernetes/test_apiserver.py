@@ -88,6 +88,7 @@ class ApiServerTest(unittest.TestCase):
         self.assertIn("pulsar+ssl://broker-2.example.com:6651", done.stdout, done.stderr)
         self.assertIn("etcd.replicas must stay 3", self.deploy("upgraded", {"etcd": {"replicas": 5}}).stderr)
         self.assertIn("cannot be added or removed", self.deploy("upgraded", VALUE_SETS["secured"]).stderr)
+        self.assertIn("would delete", self.deploy("upgraded", {"etcd": {"endpoints": ["other:2379"]}}).stderr)
 
     def test_a_larger_volume_is_accepted_and_the_notes_grow_its_claims(self):
         self.assertNotIn("kubectl patch", self.install("grown", {}))

@@ -127,5 +127,11 @@
         {{- fail "etcd.tlsSecretName cannot be added or removed after installation, because the etcd members have stored each other's URLs" }}
       {{- end }}
     {{- end }}
+  {{- else }}
+    {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "magnetar.componentName" (list . "etcd")) }}
+      {{- if eq (dig "annotations" "meta.helm.sh/release-name" "" .metadata) $.Release.Name }}
+        {{- fail (printf "etcd.endpoints would delete this release's own etcd; move its data first, and then delete the StatefulSet %s" .metadata.name) }}
+      {{- end }}
+    {{- end }}
   {{- end }}
 {{- end }}
