@@ -21,7 +21,7 @@ x-role: &role
   # Each connection and each open storage file uses one file descriptor.
   ulimits: {nofile: 65536}
   # This is longer than the graceful shutdown of a broker or bookie.
-  stop_grace_period: 30s
+  stop_grace_period: 60s
   depends_on:
     etcd-1: {condition: service_healthy}
     etcd-2: {condition: service_healthy}
