@@ -51,6 +51,11 @@ class Servers(unittest.TestCase):
         process.send_signal(signal.SIGTERM)
         self.assertEqual(process.wait(), 0)
 
+    def test_the_path_of_the_config_file_may_begin_with_a_tilde(self):
+        (self.on.folder / "settings.toml").write_text('[standalone]\ndata-dir = "chosen"\n')
+        self.on.broker("standalone --config=~/settings.toml")
+        self.assertTrue((self.on.folder / "chosen").is_dir())
+
     def test_a_tilde_is_the_home_directory_and_data_under_a_literal_one_is_still_found(self):
         on = self.on
         on.variables["HOME"] = str(on.folder / "home")

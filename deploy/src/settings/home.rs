@@ -20,7 +20,7 @@ pub(crate) fn expanding(command: clap::Command, home: Option<&Path>) -> clap::Co
     command.mut_args(expand_in).mut_subcommands(|command| expanding(command, home))
 }
 
-fn expand(
+pub(super) fn expand(
     path: PathBuf,
     home: Option<&Path>,
     exists: impl Fn(&Path) -> bool,

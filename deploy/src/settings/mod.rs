@@ -10,7 +10,7 @@ mod file;
 mod home;
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::builder::OsStr;
 use magnetar_common::text::similar;
@@ -55,7 +55,12 @@ pub(crate) fn layered(
     let environment = |name: &str| environment(name).filter(|value| !value.is_empty());
     let path = flag_value(arguments, "--config").or_else(|| environment(&variable(role, "config")));
     let file = match path {
-        Some(path) => File::load(PathBuf::from(path))?,
+        Some(path) => {
+            let home = environment("HOME").map(PathBuf::from);
+            let path =
+                home::expand(path.into(), home.as_deref(), Path::exists).map_err(anyhow::Error::msg)?;
+            File::load(path)?
+        }
         None => File::default(),
     };
     let mut outcome = Ok(());
