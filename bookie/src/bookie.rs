@@ -279,7 +279,7 @@ impl Bookie {
             }
         };
         control.advance_phase(Phase::Serving);
-        let background = start_background(&config, &shards, &metadata, &env.clock, &identity, &control);
+        let background = start_background(&config, &shards, &metadata, &env, &identity, &control);
         let count = shards.all().len();
         let watch =
             |shard: &Shard| watch_disks(shard.clone(), count, env.clock.clone(), config.space_interval);
@@ -494,10 +494,11 @@ fn start_background(
     config: &Config,
     shards: &Shards,
     metadata: &SharedMetadata,
-    clock: &SharedClock,
+    env: &Environment,
     identity: &Identity,
     control: &Control,
 ) -> Background {
+    let clock = &env.clock;
     let mut background = Background::new();
     let count = shards.all().len() as u64;
     for (number, engine) in shards.all().iter().enumerate() {
@@ -523,8 +524,10 @@ fn start_background(
             Compactor { engine: engine.clone(), clock: clock.clone(), settings, freed, stop: stop.clone() };
         background.spawn(compactor.run());
         let bytes_per_second = config.scrub_bytes_per_second.div_ceil(count);
-        background
-            .spawn(Scrubber { engine: engine.clone(), clock: clock.clone(), bytes_per_second, stop }.run());
+        let start_percent = usize::try_from(env.random.below(100)).unwrap_or(0);
+        let scrubber =
+            Scrubber { engine: engine.clone(), clock: clock.clone(), bytes_per_second, start_percent, stop };
+        background.spawn(scrubber.run());
     }
     background
 }

@@ -36,6 +36,9 @@ pub(crate) struct Scrubber<T> {
     pub(crate) clock: SharedClock,
     /// Maximum number of bytes read per second. 0 disables the daily passes.
     pub(crate) bytes_per_second: u64,
+    /// The point in the list of logs at which each pass begins, below 100. It differs between starts, so that a bookie that
+    /// restarts before a pass ends does not verify the same logs every time.
+    pub(crate) start_percent: usize,
     pub(crate) stop: StopSignal,
 }
 
@@ -78,7 +81,9 @@ impl<T: Send + 'static> Scrubber<T> {
 
     async fn pass(&self) -> Result<(), FatalError> {
         let mut pace = RateLimit::new(self.clock.clone(), self.bytes_per_second);
-        for log in self.engine.log_ids() {
+        let logs = self.engine.log_ids();
+        let (older, newer) = logs.split_at(logs.len() * self.start_percent / 100);
+        for &log in newer.iter().chain(older) {
             self.verify(log, &mut pace).await?;
             if self.stop.requested() {
                 return Ok(());
