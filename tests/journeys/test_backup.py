@@ -277,6 +277,27 @@ class Backups(unittest.TestCase):
         self.assertEqual([user["name"] for user in on.admin("users list")], ["admin"])
         self.assertIn("another tenant", on.run("backup restore latest --namespace shop/eu --as public/copy"))
 
+    def test_a_topic_brings_the_rules_of_its_namespace_only_together_with_the_grants(self):
+        store = f"--object-store {self.enterContext(Stage()).folder}"
+        on = self.enterContext(Stage()).with_users(store)
+        rules = {}
+        for namespace in ("shop/eu", "public/default"):
+            on.admin(f"topics create {namespace}/t")
+            on.admin(f"namespaces grant-permission {namespace} --role clerk --actions consume")
+            rules[namespace] = on.admin(f"rules add {namespace} --role clerk --operation read --resource topic --name t --deny")["id"]
+        backup(on, "create")
+
+        new = self.standalone(store)
+        for namespace, rule in rules.items():
+            with self.subTest(namespace):
+                backup(new, f"restore latest --topic {namespace}/t")
+                for line in (f"namespaces permissions {namespace}", f"rules list {namespace}"):
+                    self.assertEqual(new.admin(line), on.admin(line))
+            on.admin(f"rules remove {namespace} {rule}")
+            on.admin(f"topics delete {namespace}/t")
+            backup(on, f"restore latest --topic {namespace}/t")
+            self.assertEqual(on.admin(f"rules list {namespace}"), [])
+
     def test_a_whole_restore_after_a_partial_one_brings_everything_and_a_part_comes_from_the_own_backup(self):
         store = f"--object-store {self.enterContext(Stage()).folder}"
         on = self.enterContext(Stage()).with_users(store)

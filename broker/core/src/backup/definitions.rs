@@ -360,7 +360,7 @@ impl Definitions {
                     continue;
                 }
                 (Kind::Namespace, Existing::ReplaceUnusedDefault) => {
-                    is_unused_default(service, key, &bytes).await?
+                    is_unused_default(service, key).await? && differs(service, key, &bytes).await?
                 }
                 (Kind::Cluster, _) | (_, Existing::Keep | Existing::ReplaceUnusedDefault) => false,
                 (Kind::Tenant, _) => is_initial_tenant(service, key).await?,
@@ -514,17 +514,20 @@ async fn is_initial_tenant(service: &BrokerService, key: &str) -> Result<bool, B
     Ok(tenant.is_some_and(|tenant| tenant.admin_roles.is_empty()))
 }
 
-/// Returns whether a key is that of the namespace with which every cluster starts, the namespace has no topics yet, and
-/// its record differs from `wanted`.
-async fn is_unused_default(service: &BrokerService, key: &str, wanted: &[u8]) -> Result<bool, BackupError> {
+/// Returns whether a key is that of the namespace with which every cluster starts, and the namespace has no topics yet.
+pub(super) async fn is_unused_default(service: &BrokerService, key: &str) -> Result<bool, BackupError> {
     let store = &service.store;
     let namespace = NamespaceName::default_namespace();
-    let parse = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).ok();
     Ok(key == layout::namespace(&namespace)
-        && service.metadata.get(key).await?.is_some_and(|found| parse(&found.bytes) != parse(wanted))
         && store.stored_topics(&namespace).await?.is_empty()
         && store.partitioned_topics(Domain::Persistent, &namespace).await?.is_empty()
         && store.scalable_topics(&namespace).await?.is_empty())
+}
+
+/// Returns whether a record exists and differs from `wanted`.
+async fn differs(service: &BrokerService, key: &str, wanted: &[u8]) -> Result<bool, BackupError> {
+    let parse = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).ok();
+    Ok(service.metadata.get(key).await?.is_some_and(|found| parse(&found.bytes) != parse(wanted)))
 }
 
 /// Returns whether an imported topic would conflict with another kind of topic of the same name.

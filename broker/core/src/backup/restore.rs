@@ -14,13 +14,16 @@ use magnetar_proto_base::ids::LedgerId;
 use serde_json::{Map, Value};
 
 use super::catalog::{Contents, Manifest, Problem, RESTORED, RestoreNotice, contents_name};
-use super::definitions::{Definitions, Existing, RETENTION, namespace_of_key, namespaces, restore_topic};
+use super::definitions::{
+    Definitions, Existing, RETENTION, is_unused_default, namespace_of_key, namespaces, restore_topic,
+};
 use super::error::BackupError;
 use super::hold;
 use super::job::{CONCURRENCY, Job, log_env};
 use super::moment::GroupOffsets;
 use super::peers::{PeerRequest, call_owner, groups_with};
 use super::selection::Selection;
+use crate::access::is_access_key;
 use crate::service::BrokerService;
 
 /// Maximum size of the offsets in one request, which stays below the limit of the admin API.
@@ -112,6 +115,11 @@ async fn restore_locked(job: &Job, id: &str, selection: &Selection) -> Result<Ma
         Selection::Topic { .. } => Existing::ReplaceUnusedDefault,
         _ => Existing::ReplaceNamespaces,
     };
+    if let Selection::Topic { to, .. } = selection
+        && keeps_own_access(service, to.namespace(), existing).await?
+    {
+        contents.definitions.records.retain(|key, _| !is_access_key(key));
+    }
     contents.definitions.write(service, existing, &restored).await?;
     if let Selection::Namespace { from, to } = selection
         && from.tenant() != to.tenant()
@@ -149,6 +157,17 @@ async fn restore_locked(job: &Job, id: &str, selection: &Selection) -> Result<Ma
     };
     manifest.problems.extend(problems.into_iter().flatten());
     Ok(manifest)
+}
+
+/// Returns whether a namespace keeps its current grants and rules when one topic is restored into it.
+async fn keeps_own_access(
+    service: &BrokerService,
+    namespace: &NamespaceName,
+    existing: Existing,
+) -> Result<bool, BackupError> {
+    let key = layout::namespace(namespace);
+    let is_replaced = existing == Existing::ReplaceUnusedDefault && is_unused_default(service, &key).await?;
+    Ok(!is_replaced && service.store.namespace(namespace).await?.is_some())
 }
 
 /// Returns whether the topic's namespace exists, and would delete messages that `retention` keeps.

@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 
 use super::catalog::Problem;
 use super::definitions::{Definitions, namespace_of_key, of_namespaces};
+use crate::access::is_access_key;
 use crate::access::users::is_user_key;
 use crate::namespace::internal_topics::is_internal;
 use crate::namespace::topic_list::is_system;
@@ -147,6 +148,11 @@ impl Selection {
                 .then(|| layout::namespace(target));
         }
         let prefixes: Vec<(String, String)> = match self {
+            // The namespace's record has its grants, which must not return without the rules that restrict them.
+            Selection::Topic { .. } if is_access_key(key) && !is_user_key(key) => {
+                let is_selected = source == target && namespace_of_key(key).as_ref() == Some(source);
+                return is_selected.then(|| key.to_owned());
+            }
             Selection::Topic { from, to } => {
                 let keys = [topic_policies_key, schemas_key, layout::partitioned_topic];
                 let mut prefixes = Vec::from_iter(keys.map(|key_of| (key_of(from), key_of(to))));
