@@ -342,6 +342,19 @@ class Backups(unittest.TestCase):
         self.assertEqual((partial.returncode, json.loads(partial.stdout)["topics"]), (3, 1))
         self.assertIn(complete, new.run("backup list"))
 
+    def test_incomplete_backups_displace_only_each_other(self):
+        folder = self.enterContext(Stage()).folder
+        old, new = (self.standalone(f"--object-store {folder}") for _ in range(2))
+        old.send("lost", ["lost"])
+        old.admin("topics unload lost")
+        damaged = backup(old, "create")["id"]
+        next(path for path in folder.glob("backups/ledgers/*/*") if b"lost" in path.read_bytes()).unlink()
+        complete = [backup(new, "create")["id"] for _ in range(3)]
+        self.assertEqual(new.attempt(f"backup restore {damaged}").returncode, 3)
+        incomplete = [json.loads(new.attempt("backup create --output json").stdout) for _ in range(3)]
+        self.assertTrue(all(manifest["problems"] for manifest in incomplete))
+        self.assertEqual(backup(new, "prune --keep 2")["deleted"], [complete[0], incomplete[0]["id"]])
+
     def test_a_restored_topic_gets_the_retention_that_it_had_left_and_a_schedule_makes_backups(self):
         store = f"--object-store {self.enterContext(Stage()).folder}"
         old, new = (self.standalone(store) for _ in range(2))

@@ -81,7 +81,7 @@ enum Verb {
         /// Interval between backups (s, m, h, d)
         #[arg(long, value_parser = interval, value_name = "TIME")]
         every: Option<Duration>,
-        /// Number of backups to keep [default: all]
+        /// Number of complete backups to keep [default: all]
         #[arg(long, value_name = "COUNT", requires = "every")]
         keep: Option<u32>,
         /// End the schedule
@@ -98,7 +98,7 @@ enum Verb {
     },
     /// Delete old backups, and the ledgers that no other backup needs
     Prune {
-        /// Number of the newest backups to keep, of the whole cluster and of each namespace [default: 1 with --keep-within]
+        /// Number of the newest complete backups to keep, of the whole cluster and of each namespace [default: 1 with --keep-within]
         #[arg(long, value_name = "COUNT", required_unless_present = "keep_within")]
         keep: Option<u32>,
         /// Also keep all backups that are younger than this (s, m, h, d)

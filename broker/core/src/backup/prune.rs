@@ -17,6 +17,7 @@ use super::job::{CONCURRENCY, Job};
 pub struct Keep {
     /// The only backup that is deleted, whatever its age.
     pub all_but: Option<String>,
+    /// Number of complete backups to keep. An incomplete one is kept until this many backups are newer.
     pub newest: usize,
     pub within: Duration,
     /// Whether to keep the backups that were restored, from which a cluster may still read.
@@ -94,15 +95,10 @@ async fn prune_locked(job: &Job, keep: Keep) -> Result<Pruned, BackupError> {
     for (at, backup) in backups.iter().enumerate() {
         let is_alike =
             |other: &&Manifest| (&other.instance, &other.namespace) == (&backup.instance, &backup.namespace);
-        let newer = Vec::from_iter(backups[at + 1..].iter().filter(is_alike));
-        // A backup that lacks topics does not take the place of the last complete one.
-        let is_last_complete = keep.newest > 0
-            && backup.problems.is_empty()
-            && newer.iter().all(|other| !other.problems.is_empty());
-        let is_old = keep.all_but.is_none()
-            && newer.len() >= keep.newest
-            && backup.started_ms <= since_ms
-            && !is_last_complete;
+        // A backup that lacks topics never takes the place of a complete one, but any backup takes its place.
+        let supersedes = |other: &&Manifest| other.problems.is_empty() || !backup.problems.is_empty();
+        let newer = backups[at + 1..].iter().filter(is_alike).filter(supersedes).count();
+        let is_old = keep.all_but.is_none() && newer >= keep.newest && backup.started_ms <= since_ms;
         if is_old && !(keep.restored && restored.contains(&backup.id)) {
             pruned.deleted.push(backup.id.clone());
             continue;
