@@ -133,6 +133,13 @@ class Serializers(Case):
             self.assertEqual(on.text(f"/schema-registry/public/new/{path}"), on.text(f"/schema-registry/public/old/{path}"))
         self.assertEqual(registry_of(on, "public/new").register_schema("next", Schema('"long"', "AVRO")), 5)
 
+    def test_a_config_without_a_level_leaves_the_level_inherited(self):
+        on, config = self.on, "/schema-registry/public/levels/config"
+        on.admin("namespaces create public/levels")
+        self.assertEqual(on.call("anyone", "PUT", f"{config}/orders", {"normalize": True})[0], 200)
+        registry_of(on, "public/levels").set_compatibility(level="FULL")
+        self.assertEqual(json.loads(on.text(f"{config}/orders?defaultToGlobal=true")), {"compatibilityLevel": "FULL"})
+
     def test_definitions_are_never_mixed_with_another_registry(self):
         on = self.on
 

@@ -70,8 +70,10 @@ impl Call<'_> {
                     return Err(Code::InvalidCompatibility
                         .because(format_args!("Magnetar does not have the setting {other:?}.")));
                 }
-                let level = if level.is_null() { Some(effective) } else { parse::<Level>(&level) };
-                let level = level.ok_or_else(|| {
+                if level.is_null() {
+                    return Ok(json!({ "compatibility": effective }));
+                }
+                let level = parse::<Level>(&level).ok_or_else(|| {
                     Code::InvalidCompatibility.because(
                         "Invalid compatibility level. Valid values are none, backward, forward, full, backward_transitive, \
                          forward_transitive, and full_transitive",
