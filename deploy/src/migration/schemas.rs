@@ -50,20 +50,23 @@ pub(crate) fn copy(source: &Rest, target: &Rest, namespace: &NamespaceName) -> R
     let base = format!("/schema-registry/{}/{}", encode(namespace.tenant()), encode(namespace.local()));
     let content = read(source)?;
     let subjects = BTreeSet::from_iter(content.versions.keys().map(|(subject, _)| encode(subject)));
-    for subject in &subjects {
-        target.put(format!("{base}/mode/{subject}?force=true"), json!({ "mode": "IMPORT" }))?;
-    }
-    let imported = import(target, &base, &content);
+    let modes = own_modes(target, &base, &subjects)?;
+    let mut imported = copy_subjects(source, target, &base, &subjects, &content);
     // Applications cannot register a schema while its subject is in import mode, so that ends after a failure too.
     for subject in &subjects {
-        Refused::tolerate(404, target.remove(format!("{base}/mode/{subject}")))?;
-    }
-    let problems = imported?;
-    for path in subjects.iter().map(|subject| format!("/config/{subject}")).chain(["/config".to_owned()]) {
-        if let Some(config) = Refused::tolerate(404, source.get::<Value>(&path))? {
-            target.put(format!("{base}{path}"), json!({ "compatibility": config["compatibilityLevel"] }))?;
+        let path = format!("{base}/mode/{subject}");
+        let reset = match modes.get(subject) {
+            Some(mode) => target.put(path, mode.clone()),
+            None => Refused::tolerate(404, target.remove(path)).map(drop),
+        };
+        if let Err(error) = reset
+            && imported.is_ok()
+        {
+            imported = Err(error.context(format!("cannot restore the mode of subject {subject}")));
         }
     }
+    let problems = imported?;
+    copy_level(source, target, &base, "/config")?;
     ensure!(
         problems.is_empty(),
         "{} of {} versions were not copied:\n{}",
@@ -78,6 +81,50 @@ pub(crate) fn copy(source: &Rest, target: &Rest, namespace: &NamespaceName) -> R
     );
     Ok(Report { notes: vec!["modes and permissions are not copied".into()], ..Report::default() }
         .concluded(&conclusion))
+}
+
+/// Returns the modes that the target's subjects have, except for import mode, which an interrupted copy leaves behind.
+fn own_modes(target: &Rest, base: &str, subjects: &BTreeSet<String>) -> Result<BTreeMap<String, Value>> {
+    // This mode hides those of the subjects, and refuses every import.
+    let of_registry: Value = target.get(&format!("{base}/mode"))?;
+    ensure!(
+        of_registry["mode"] != "READONLY_OVERRIDE",
+        "{base} is in mode READONLY_OVERRIDE; change that first"
+    );
+    let mut modes = BTreeMap::new();
+    for subject in subjects {
+        if let Some(own) = Refused::tolerate(404, target.get::<Value>(&format!("{base}/mode/{subject}")))?
+            && own["mode"] != "IMPORT"
+        {
+            modes.insert(subject.clone(), own);
+        }
+    }
+    Ok(modes)
+}
+
+/// Puts the subjects in import mode, and copies their versions and levels. Returns the reasons why versions were refused.
+fn copy_subjects(
+    source: &Rest,
+    target: &Rest,
+    base: &str,
+    subjects: &BTreeSet<String>,
+    content: &Content,
+) -> Result<Vec<String>> {
+    for subject in subjects {
+        target.put(format!("{base}/mode/{subject}?force=true"), json!({ "mode": "IMPORT" }))?;
+    }
+    let problems = import(target, base, content)?;
+    for subject in subjects {
+        copy_level(source, target, base, &format!("/config/{subject}"))?;
+    }
+    Ok(problems)
+}
+
+fn copy_level(source: &Rest, target: &Rest, base: &str, path: &str) -> Result<()> {
+    if let Some(config) = Refused::tolerate(404, source.get::<Value>(path))? {
+        target.put(format!("{base}{path}"), json!({ "compatibility": config["compatibilityLevel"] }))?;
+    }
+    Ok(())
 }
 
 /// Registers each version after those that it refers to. Returns the reasons why some were refused.

@@ -140,6 +140,21 @@ class Serializers(Case):
         registry_of(on, "public/levels").set_compatibility(level="FULL")
         self.assertEqual(json.loads(on.text(f"{config}/orders?defaultToGlobal=true")), {"compatibilityLevel": "FULL"})
 
+    def test_an_import_keeps_the_modes_of_the_target_and_ends_import_mode(self):
+        on, modes = self.on, "/schema-registry/public/target/mode"
+        on.admin("namespaces create public/source")
+        on.admin("namespaces create public/target")
+        source = registry_of(on, "public/source")
+        for subject, mode in (("frozen", "READONLY"), ("interrupted", "IMPORT")):
+            source.register_schema(subject, Schema('"int"', "AVRO"))
+            source.set_compatibility(subject, "NONE")
+            self.assertEqual(on.call("anyone", "PUT", f"{modes}/{subject}", {"mode": mode})[0], 200)
+        self.assertEqual(json.loads(on.text(modes)), {"mode": "READWRITE"})
+        on.run(f"migrate schemas --from {on.http}/schema-registry/public/source --namespace public/target")
+        self.assertEqual(registry_of(on, "public/target").get_compatibility("frozen"), "NONE")
+        self.assertEqual(on.open(f"{modes}/interrupted").status, 404)
+        self.assertEqual(json.load(on.open(f"{modes}/frozen")), {"mode": "READONLY"})
+
     def test_definitions_are_never_mixed_with_another_registry(self):
         on = self.on
 
