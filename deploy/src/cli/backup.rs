@@ -53,7 +53,7 @@ enum Verb {
         #[arg(long)]
         namespace: Option<String>,
     },
-    /// List the complete backups in a store
+    /// List the backups in a store, including those that lack topics
     List,
     /// Read a whole backup and check its checksums
     Verify {

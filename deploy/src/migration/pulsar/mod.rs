@@ -216,7 +216,8 @@ impl PulsarSource {
         if Refused::tolerate(404, self.target.rest.text(&self.namespace_path("")))?.is_some() {
             report
                 .notes
-                .push("the namespace exists here, and keeps its policies, except for its retention".into());
+                .push("the namespace exists here, and keeps its policies, except that `finish` replaces its retention, and \
+                 its message TTL, subscription expiry and inactivity policy if the source sets them".into());
         }
         if !self.can_redirect() {
             report
