@@ -24,7 +24,7 @@ class Cluster(unittest.TestCase):
     def setUp(self):
         self.on = on = self.enterContext(Stage())
         etcd = on.etcd()
-        on.bookie(etcd, "b0")
+        self.bookie = on.bookie(etcd, "b0")
         quorums = "--ensemble 1 --write-quorum 1 --ack-quorum 1"
         self.line = f"broker {etcd} --bind 127.0.0.1 --broker-port 0 --http-port 0 --rocketmq-port 0 --rocketmq-check-interval 4 --lease 3 {quorums}"
         self.brokers = [on.serve(self.line) for _ in range(3)]
@@ -52,6 +52,24 @@ class Cluster(unittest.TestCase):
             client.request(35, producerGroup="p")
         self.on.admin("namespaces unload public/default")
         self.assertEqual((second.lock("t", "bob"), third.lock("t", "ada"), first.bodies("t")), (False, True, ["x"] * 3))
+
+    def test_a_repeated_commit_is_not_confirmed_before_the_offset_is_durable(self):
+        for offset in range(3):
+            self.clients[0].send("t", "x")
+            self.clients[0].commit("t", offset)
+        commits = []
+        with ThreadPoolExecutor() as pool:
+            self.bookie.send_signal(signal.SIGSTOP)
+            try:
+                for client in self.clients[:2]:
+                    commits.append(pool.submit(client.commit, "t", 3))
+                    with self.assertRaises(TimeoutError, msg=f"commit {len(commits)} was confirmed"):
+                        commits[-1].result(timeout=0.5)
+            finally:
+                self.bookie.send_signal(signal.SIGCONT)
+        for commit in commits:
+            commit.result()
+        self.assertEqual(self.clients[2].offset("t"), 3)
 
     def test_the_producers_of_all_brokers_take_turns_at_check_backs(self):
         waiting = [client for client in self.clients if not client.check_backs()]

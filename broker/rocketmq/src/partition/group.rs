@@ -93,9 +93,13 @@ impl Progress {
     }
 
     /// Returns the offset to store.
-    fn take_due(&mut self) -> Option<u64> {
-        let is_dirty = std::mem::take(&mut self.is_dirty);
-        self.committed.filter(|_| is_dirty)
+    fn due(&self) -> Option<u64> {
+        self.committed.filter(|_| self.is_dirty)
+    }
+
+    /// Records that an offset is durable. It stays due until then, so that a repeated commit waits for it too.
+    fn confirm(&mut self, offset: u64) {
+        self.is_dirty &= self.committed != Some(offset);
     }
 }
 
@@ -236,12 +240,12 @@ impl Group {
                 // The group's own acknowledgements move the subscription, and no consumer keeps an offset.
                 progress.moved_to = None;
             }
-            progress.take_due()
+            progress.due()
         };
         let Some(offset) = due else { return Ok(()) };
-        let moved = self.move_subscription(rocket, partition, offset, true).await;
-        self.progress.lock().is_dirty |= moved.is_err();
-        moved
+        self.move_subscription(rocket, partition, offset, true).await?;
+        self.progress.lock().confirm(offset);
+        Ok(())
     }
 
     /// The caller holds `storing`.
@@ -458,8 +462,20 @@ mod tests {
         progress.commit(12);
         assert!(progress.compare(Some(3)), "an operator has reset the subscription");
         progress.commit(14);
-        assert_eq!((progress.take_due(), progress.moved_to.take()), (None, Some(3)));
+        assert_eq!((progress.due(), progress.moved_to.take()), (None, Some(3)));
         progress.commit(4);
-        assert_eq!((progress.take_due(), progress.take_due()), (Some(4), None));
+        assert_eq!(progress.due(), Some(4));
+    }
+
+    #[test]
+    fn the_last_commit_is_due_until_it_is_durable() {
+        let mut progress = Progress::default();
+        progress.commit(4);
+        progress.commit(5);
+        progress.confirm(4);
+        assert_eq!(progress.due(), Some(5));
+        progress.confirm(5);
+        progress.commit(5);
+        assert_eq!(progress.due(), None);
     }
 }
