@@ -260,6 +260,20 @@ class Features(unittest.TestCase):
         on.text("/admin/v2/persistent/public/default/t/maxMessageSize", 1_000)
         self.assertEqual(self.refusal(lambda: client.send("t", "x" * 5_000, TIMER_DELAY_SEC=60)).code, 13)
 
+    def test_a_held_message_is_refused_if_its_topic_requires_a_schema_or_encryption(self):
+        on, client = self.start()
+        client.create("t")
+        on.text("/admin/v2/schemas/public/default/t/schema", {"type": "STRING", "schema": "", "properties": {}})
+        for policy in ("schemaValidationEnforced", "encryptionRequired"):
+            on.text(f"/admin/v2/namespaces/public/default/{policy}", True)
+            with self.subTest(policy):
+                self.assertIn(policy, self.refusal(lambda: client.send("t", "plain")).remark)
+                self.assertIn(policy, self.refusal(lambda: client.send("t", "delayed", TIMER_DELAY_SEC=60)).remark)
+                self.assertIn(policy, self.refusal(lambda: client.send_half("t", "half")).remark)
+            on.text(f"/admin/v2/namespaces/public/default/{policy}", False)
+        client.decide(client.send_half("t", "allowed"), True)
+        self.assertEqual(client.bodies("t"), ["allowed"])
+
     def test_retries_and_dead_letters_arrive_in_topics_that_a_pulsar_consumer_has_created(self):
         on, client = self.start()
         client.create("t")

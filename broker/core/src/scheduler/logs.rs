@@ -137,6 +137,11 @@ pub async fn hold<H: Host>(
     if let Some(bytes_max) = policies.message_bytes_max.filter(|max| entry.len() > *max) {
         return Err(ClientError::TooLarge { bytes: entry.len(), bytes_max }.into());
     }
+    if metadata.encryption_keys.is_empty() {
+        service.check_plaintext_allowed(target).await?;
+    }
+    // Messages are released by a producer without a schema.
+    service.producer_schema(target, None).await?;
     // A topic looks unused while its messages are held, and they would be dropped with it.
     if policies.inactive.is_some() && incarnation.is_some() {
         let keep = |own: &mut Map<String, Value>| own.extend([never_inactive()]);
