@@ -18,10 +18,10 @@ pub(super) struct Args {
     #[arg(long, value_name = "PORT")]
     rocketmq_tls_port: Option<u16>,
     /// Address that routes give to RocketMQ's clients, such as a load balancer's [default: the advertised host and --rocketmq-port]
-    #[arg(long, value_name = "HOST[:PORT]", requires = "rocketmq_port")]
+    #[arg(long, value_name = "HOST[:PORT]")]
     rocketmq_advertise: Option<HostPort>,
     /// Address that routes give to RocketMQ's clients with TLS [default: the advertised host and --rocketmq-tls-port]
-    #[arg(long, value_name = "HOST[:PORT]", requires = "rocketmq_tls_port")]
+    #[arg(long, value_name = "HOST[:PORT]")]
     rocketmq_tls_advertise: Option<HostPort>,
     /// File of access keys for signed requests, with lines of `KEY SECRET ROLE [TENANT/NAMESPACE]`; requires authentication
     #[arg(long, value_name = "FILE")]
@@ -43,6 +43,15 @@ impl Args {
     }
 
     pub(super) fn checked(self, has_tls: bool, has_authentication: bool) -> Result<RocketMqSettings> {
+        // Clap's `requires` does not see a port from the environment, the configuration file or --all-protocols.
+        ensure!(
+            self.rocketmq_port.is_some() || self.rocketmq_advertise.is_none(),
+            "--rocketmq-advertise needs --rocketmq-port"
+        );
+        ensure!(
+            self.rocketmq_tls_port.is_some() || self.rocketmq_tls_advertise.is_none(),
+            "--rocketmq-tls-advertise needs --rocketmq-tls-port"
+        );
         ensure!(
             has_tls || self.rocketmq_tls_port.is_none(),
             "--rocketmq-tls-port needs --tls-cert and --tls-key"

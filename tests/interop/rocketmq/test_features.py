@@ -274,6 +274,18 @@ class Features(unittest.TestCase):
         client.decide(client.send_half("t", "allowed"), True)
         self.assertEqual(client.bodies("t"), ["allowed"])
 
+    def test_an_advertised_address_needs_a_port_from_any_source(self):
+        line = "standalone --bind 127.0.0.1 --broker-port 0 --http-port 0"
+        for flags, variables in (("", {"MAGNETAR_STANDALONE_ROCKETMQ_PORT": "0"}), ("--config port.toml", {})):
+            with self.subTest(flags=flags), Stage() as on:
+                (on.folder / "port.toml").write_text("[standalone]\nrocketmq-port = 0\n")
+                address = f"127.0.0.1:{on.closed_port()}"
+                process = on.serve(f"{line} {flags} --rocketmq-advertise {address}", **variables)
+                self.assertIn("rocketmq", process.told)
+        with Stage() as on:
+            for flag in ("--rocketmq", "--rocketmq-tls"):
+                self.assertIn(f"{flag}-port", on.attempt(f"{line} {flag}-advertise 127.0.0.1").stderr)
+
     def test_retries_and_dead_letters_arrive_in_topics_that_a_pulsar_consumer_has_created(self):
         on, client = self.start()
         client.create("t")
