@@ -104,6 +104,9 @@ impl Publishing {
 
     fn join(&mut self, producer: Producer) -> ProducerReady {
         let answer = self.ready(&producer);
+        if let Some(deduplication) = &mut self.deduplication {
+            deduplication.sequences.connect(&producer.name);
+        }
         self.producers.join(producer);
         answer
     }

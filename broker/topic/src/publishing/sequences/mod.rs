@@ -23,7 +23,7 @@ use crate::request::Name;
 /// producer is forgotten first. If it returns and resends messages, they are stored twice.
 const PRODUCERS_MAX: usize = 10_000;
 
-/// Idle time after which a disconnected producer is forgotten
+/// Time without a connection after which a producer is forgotten
 /// (`brokerDeduplicationProducerInactivityTimeoutMinutes`).
 const FORGET_AFTER_MS: u64 = 6 * 60 * 60 * 1_000;
 
@@ -54,6 +54,8 @@ struct Sender {
     stored: Progress,
     in_flight: usize,
     active_ms: u64,
+    /// The time at which an eviction first found the sender disconnected, since it last connected or sent.
+    idle_since_ms: Option<u64>,
 }
 
 /// The producer name, sequence id and client properties of the SEND command that carries an entry.
@@ -99,6 +101,14 @@ impl Sequences {
         sender.pushed.record(entry);
         sender.in_flight += 1;
         sender.active_ms = now_ms;
+        sender.idle_since_ms = None;
+    }
+
+    /// Records that a producer has connected, which ends its idle time.
+    pub(super) fn connect(&mut self, producer: &str) {
+        if let Some(sender) = self.senders.get_mut(producer) {
+            sender.idle_since_ms = None;
+        }
     }
 
     /// Records that the sender's oldest in-flight entry is durable.
@@ -187,7 +197,8 @@ impl Sequences {
             }
         }
         let senders = progress.into_iter().map(|(name, stored)| {
-            (Name::from(name), Sender { pushed: stored.clone(), stored, in_flight: 0, active_ms: now_ms })
+            let sender = Sender { pushed: stored.clone(), stored, active_ms: now_ms, ..Sender::default() };
+            (Name::from(name), sender)
         });
         (Sequences { senders: senders.collect() }, is_unversioned)
     }
@@ -218,23 +229,26 @@ impl Sequences {
         self.senders.values().any(|sender| sender.pushed.is_cluster())
     }
 
-    /// Evicts disconnected producers that have been idle for too long, and then the longest idle ones beyond
+    /// Evicts producers that have been disconnected for too long, and then the longest idle ones beyond
     /// the limit.
     pub(super) fn evict_idle(&mut self, now_ms: u64, is_connected: impl Fn(&Name) -> bool) {
         let is_idle = |name: &Name, sender: &Sender| sender.in_flight == 0 && !is_connected(name);
         self.senders.retain(|name, sender| {
+            if !is_idle(name, sender) {
+                return true;
+            }
+            let idle_since_ms = *sender.idle_since_ms.get_or_insert(now_ms);
             // A link can be down for days, and then resends the entries whose receipts it has missed.
-            now_ms.saturating_sub(sender.active_ms) < FORGET_AFTER_MS
-                || !is_idle(name, sender)
-                || sender.pushed.is_cluster()
+            now_ms.saturating_sub(idle_since_ms) < FORGET_AFTER_MS || sender.pushed.is_cluster()
         });
         let Some(excess) = self.senders.len().checked_sub(PRODUCERS_MAX).filter(|excess| *excess > 0) else {
             return;
         };
         let silent = self.senders.iter().filter(|(name, sender)| is_idle(name, sender));
-        let mut silent: Vec<_> = silent.map(|(name, sender)| (sender.active_ms, name.clone())).collect();
+        let mut silent: Vec<_> =
+            silent.map(|(name, sender)| (sender.idle_since_ms, sender.active_ms, name.clone())).collect();
         silent.sort();
-        for (_, name) in silent.into_iter().take(excess) {
+        for (_, _, name) in silent.into_iter().take(excess) {
             self.senders.remove(&name);
         }
     }

@@ -413,6 +413,20 @@ fn silent_producers_are_forgotten_but_not_those_that_are_connected() {
 }
 
 #[test]
+fn a_quiet_producer_is_remembered_while_it_reconnects() {
+    let mut table = Sequences::default();
+    let entry = single("p", 1, 1).entry;
+    table.replay(&entry, &summarize_entry(&entry).unwrap(), 0);
+    for now_ms in [2 * FORGET_AFTER_MS, 4 * FORGET_AFTER_MS] {
+        table.connect("p");
+        table.evict_idle(now_ms, |_| false);
+        assert!(table.stored("p").is_some());
+    }
+    table.evict_idle(5 * FORGET_AFTER_MS, |_| false);
+    assert!(table.stored("p").is_none());
+}
+
+#[test]
 fn batches_that_delayed_messages_overtook_are_stored_once_also_after_a_crash() {
     let delayed = |id| sent(MessageMetadata { deliver_at_time: Some(1), ..metadata("p", id, 2) }, b"");
     for numbering in [Numbering::First, Numbering::Last] {
