@@ -286,6 +286,13 @@ class Features(unittest.TestCase):
             for flag in ("--rocketmq", "--rocketmq-tls"):
                 self.assertIn(f"{flag}-port", on.attempt(f"{line} {flag}-advertise 127.0.0.1").stderr)
 
+    def test_the_refused_migration_to_a_scalable_topic_names_rocketmq(self):
+        on, client = self.start()
+        client.create("t")
+        client.send("t", "x")
+        answer = on.open("/admin/v2/scalable/public/default/t/migrate", {})
+        self.assertIn("RocketMQ clients have used it", answer.read().decode())
+
     def test_retries_and_dead_letters_arrive_in_topics_that_a_pulsar_consumer_has_created(self):
         on, client = self.start()
         client.create("t")

@@ -68,7 +68,8 @@ pub(super) async fn migrate(
     let stats: Vec<Stats> = order_all(service, layout.names(topic), &Order::Stats).await?;
     if stats.iter().any(|stats| stats.kafka.is_some()) {
         return Err(StoreError::Invalid(format!(
-            "cannot migrate {regular}: Kafka clients use it, and they do not support scalable topics"
+            "cannot migrate {regular}: Kafka or RocketMQ clients have used it, and they do not support \
+             scalable topics"
         ))
         .into());
     }
