@@ -231,7 +231,9 @@ impl IndexReader {
         let name = Arc::<str>::from(subscription);
         let target = start.clone();
         let way = topic.run_sync(move |topic| Ok(topic.subscriptions.way_to(&name, &target, &topic.base)));
-        let goes_back = match way.await? {
+        let way = way.await?;
+        let is_in_place = matches!(way, Some(Way::Nowhere));
+        let goes_back = match way {
             None => {
                 topic.create_subscription(subscription, start.clone(), BTreeMap::new()).await?;
                 false
@@ -263,6 +265,10 @@ impl IndexReader {
             StartPosition::At { position, ack_set } if !goes_back && !ack_set.is_empty() => {
                 let entries = vec![Acked { position, remaining: ack_set, batch_size }];
                 topic.acknowledge_for(subscription, Acks { cumulative: false, entries }).await
+            }
+            // An earlier call may have moved the cursor in memory, and then failed or been cancelled.
+            _ if is_in_place => {
+                topic.acknowledge_for(subscription, Acks { cumulative: false, entries: Vec::new() }).await
             }
             _ => Ok(()),
         }
