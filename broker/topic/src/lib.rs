@@ -123,6 +123,15 @@ impl SubscriptionFilters {
     }
 }
 
+/// The subscription whose backlog is the content of a durable AMQP queue.
+pub const AMQP_SUBSCRIPTION: &str = "amqp";
+
+/// Returns whether subscription expiry applies to this cursor. A replicator's subscription lasts as long as the
+/// replication, and an AMQP queue's as long as the queue.
+pub fn may_expire(name: &str) -> bool {
+    !is_internal_cursor(name) && !replication::is_replicator(name) && name != AMQP_SUBSCRIPTION
+}
+
 /// Returns whether the name belongs to an internal cursor (compaction, deduplication or transactions) and not to a
 /// subscription.
 pub fn is_internal_cursor(name: &str) -> bool {

@@ -7,7 +7,7 @@ use magnetar_broker_log::cursor::{Cursor, CursorError, StoredCursor};
 use magnetar_broker_log::managed_ledger::{MarkDelete, MlError, Retention, StoredLedgers};
 use magnetar_broker_topic::policies::{Keeps, QuotaAction, TopicPolicies};
 use magnetar_broker_topic::replication::{self, is_replicator};
-use magnetar_broker_topic::{COMPACTION_CURSOR, CompactionSummary, is_internal_cursor};
+use magnetar_broker_topic::{COMPACTION_CURSOR, CompactionSummary, is_internal_cursor, may_expire};
 use magnetar_common::metadata::{SharedMetadata, Value};
 
 use super::figures::{Due, Figures, SubscriptionFigures};
@@ -41,8 +41,7 @@ impl StoredTopic {
     ) -> Result<StoredTopic, RecordError> {
         let ledgers = StoredLedgers::read(metadata, name, &record.bytes).await?;
         let state = |cursor: &StoredCursor| Ok((cursor.name.clone(), cursor.state(ledgers.list())?));
-        let subscriptions =
-            cursors.iter().filter(|cursor| !is_internal_cursor(&cursor.name) && !is_replicator(&cursor.name));
+        let subscriptions = cursors.iter().filter(|cursor| may_expire(&cursor.name));
         let replicated_to = cursors.iter().filter_map(|cursor| {
             let cluster = cursor.name.strip_prefix(replication::PREFIX)?;
             cursor.properties().contains_key(replication::OWN_PROPERTY).then(|| cluster.to_owned())

@@ -281,9 +281,9 @@ impl Subscription {
     }
 
     /// Returns the time since which the subscription has had no consumer, in ms since 1970. Returns `None` if
-    /// it has a consumer, is not durable, or is a replicator's, which never expires.
+    /// it has a consumer, is not durable, or never expires.
     pub(super) fn unused_since_ms(&self) -> Option<u64> {
-        let is_unused = !self.is_used() && !crate::replication::is_replicator(&self.name);
+        let is_unused = !self.is_used() && crate::may_expire(&self.name);
         self.durability.as_ref().filter(|_| is_unused).map(Durability::last_active_ms)
     }
 

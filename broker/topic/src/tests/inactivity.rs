@@ -112,6 +112,20 @@ async fn a_subscription_expires_after_its_last_consumer_wherever_its_topic_was_m
 }
 
 #[tokio::test]
+async fn the_subscription_of_an_amqp_queue_does_not_expire_after_a_reload() {
+    let world = expiring_world().await;
+    let topic = world.topic().await;
+    for name in [AMQP_SUBSCRIPTION, "unused"] {
+        topic.create_subscription(name, StartPosition::Earliest, Default::default()).await.unwrap();
+    }
+    let topic = world.reload(&topic).await;
+    assert_eq!(settled_subscriptions(&topic).await.len(), 2);
+    world.clock.advance(MINUTE * 2);
+    until("a subscription expires", || async { topic.subscriptions().await.unwrap().len() < 2 }).await;
+    assert_eq!(settled_subscriptions(&topic).await, [AMQP_SUBSCRIPTION]);
+}
+
+#[tokio::test]
 async fn a_consumer_that_comes_back_in_time_has_its_subscription() {
     let world = World::start().await;
     let topic = world.topic().await;
