@@ -102,6 +102,23 @@ class Features(Case):
         with self.refused(406, "partitioned"):
             ch.queue_declare("wide", durable=True)
 
+    def test_a_deleted_queue_leaves_its_topic_to_a_kafka_group_with_a_backlog(self):
+        on, ch = self.start("--kafka-port 0")
+        group = rdkafka.Consumer({"bootstrap.servers": on.process.told["kafka"], "group.id": "g"})
+        self.addCleanup(group.close)
+        for queue, offset in (("finished", 2), ("behind", 1)):
+            ch.queue_declare(queue, durable=True)
+            self.send(ch, queue, ["first", "second"])
+            self.assertEqual(group.get_watermark_offsets(rdkafka.TopicPartition(queue, 0), SOON), (0, 2))
+            group.commit(offsets=[rdkafka.TopicPartition(queue, 0, offset)], asynchronous=False)
+            ch.queue_purge(queue)
+            on.admin(f"topics unload {queue}")
+            ch.queue_delete(queue, if_unused=True, if_empty=True)
+        self.assertEqual(api(on, "GET", "queues"), [])
+        self.assertEqual(json.loads(on.text("/admin/v2/persistent/public/default")), ["persistent://public/default/behind"])
+        group.assign([rdkafka.TopicPartition("behind", 0)])
+        self.assertEqual(group.poll(SOON).value(), b"second")
+
     def test_a_delayed_message_comes_after_later_ones(self):
         _, ch = self.start()
         ch.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})

@@ -14,6 +14,7 @@ use super::TopicParts;
 use crate::base::Base;
 use crate::error::TopicError;
 use crate::event::Event;
+use crate::handle::Handle;
 use crate::policies::Keeps;
 
 /// Time for which an answer counts. A group may commit its first offset, or move back, at any time.
@@ -131,6 +132,28 @@ impl Base {
         }
         groups.next_question = now + groups.backoff.after_failure();
         self.due.trim = true;
+    }
+}
+
+impl Handle {
+    /// Returns whether a group has committed an offset before the last stored message, whatever the retention policy.
+    /// Only an indexed topic can have groups, so no other topic asks the coordinators.
+    pub async fn has_group_backlog(&self) -> Result<bool, TopicError> {
+        let question = self.run_sync(|topic| {
+            let base = &topic.base;
+            let (Some(index), Some(offsets)) = (&base.index, &base.env.group_offsets) else {
+                return Ok(None);
+            };
+            let (start, end) = index.range_of_messages();
+            Ok((start < end).then(|| (offsets.slowest(&base.name), end)))
+        });
+        let Some((request, end)) = question.await? else { return Ok(false) };
+        match request.await {
+            Ok(slowest) => Ok(slowest.is_some_and(|offset| offset < end)),
+            Err(error) => {
+                Err(TopicError::NotReady(format!("the offsets of the topic's groups are unknown: {error}")))
+            }
+        }
     }
 }
 

@@ -29,6 +29,9 @@ const INLINE_DECODING_BYTES: usize = 512 << 10;
 const POLICIES_TIMEOUT: Duration = Duration::from_secs(1);
 const POLICIES_RETRY_DELAY: Duration = Duration::from_secs(10);
 
+/// Maximum time that the deletion of a queue waits for the offsets of Kafka groups.
+const GROUPS_TIMEOUT: Duration = Duration::from_secs(2);
+
 pub(super) struct Log {
     pub(super) topic: Handle,
     pub(super) writer: Writer,
@@ -102,13 +105,27 @@ impl Log {
         }
     }
 
-    /// Deletes the queue's messages. The topic stays if it is older than the queue, or if others subscribe to it.
+    /// Returns whether a Kafka group may have unread messages in the topic.
+    async fn is_needed_by_groups(&mut self, amqp: &Amqp, queue: &Queue) -> Result<bool, TopicError> {
+        let request = Box::pin(self.topic.has_group_backlog());
+        // A stream's topic is not kept in doubt, because a new stream of the same name would have the old messages.
+        if queue.settings.kind == QueueKind::Stream {
+            return request.await;
+        }
+        if let Some(Ok(has_backlog)) = amqp.within(GROUPS_TIMEOUT, request).await {
+            return Ok(has_backlog);
+        }
+        tracing::warn!(topic = %queue.topic, "could not read the offsets of Kafka groups; deleting the AMQP queue but keeping its topic");
+        Ok(true)
+    }
+
+    /// Deletes the queue's messages. The topic stays if it is older than the queue, or if others still read it.
     pub(super) async fn delete(&mut self, amqp: &Amqp, queue: &Queue) -> Result<(), ClientError> {
         if self.memory.is_some() {
             return Ok(());
         }
         let is_shared = self.topic.subscriptions().await?.iter().any(|name| name != SUBSCRIPTION);
-        if queue.record.home == Home::Topic && !is_shared {
+        if queue.record.home == Home::Topic && !is_shared && !self.is_needed_by_groups(amqp, queue).await? {
             return Ok(amqp.service.delete_topic(&queue.topic, true).await?);
         }
         if queue.record.home == Home::AdoptedTopic && queue.settings.kind == QueueKind::Stream {
