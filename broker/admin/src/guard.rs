@@ -72,8 +72,10 @@ async fn authorize_and_run(
         head.extensions.insert(admitted.clone());
     }
     // A person who publishes from the console is audited, unlike an application.
+    let is_from_console = head.headers.contains_key(cross_site::SCRIPT_HEADER);
     let is_routine = match requirement {
-        Requirement::Publish => !head.headers.contains_key(cross_site::SCRIPT_HEADER),
+        Requirement::Publish => !is_from_console,
+        Requirement::Login if publishes_to_exchange(&head) => !is_from_console,
         Requirement::Schema(operation) => operation == Operation::Read,
         // Such a route checks the permission itself. A path without a route changes nothing.
         Requirement::Login => route.is_empty(),
@@ -103,6 +105,12 @@ async fn authorize_and_run(
         response
     };
     Ok(streaming::end_with_session(response, session, permit))
+}
+
+/// Returns whether the request publishes through RabbitMQ's management API, which audits its other changes itself.
+fn publishes_to_exchange(head: &Parts) -> bool {
+    let path = head.uri.path();
+    head.method == Method::POST && path.starts_with("/api/exchanges/") && path.ends_with("/publish")
 }
 
 /// A request extension that lasts as long as the request's connection. It keeps the latest session, so that an idle

@@ -67,6 +67,18 @@ class Administration(Case):
         for change in ("PUT users ann", "DELETE permissions sales ann", "PUT policies sales p", "DELETE connections"):
             self.assertRegex(log, f"audit.*owner.*{change}")
 
+    def test_a_message_from_the_console_is_audited_unlike_one_from_an_application(self):
+        on = self.on
+        message = {"routing_key": self.queue(self.channel()), "payload": "confidential"}
+        self.assertEqual(on.call("owner", "POST", "/api/exchanges/%2F/amq.direct/publish", message)[0], 200)
+        path = "/api/exchanges/%2F/amq.default/publish"
+        response = on.open(path, message, headers=on.login_of("owner") | {"x-requested-with": "console"})
+        self.assertEqual(json.load(response), {"routed": True})
+        log = on.folder / "log"
+        wait_for(lambda: path in log.read_text())
+        self.assertRegex(log.read_text(), f"audit.*owner.*POST {path}.*outcome=200")
+        self.assertNotRegex(log.read_text(), "amq.direct/publish|confidential")
+
     def test_a_user_that_is_deleted_with_its_home_leaves_no_permission_to_a_namesake(self):
         on = self.on
         on.admin("tenants create branch --allowed-clusters standalone")
