@@ -77,9 +77,7 @@ async fn authorize_and_run(
         Requirement::Publish => !is_from_console,
         Requirement::Login if publishes_to_exchange(&head) => !is_from_console,
         Requirement::Schema(operation) => operation == Operation::Read,
-        // Such a route checks the permission itself. A path without a route changes nothing.
-        Requirement::Login => route.is_empty(),
-        other => matches!(other, Requirement::Lookup | Requirement::Broker),
+        other => matches!(other, Requirement::Login | Requirement::Lookup | Requirement::Broker),
     };
     let permit = admitted.as_ref().map(|admitted| &admitted.permit);
     let payer = match permit.and_then(Permit::produced_topic).filter(|_| requirement == Requirement::Publish)

@@ -27,7 +27,7 @@ use serde_json::json;
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Body, InPath, JsonBody, Last, Params, Subscription, Topic};
-use super::routes::Requirement::{Login, Lookup, Superuser};
+use super::routes::Requirement::{AnyAdmin, Login, Lookup, Superuser};
 use super::routes::{for_brokers, get, post, undescribed};
 use super::survey::Alert;
 use super::{Routes, Service};
@@ -55,7 +55,7 @@ pub(super) fn routes() -> Routes {
         .route("/coordinatorStats", get(Superuser, coordinator_stats).query(&["coordinatorId"]))
         .route("/slowTransactions/{age_ms}", get(Login, slow).query(&["coordinatorId"]))
         .route("/transactionMetadata/{coordinator}/{number}", get(Login, describe))
-        .route("/abortTransaction/{coordinator}/{number}", post(Login, abort))
+        .route("/abortTransaction/{coordinator}/{number}", post(AnyAdmin, abort))
         .route("/transactionCoordinator/replicas", post(Superuser, scale))
         .route("/transactionBufferStats/{tenant}/{namespace}/{topic}", get(Lookup, topic_stats))
         .route(
