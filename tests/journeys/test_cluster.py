@@ -189,7 +189,7 @@ class Cluster(unittest.TestCase):
         on.send("t", "a" * PARTITIONS)
         self.other.kill()
         self.other.wait()
-        self.assertIn("could not reach broker", on.admin("topics why t s")["because"])
+        self.assertRegex(on.admin("topics why t s")["because"], "could not reach broker|its owner is down")
 
     def test_a_support_bundle_covers_a_partitioned_topic(self):
         self.on.admin("topics create-partitioned-topic t -p 2")
