@@ -110,6 +110,7 @@ pub struct Bookie {
     grpc_addr: Option<SocketAddr>,
     pub(crate) shards: Shards,
     control: Arc<Control>,
+    surplus_check: gc::SurplusCheck,
     components: Option<Components>,
 }
 
@@ -279,7 +280,9 @@ impl Bookie {
             }
         };
         control.advance_phase(Phase::Serving);
-        let background = start_background(&config, &shards, &metadata, &env, &identity, &control);
+        let surplus_check = gc::SurplusCheck::default();
+        let background =
+            start_background(&config, &shards, &metadata, &env, &identity, &control, &surplus_check);
         let count = shards.all().len();
         let watch =
             |shard: &Shard| watch_disks(shard.clone(), count, env.clock.clone(), config.space_interval);
@@ -291,7 +294,16 @@ impl Bookie {
             "bookie is serving requests"
         );
         let components = Some(Components { server, registration, background, disks, ports, _locks: locks });
-        Ok(Bookie { id: identity.bookie, local_addr, http_addr, grpc_addr, shards, control, components })
+        Ok(Bookie {
+            id: identity.bookie,
+            local_addr,
+            http_addr,
+            grpc_addr,
+            shards,
+            control,
+            surplus_check,
+            components,
+        })
     }
 
     /// Returns the bookie id, which identifies this bookie in ledger metadata.
@@ -335,6 +347,16 @@ impl Bookie {
     /// Only the first call has an effect.
     pub fn add_metrics(&self, source: impl Fn() -> String + Send + Sync + 'static) {
         self.control.add_metrics(Box::new(source));
+    }
+
+    /// Makes garbage collection keep a ledger that lists only other bookies, unless `is_surplus` returns true for it.
+    /// Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn set_surplus_check(
+        &self,
+        is_surplus: impl Fn(LedgerId) -> BoxFuture<'static, bool> + Send + Sync + 'static,
+    ) {
+        let _ = self.surplus_check.set(Box::new(is_surplus));
     }
 
     /// Waits until the bookie fails permanently, which happens when a journal write, a journal sync or a
@@ -497,6 +519,7 @@ fn start_background(
     env: &Environment,
     identity: &Identity,
     control: &Control,
+    surplus_check: &gc::SurplusCheck,
 ) -> Background {
     let clock = &env.clock;
     let mut background = Background::new();
@@ -511,6 +534,7 @@ fn start_background(
             settings: gc::Settings { interval: config.gc_interval, grace: config.gc_grace },
             freed: freed.clone(),
             sweep_request: control.gc(number),
+            surplus_check: surplus_check.clone(),
             stop: background.stop(),
         };
         background.spawn(collector.run());

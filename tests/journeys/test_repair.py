@@ -1,10 +1,13 @@
 """A bookie loses a disk, a file or bytes. The cluster reports that, restores the replicas, and takes a new disk."""
 
+import json
 import shutil
 import socket
 import struct
 import threading
 import unittest
+import urllib.request
+from base64 import b64encode
 
 from stage import SOON, Stage, metric, scrape, wait_for
 
@@ -13,14 +16,27 @@ DISKS = ("one", "two")
 
 
 class Repair(unittest.TestCase):
-    def start(self, bookies=3, flags=lambda number: ""):
+    def start(self, bookies=3, flags=lambda number: "", quorums=""):
         self.on = on = self.enterContext(Stage())
         self.etcd, self.flags, self.bookies, self.sent = on.etcd(), flags, {}, []
         for number in range(bookies):
             self.start_bookie(number)
-        on.broker(f"broker {self.etcd} --lease 20")
+        on.broker(f"broker {self.etcd} --lease 20 {quorums}")
         on.admin("topics create-subscription t -s s")
         return on
+
+    def start_with_ledgers(self, count, replicas=1, flags=lambda number: ""):
+        """Starts one bookie for each replica, and stores closed ledgers of one message each."""
+        on = self.start(replicas, flags, f"--ensemble {replicas} --write-quorum {replicas} --ack-quorum {replicas}")
+        for _ in range(count):
+            on.send("t", [bytes(10_000)])
+            on.admin("topics unload t")
+        return on
+
+    def call_etcd(self, method, **request):
+        url = f"{self.etcd.removeprefix('--metadata etcd:')}/v3/kv/{method}"
+        with urllib.request.urlopen(url, json.dumps(request).encode(), SOON) as response:
+            return json.load(response)
 
     def start_bookie(self, number, disks=DISKS):
         self.bookies[number] = self.on.bookie(self.etcd, f"b{number}", f"{QUICK} {self.flags(number)}", disks)
@@ -214,3 +230,13 @@ class Repair(unittest.TestCase):
         self.bookies[0].wait()
         self.start_bookie(0)
         self.assertEqual(metric(scrape(self.bookies[0]), "bookie_ledgers_count"), after)
+
+    def test_the_last_copy_of_a_moved_ledger_is_reported_after_its_old_metadata_is_restored(self):
+        on = self.start_with_ledgers(2, flags=lambda number: "--gc-interval 1s --integrity-interval 0")
+        backup = self.call_etcd("range", key=b64encode(b"/ledgers/0").decode(), range_end=b64encode(b"/ledgers/1").decode())
+        self.start_bookie(1)
+        self.assertIn("in 1 ledger replicas", on.run(f"bookie rebalance {self.etcd}"))
+        for record in backup["kvs"]:
+            self.call_etcd("put", key=record["key"], value=record.get("value", ""))
+        wait_for(lambda: self.replicas()["ledgersByReplicas"].get("0") == 1, self.replicas)
+        self.assertIn("bookie b1 drops its copy", on.run("admin bookies accept-loss"))

@@ -387,7 +387,8 @@ async fn query_id(client: &Client, bookie: &BookieId, ledger: LedgerId) -> IdSta
     }
 }
 
-async fn read(
+/// Reads an entry, or the newest one, with a short timeout.
+pub(crate) async fn read(
     client: &Client,
     bookie: &BookieId,
     ledger: LedgerId,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 use magnetar_bookie::Bookie;
 use magnetar_ledger::Client;
-use magnetar_ledger::replication::{AutoRecovery, DamageReporter, Settings, watch_drain_request};
+use magnetar_ledger::replication::{AutoRecovery, DamageReporter, Settings, unlisted, watch_drain_request};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -31,6 +31,8 @@ impl Recovery {
         bookie: &Bookie,
         settings: Option<Settings>,
     ) -> anyhow::Result<Self> {
+        let checking = client.clone();
+        bookie.set_surplus_check(move |ledger| Box::pin(unlisted::is_surplus(checking.clone(), ledger)));
         let grace = settings.clone().unwrap_or_default().open_ledger_grace;
         let mut tasks = JoinSet::new();
         tasks.spawn(DamageReporter::new(client.clone(), bookie.id().clone(), bookie.damage(), grace).run());

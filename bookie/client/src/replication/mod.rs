@@ -29,6 +29,8 @@ mod repair;
 mod session;
 mod share;
 mod status;
+#[doc(hidden)]
+pub mod unlisted;
 mod worker;
 
 pub use self::damage_report::DamageReporter;

@@ -21,9 +21,10 @@ mod request;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::{MetadataError, SharedMetadata};
@@ -66,6 +67,10 @@ pub(crate) struct Settings {
     pub(crate) grace: Duration,
 }
 
+/// A function that returns whether the bookies that a ledger lists have its entries. Only a process with a ledger
+/// client sets it.
+pub(crate) type SurplusCheck = Arc<OnceLock<Box<dyn Fn(LedgerId) -> BoxFuture<'static, bool> + Send + Sync>>>;
+
 /// The background task that finds deleted ledgers and drops their data.
 pub(crate) struct Collector<T> {
     pub(crate) engine: Arc<Engine<T>>,
@@ -79,6 +84,7 @@ pub(crate) struct Collector<T> {
     pub(crate) freed: Arc<Notify>,
     /// The operator's request for a sweep.
     pub(crate) sweep_request: Arc<SweepRequest>,
+    pub(crate) surplus_check: SurplusCheck,
     pub(crate) stop: StopSignal,
 }
 

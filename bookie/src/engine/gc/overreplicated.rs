@@ -7,6 +7,9 @@
 //! metadata version and the same local entries, and no replication worker holds the ledger's lock. A fence is
 //! kept, so that a paused writer is still rejected.
 //!
+//! The metadata may have been restored from a backup that is older than a move to this bookie. Each check therefore
+//! also asks the listed bookies, and the entries are kept unless those have the ledger.
+//!
 //! Each sweep checks a fraction of the ledgers, so that every ledger is checked about once a day.
 
 use std::collections::HashMap;
@@ -99,7 +102,7 @@ impl<T: Send + 'static> Collector<T> {
     ) -> Result<(), GcError> {
         let mut all = self.engine.ledgers();
         all.sort_unstable();
-        let mut proven = Vec::new();
+        let mut checked = Vec::new();
         let now = self.clock.now();
         let mut reads = stream::iter(overreplicated.turn(&all, now))
             .map(|ledger| async move {
@@ -112,10 +115,14 @@ impl<T: Send + 'static> Collector<T> {
             }
             let version =
                 record.filter(|record| self.is_overreplicated(&record.bytes)).map(|record| record.version);
-            let holding = self.engine.holding(ledger);
-            let found = version.zip(holding.filter(|holding| holding.is_at_rest()));
+            checked.push((ledger, version.zip(self.engine.holding(ledger))));
+        }
+        let mut proven = Vec::new();
+        for (ledger, found) in checked {
+            let is_surplus = found.is_some() && self.is_surplus(ledger).await;
+            let found = found.filter(|(_, holding)| is_surplus && holding.is_at_rest());
             if overreplicated.record_check(ledger, now, found) {
-                proven.extend(holding.map(|holding| (ledger, holding)));
+                proven.extend(found.map(|(_, holding)| (ledger, holding)));
             }
         }
         let mut left = Vec::new();
@@ -140,6 +147,13 @@ impl<T: Send + 'static> Collector<T> {
         );
         self.freed.notify_one();
         Ok(())
+    }
+
+    async fn is_surplus(&self, ledger: LedgerId) -> bool {
+        match self.surplus_check.get() {
+            Some(check) => check(ledger).await,
+            None => true,
+        }
     }
 
     /// Returns whether `record` describes a closed ledger whose ensembles do not include this bookie. Returns

@@ -54,6 +54,7 @@ struct Fixture {
     metadata: Arc<Flaky>,
     clock: Arc<ManualClock>,
     background: Background,
+    surplus_check: SurplusCheck,
 }
 
 impl Fixture {
@@ -85,6 +86,7 @@ impl Fixture {
         }
         let clock = ManualClock::new();
         let mut background = Background::new();
+        let surplus_check = SurplusCheck::default();
         let collector = Collector {
             engine: store.engine.clone(),
             metadata: metadata.clone(),
@@ -93,10 +95,11 @@ impl Fixture {
             settings: Settings { interval: INTERVAL, grace: GRACE },
             freed: Arc::default(),
             sweep_request: Arc::default(),
+            surplus_check: surplus_check.clone(),
             stop: background.stop(),
         };
         background.spawn(collector.run());
-        let fixture = Fixture { store, metadata, clock, background };
+        let fixture = Fixture { store, metadata, clock, background, surplus_check };
         fixture.idle().await;
         fixture
     }
@@ -233,6 +236,21 @@ async fn over_replicated_entries_are_dropped_and_a_fence_stays() {
     assert_eq!(refused, Err(WriteRejected::Fenced));
     fixture.store.engine.turn().add(Add { recovery: true, ..add(1, 0) }).unwrap();
     assert!(fixture.has(1));
+    fixture.background.end().await;
+}
+
+#[tokio::test]
+async fn an_unlisted_copy_is_kept_while_the_listed_bookies_lack_the_ledger() {
+    let fixture = Fixture::with(1..2).await;
+    let check = |ledger: LedgerId| -> BoxFuture<'static, bool> { Box::pin(async move { ledger.0 == 11 }) };
+    assert!(fixture.surplus_check.set(Box::new(check)).is_ok());
+    for ledger in 10..12 {
+        fixture.place(ledger, &["bookie-2", "bookie-3"], true).await;
+        fixture.store.add(ledger, 0..5);
+    }
+    fixture.store.flush();
+    fixture.pass_long(2 * QUIET_PERIOD).await;
+    assert!(fixture.has(10) && !fixture.has(11));
     fixture.background.end().await;
 }
 

@@ -20,6 +20,7 @@ use magnetar_ledger::replication::census;
 pub use magnetar_ledger::replication::census::{Census, LedgerReplicas};
 use magnetar_ledger::replication::loss::{self, Loss};
 pub use magnetar_ledger::replication::set_paused;
+use magnetar_ledger::replication::unlisted;
 use magnetar_ledger::{Client, LedgerError};
 use magnetar_proto_base::ids::EntryId;
 use magnetar_proto_bookkeeper::BookieId;
@@ -183,12 +184,13 @@ async fn describe(client: &Client, losses: &[Loss]) -> Result<Preview, LossError
             Owner::Cursor(..) => "acknowledged messages may be delivered again",
             Owner::Unknown => "the lost entries become empty",
         };
-        let listed = LostLedger {
-            ledger: loss.ledger.0,
-            owner: owner.to_string(),
-            entries: ranges,
-            effect: effect.into(),
-        };
+        let mut effect = effect.to_owned();
+        if let Some(lost) = loss.entries.first() {
+            for bookie in unlisted::holders(client, loss.ledger, &loss.record, EntryId(lost.start)).await {
+                effect += &format!("; bookie {bookie} drops its copy, which a newer backup of etcd may list");
+            }
+        }
+        let listed = LostLedger { ledger: loss.ledger.0, owner: owner.to_string(), entries: ranges, effect };
         preview.listed.push(listed);
     }
     preview.code = format!("{checksum:08x}");
