@@ -240,3 +240,10 @@ class Repair(unittest.TestCase):
             self.call_etcd("put", key=record["key"], value=record.get("value", ""))
         wait_for(lambda: self.replicas()["ledgersByReplicas"].get("0") == 1, self.replicas)
         self.assertIn("bookie b1 drops its copy", on.run("admin bookies accept-loss"))
+
+    def test_the_ledgers_of_a_bookie_that_is_forgotten_by_force_are_copied_at_once(self):
+        on = self.start_with_ledgers(1, replicas=2)
+        self.stop_bookie(0)
+        self.start_bookie(2)
+        on.run(f"bookie forget b0 --force {self.etcd}")
+        wait_for(lambda: self.replicas()["underReplicated"] == 0, self.replicas)

@@ -4,6 +4,7 @@
 use super::names::{self, NameError, UnknownBookie};
 use super::queue::Queue;
 use super::readmission;
+use crate::client::Client;
 use crate::error::LedgerError;
 use crate::metadata;
 use magnetar_common::bookies::Bookies;
@@ -173,6 +174,24 @@ pub async fn check_stopped(store: &SharedMetadata, bookie: &BookieId) -> Result<
 pub async fn forget_by_force(store: &SharedMetadata, bookie: &BookieId) -> Result<(), ForgetError> {
     let known = cookie_of_stopped(store, bookie).await?;
     delete_cookie(store, bookie, known).await
+}
+
+/// Marks all ledgers of a bookie that will not return as under-replicated, so that their re-replication does not wait
+/// for the lost-bookie delay.
+#[doc(hidden)]
+pub async fn mark_ledgers(client: &Client, bookie: &BookieId) -> Result<(), MetadataError> {
+    let clock = &client.env().clock;
+    let queue = Queue::new(client.metadata_store().clone());
+    let lost = BTreeSet::from([bookie.clone()]);
+    let mut scan = LedgerScan::new(client.metadata_store().clone(), clock.clone());
+    while let Some(page) = scan.next().await? {
+        for (ledger, record) in page {
+            if record.segments.values().any(|ensemble| ensemble.contains(bookie)) {
+                queue.mark(ledger, &lost, true, clock.unix_ms()).await?;
+            }
+        }
+    }
+    Ok(())
 }
 
 fn registrations(bookie: &BookieId) -> [String; 2] {

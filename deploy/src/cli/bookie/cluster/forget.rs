@@ -58,6 +58,7 @@ async fn forget_by_force(client: &Client, bookie: &BookieId, code: Option<&str>)
         loss.ledgers == 0 || loss.is_accepted,
         "bookie {bookie} is not forgotten, because entries would be lost"
     );
+    drain::mark_ledgers(client, bookie).await?;
     drain::forget_by_force(client.metadata_store(), bookie).await?;
     print_line(&format!(
         "bookie {bookie} is forgotten; its ledgers are re-replicated once enough other bookies run"
