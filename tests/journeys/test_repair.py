@@ -9,6 +9,7 @@ import unittest
 import urllib.request
 from base64 import b64encode
 
+import certificates
 from stage import SOON, Stage, metric, scrape, wait_for
 
 QUICK = "--journal-segment 8MiB --journal-limit 16MiB --session-timeout 3 --open-ledger-grace 2"
@@ -247,3 +248,13 @@ class Repair(unittest.TestCase):
         self.start_bookie(2)
         on.run(f"bookie forget b0 --force {self.etcd}")
         wait_for(lambda: self.replicas()["underReplicated"] == 0, self.replicas)
+
+    def test_a_rebalance_names_the_tls_flags_that_the_bookies_require(self):
+        on = self.enterContext(Stage())
+        etcd = on.etcd()
+        certificates.create(on)
+        tls = "--tls-ca ca.pem --tls-cert server.pem --tls-key server.key"
+        on.bookie(etcd, "b0", f"{QUICK} {tls} --tls-client-ca ca.pem --tls-required true")
+        on.run(f"bookie rebalance {etcd} {tls}")
+        for flags in ("", "--tls-ca ca.pem"):
+            self.assertIn("check --tls-ca, --tls-cert", on.attempt(f"bookie rebalance {etcd} {flags}").stderr)

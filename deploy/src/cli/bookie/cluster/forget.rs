@@ -7,7 +7,7 @@ use magnetar_ledger::Client;
 use magnetar_ledger::replication::drain::{self, ForgetError};
 use magnetar_proto_bookkeeper::BookieId;
 
-use super::{BookieTls, connect, print_line};
+use super::{BookieTls, check_tls, connect, print_line};
 use crate::admin::replicas;
 use crate::cli::metadata;
 
@@ -49,6 +49,7 @@ pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> 
 
 async fn forget_by_force(client: &Client, bookie: &BookieId, code: Option<&str>) -> anyhow::Result<ExitCode> {
     drain::check_stopped(client.metadata_store(), bookie).await?;
+    check_tls(client).await?;
     let loss = match code {
         Some(code) => losses::accept(client, None, Scope::Bookie(bookie), code).await?,
         None => losses::preview(client, Scope::Bookie(bookie)).await?,

@@ -14,6 +14,7 @@ pub(super) mod under_replicated;
 use std::path::PathBuf;
 
 use anyhow::Context;
+use magnetar_common::bookies::Bookies;
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::tls::{TlsClientConfig, TlsIdentity};
 use magnetar_common::{Environment, layout};
@@ -49,6 +50,22 @@ impl BookieTls {
         let client = Client::new(store, env, ClientConfig { tls, ..ClientConfig::default() });
         client.await.context("cannot start the ledger client")
     }
+}
+
+/// Fails if all running bookies offer TLS and none of them responds. A bookie that rejects a connection gives no reason.
+async fn check_tls(client: &Client) -> anyhow::Result<()> {
+    let bookies = Bookies::read(client.metadata_store()).await?;
+    let running = Vec::from_iter(bookies.writable().chain(bookies.read_only()));
+    for (_, info) in &running {
+        if !info.tls || client.disk_space(&info.address()).await.is_some() {
+            return Ok(());
+        }
+    }
+    anyhow::ensure!(
+        running.is_empty(),
+        "the bookies use TLS, and none of them responds; check --tls-ca, --tls-cert and --tls-key"
+    );
+    Ok(())
 }
 
 /// Connects to the metadata store. Fails if the store contains no cluster, because the tools would otherwise

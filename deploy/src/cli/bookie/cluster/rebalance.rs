@@ -8,7 +8,7 @@ use magnetar_common::Environment;
 use magnetar_common::text::{age, size};
 use magnetar_ledger::replication::rebalance::{self, Progress, Settings, Usage};
 
-use super::{BookieTls, print_line};
+use super::{BookieTls, check_tls, print_line};
 use crate::cli::{metadata, units};
 
 /// Minimum interval between two lines of progress.
@@ -34,6 +34,7 @@ pub(in crate::cli::bookie) struct Args {
 
 pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let client = args.tls.connect(args.metadata).await?;
+    check_tls(&client).await?;
     let env = Environment::system();
     let tolerance = f64::from(args.tolerance) / 100.0;
     let settings = Settings { bytes_per_second: args.rate, tolerance, is_dry_run: args.dry_run };
