@@ -528,6 +528,8 @@ fn start_background(
         let freed = Arc::new(Notify::new());
         let collector = gc::Collector {
             engine: engine.clone(),
+            shard: number,
+            shard_count: shards.all().len(),
             metadata: metadata.clone(),
             clock: clock.clone(),
             identity: identity.clone(),

@@ -258,3 +258,9 @@ class Repair(unittest.TestCase):
         on.run(f"bookie rebalance {etcd} {tls}")
         for flags in ("", "--tls-ca ca.pem"):
             self.assertIn("check --tls-ca, --tls-cert", on.attempt(f"bookie rebalance {etcd} {flags}").stderr)
+
+    def test_a_bookie_with_several_journals_drops_moved_ledgers_at_once(self):
+        on = self.start_with_ledgers(4, flags=lambda number: "" if number else "--extra-journal-dir second")
+        self.start_bookie(1)
+        on.run(f"bookie rebalance {self.etcd}")
+        self.assertEqual([metric(scrape(bookie), "bookie_ledgers_count") for bookie in self.bookies.values()], [2, 2])

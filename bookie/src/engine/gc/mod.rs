@@ -74,6 +74,9 @@ pub(crate) type SurplusCheck = Arc<OnceLock<Box<dyn Fn(LedgerId) -> BoxFuture<'s
 /// The background task that finds deleted ledgers and drops their data.
 pub(crate) struct Collector<T> {
     pub(crate) engine: Arc<Engine<T>>,
+    /// The number of the engine's shard.
+    pub(crate) shard: usize,
+    pub(crate) shard_count: usize,
     pub(crate) metadata: SharedMetadata,
     pub(crate) clock: SharedClock,
     /// This bookie's identity, which must match its cookie in the metadata store before any ledger is

@@ -14,6 +14,7 @@ use magnetar_proto_bookkeeper::paths::ledger_path;
 
 use super::{Collector, GcError, RETRY_DELAY};
 use crate::engine::background::blocking;
+use crate::shards::layout::shard_of;
 
 /// Delay before a ledger is checked again whose entries have changed during the check.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
@@ -40,11 +41,13 @@ impl<T: Send + 'static> Collector<T> {
         }
     }
 
-    /// Returns whether no notice is left.
+    /// Returns whether no notice is left for the ledgers of this shard.
     async fn drop_moved(&self, parent: &str) -> Result<bool, GcError> {
         let mut is_done = true;
         for ledger in self.metadata.children(parent).await?.iter().filter_map(|name| name.parse().ok()) {
-            is_done &= self.drop_if_moved(LedgerId(ledger), &format!("{parent}/{ledger}")).await?;
+            if shard_of(LedgerId(ledger), self.shard_count) == self.shard {
+                is_done &= self.drop_if_moved(LedgerId(ledger), &format!("{parent}/{ledger}")).await?;
+            }
         }
         Ok(is_done)
     }

@@ -89,6 +89,8 @@ impl Fixture {
         let surplus_check = SurplusCheck::default();
         let collector = Collector {
             engine: store.engine.clone(),
+            shard: 0,
+            shard_count: 1,
             metadata: metadata.clone(),
             clock: clock.clone(),
             identity: Identity { instance: instance(), bookie },
