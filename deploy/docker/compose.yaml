@@ -84,12 +84,12 @@ services:
     <<: *role
     command: ["broker", "--advertise", "broker-1", "--listeners", "host=pulsar://127.0.0.1:6650"]
     environment: {MAGNETAR_BROKER_METADATA: *metadata}
-    ports: ["6650:6650", "8080:8080"]
+    ports: ["127.0.0.1:6650:6650", "127.0.0.1:8080:8080"]
   broker-2:
     <<: *role
     command: ["broker", "--advertise", "broker-2", "--listeners", "host=pulsar://127.0.0.1:6660"]
     environment: {MAGNETAR_BROKER_METADATA: *metadata}
-    ports: ["6660:6650", "8090:8080"]
+    ports: ["127.0.0.1:6660:6650", "127.0.0.1:8090:8080"]
 
 volumes:
   etcd-1:
