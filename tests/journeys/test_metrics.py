@@ -104,6 +104,7 @@ class Metrics(unittest.TestCase):
         owned = {partition for topic, partition, _ in series([new], "/metrics/", "kafka_topic_partition_current_offset", "topic", "partition") if topic == "t"}
         expect([new], "kafka_consumergroup_lag", ("consumergroup", "partition"), [lag for lag in lags if lag[1] in owned])
         self.assertIn(("kafka_lags", 0), series([new], "/metrics/summary", "magnetar_metrics_omitted", "kind"))
+        self.assertRegex(self.on.run("admin top"), r"object stores of broker \S+ is unknown")
         # The older broker still understands the reports.
         others = sum(lag for _, partition, lag in lags if partition not in owned)
         wait_for(lambda: metric(page(old, "/metrics/"), "pulsar_broker_msg_backlog") == others)

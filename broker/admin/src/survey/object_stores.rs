@@ -46,8 +46,6 @@ async fn peer_report(service: &BrokerService, broker: BrokerRecord) -> Report {
     let addresses = broker.addresses();
     let call = service.peers.call(&addresses, Method::GET, PEER_PATH, "");
     let failing = match within(&service.clock, PEER_TIMEOUT, call).await {
-        // A broker of an earlier release does not have the path.
-        Some(Ok(answer)) if matches!(answer.status, 404 | 405) => Ok(Vec::new()),
         Some(Ok(answer)) => answer.json::<Vec<String>>(),
         Some(Err(error)) => Err(error.to_string()),
         None => Err(format!("no response within {PEER_TIMEOUT:?}")),
@@ -69,7 +67,7 @@ pub(super) fn alerts(reports: &[Report], summary: &Summary) -> Vec<Alert> {
             Err(_) if summary.brokers.iter().any(|known| known.id == *broker && known.error.is_some()) => {}
             Err(reason) => unknown.push(Alert {
                 what: format!("The state of the object stores of broker {broker} is unknown"),
-                advice: format!("{reason}; check its log"),
+                advice: format!("{reason}; check its log, or upgrade it if it runs an earlier release"),
                 topic: None,
             }),
         }
