@@ -135,7 +135,7 @@ pub(super) async fn alerts(service: &Arc<BrokerService>) -> Vec<Alert> {
         };
         let advice = with_name(&found.info.explain(now_ms), found.info.id, found.producer.as_deref());
         let advice = format!("They wait for {advice}");
-        Some(Alert { what: format!("A transaction holds up {what}"), advice, topic })
+        Some(Alert { what: format!("A transaction holds up {what}"), advice, topic, is_failure: false })
     };
     old.into_iter().filter_map(alert).take(ALERTS_MAX).collect()
 }

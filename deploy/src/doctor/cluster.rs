@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use magnetar_broker_admin::survey::{Alert, Broker, OBJECT_STORE_FAILING, Overview};
+use magnetar_broker_admin::survey::{Alert, Broker, Overview};
 use magnetar_broker_admin::upgrade::UpgradeStatus;
 use magnetar_broker_core::losses::Census;
 use magnetar_broker_core::namespace::UNREAD_TIME;
@@ -54,14 +54,9 @@ pub(crate) fn brokers(rest: &Rest) -> Vec<Finding> {
     findings
 }
 
-/// Reports an alert as a warning. A failing object store is a failure, because no other check covers it.
 fn alert_finding(alert: &Alert) -> Finding {
     let finding = Finding::new("cluster", &alert.what);
-    if alert.what == OBJECT_STORE_FAILING {
-        finding.fail(&alert.advice)
-    } else {
-        finding.warn_if(true, &alert.advice)
-    }
+    if alert.is_failure { finding.fail(&alert.advice) } else { finding.warn_if(true, &alert.advice) }
 }
 
 /// Returns no finding if the broker lacks the setting, or if the caller may not read it.

@@ -17,10 +17,13 @@ pub struct Alert {
     /// The cause of the problem and the suggested fix.
     pub advice: String,
     pub topic: Option<String>,
+    /// Whether `magnetar doctor` reports the alert as a failure instead of a warning.
+    #[serde(default, rename = "isFailure")]
+    pub is_failure: bool,
 }
 
 fn alert(what: impl Into<String>, advice: impl Into<String>) -> Alert {
-    Alert { what: what.into(), advice: advice.into(), topic: None }
+    Alert { what: what.into(), advice: advice.into(), topic: None, is_failure: false }
 }
 
 pub(super) fn of(

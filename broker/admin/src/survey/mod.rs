@@ -14,7 +14,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use alerts::Alert;
-pub use object_stores::OBJECT_STORE_FAILING;
 pub(crate) use storage::too_few_bookies;
 pub use storage::{Bookie, BookieState, Storage};
 pub use summary::{Broker, Row, Sort, Summary, Usage};

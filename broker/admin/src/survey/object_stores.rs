@@ -11,9 +11,6 @@ use magnetar_broker_core::service::BrokerService;
 
 use super::{Alert, Summary};
 
-/// The title of the alert for an object store whose latest request has failed.
-pub const OBJECT_STORE_FAILING: &str = "An object store is failing";
-
 const PEER_PATH: &str = "/admin/v2/broker-stats/failing-stores";
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 const CONCURRENT_BROKERS: usize = 16;
@@ -69,17 +66,19 @@ pub(super) fn alerts(reports: &[Report], summary: &Summary) -> Vec<Alert> {
                 what: format!("The state of the object stores of broker {broker} is unknown"),
                 advice: format!("{reason}; check its log, or upgrade it if it runs an earlier release"),
                 topic: None,
+                is_failure: false,
             }),
         }
     }
     let failing = by_store.into_iter().map(|(store, brokers)| Alert {
-        what: OBJECT_STORE_FAILING.into(),
+        what: "An object store is failing".into(),
         advice: format!(
             "requests to store {store} fail, which stops offloading, backups and reads of offloaded ledgers; \
              the error is in the log of {}",
             brokers.join(", ")
         ),
         topic: None,
+        is_failure: true,
     });
     failing.chain(unknown).collect()
 }
