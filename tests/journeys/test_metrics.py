@@ -109,6 +109,20 @@ class Metrics(unittest.TestCase):
         others = sum(lag for _, partition, lag in lags if partition not in owned)
         wait_for(lambda: metric(page(old, "/metrics/"), "pulsar_broker_msg_backlog") == others)
 
+    def test_an_unloaded_topic_keeps_its_metrics_while_etcd_is_down(self):
+        on = self.on
+        etcd = on.etcd()
+        on.bookie(etcd, "b0")
+        brokers = [on.broker(f"broker {etcd} --lease 4 --ensemble 1 --write-quorum 1 --ack-quorum 1").process]
+        on.admin("topics create-subscription t -s s")
+        on.send("t", "abc")
+        on.admin("topics unload t")
+        expect(brokers, "pulsar_subscription_back_log", ["topic"], [("t", 3)])
+        on.etcd_process.kill()
+        wait_for(lambda: "the broker's lease has expired" in (on.folder / "log").read_text())
+        for path in PATHS:
+            self.assertEqual(series(brokers, path, "pulsar_subscription_back_log", "topic"), [("t", 3)])
+
     def test_a_backlog_keeps_its_metrics_after_a_restart_without_clients(self):
         on = self.on.broker(f"standalone {LISTENERS}")
         channel = amqp_channel(on)

@@ -133,7 +133,7 @@ impl Amqp {
                 }
             } else if let Some(&at) = indexes.get(&queue.topic) {
                 stored.push((queue, Some(at)));
-            } else if self.service.ownership.is_owned(&queue.topic) {
+            } else if self.service.ownership.is_held(&queue.topic) {
                 stored.push((queue, None));
             }
         }

@@ -136,7 +136,7 @@ pub(crate) async fn exposition(service: &Arc<BrokerService>) -> Result<String, s
     protocols::register(&mut registry, metrics);
     let loaded: HashSet<&TopicName> = topics.iter().map(|(topic, _)| topic).collect();
     for (topic, figures) in service.unloaded.figures() {
-        if !loaded.contains(&topic) && service.ownership.is_owned(&topic) {
+        if !loaded.contains(&topic) && service.ownership.is_held(&topic) {
             families.unloaded(&service.config.cluster, &topic, &figures);
         }
     }

@@ -109,7 +109,7 @@ impl BrokerService {
     ) -> Vec<(TopicName, Figures)> {
         let service = Arc::clone(self);
         let search = move || {
-            topics.retain(|topic| service.topics.get(topic).is_none() && service.ownership.is_owned(topic));
+            topics.retain(|topic| service.topics.get(topic).is_none() && service.ownership.is_held(topic));
             let mut found = Vec::new();
             if !topics.is_empty() {
                 service.unloaded.each(|topic, figures| {
@@ -170,7 +170,7 @@ impl BrokerService {
         census.loaded = census.topics.len();
         self.unloaded.each(|topic, figures| match figures {
             _ if self.topics.get(topic).is_some()
-                || !self.ownership.is_owned(topic)
+                || !self.ownership.is_held(topic)
                 || is_heartbeat(topic) => {}
             Some(figures) => census.push(topic, figures.gauges()),
             None => census.unmeasured.push(topic.clone()),

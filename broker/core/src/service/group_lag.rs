@@ -447,7 +447,7 @@ async fn report_all(service: &Arc<BrokerService>) -> Duration {
     *service.group_lag.members.lock() = members;
     let mut interval = INTERVAL_PER_TOPIC * offsets.len() as u32;
     let (own, others): (Offsets, Offsets) =
-        offsets.into_iter().partition(|(topic, _)| service.ownership.is_owned(topic));
+        offsets.into_iter().partition(|(topic, _)| service.ownership.is_held(topic));
     let mut by_bundle = BTreeMap::<String, Offsets>::new();
     for (topic, groups) in others {
         if let Some(cluster) = &service.cluster

@@ -160,7 +160,7 @@ async fn inspect_namespace(
 
 /// Returns whether this broker owns the topic and has not loaded it.
 fn is_owned_and_unloaded(service: &BrokerService, topic: &TopicName) -> bool {
-    service.ownership.is_owned(topic) && service.topics.get(topic).is_none()
+    service.ownership.is_held(topic) && service.topics.get(topic).is_none()
 }
 
 /// Inspects one topic's records. `visited` is the topic's state at the end of a maintenance visit, if one has

@@ -42,7 +42,7 @@ impl Namespaces {
                 for bundle in held.into_iter().filter(|bundle| !known.contains(bundle)) {
                     self.enqueue(bundle.0, self.now);
                 }
-                service.unloaded.retain(|topic| service.ownership.is_owned(topic));
+                service.unloaded.retain(|topic| service.ownership.is_held(topic));
             }
         }
         let is_all_due = self.queued_all.is_none_or(|at| self.now >= at + FULL_SCAN_INTERVAL);

@@ -37,7 +37,10 @@ pub(super) async fn visit_due(service: &Arc<BrokerService>) {
                     VISIT_FAILURES.succeeded();
                     inspect_topic(service, topic, visited).await;
                 }
-                Err(LoadError::NotServed(_) | LoadError::NotFound(_) | LoadError::UnknownNamespace(_)) => {
+                Err(LoadError::NotServed(_)) if !service.ownership.is_held(topic) => {
+                    service.unloaded.forget(topic);
+                }
+                Err(LoadError::NotFound(_) | LoadError::UnknownNamespace(_)) => {
                     service.unloaded.forget(topic);
                 }
                 Err(error) => {

@@ -54,6 +54,11 @@ impl Ownership for Cluster {
         (state == Some(State::Serving) && self.is_in_session()) || self.owns_heartbeat(topic)
     }
 
+    fn is_held(&self, topic: &TopicName) -> bool {
+        self.table.find(topic.namespace(), topic.bundle_hash()) == Some(State::Serving)
+            || self.owns_heartbeat(topic)
+    }
+
     fn settled<'a>(&'a self, topic: &'a TopicName) -> BoxFuture<'a, ()> {
         Box::pin(async {
             let mut changes = self.table.changes();

@@ -85,6 +85,12 @@ pub trait Ownership: Send + Sync + 'static {
     /// Returns whether this broker currently serves the topic's bundle. The call is cheap and never blocks.
     fn is_owned(&self, topic: &TopicName) -> bool;
 
+    /// Like [`Self::is_owned`], but stays true while this broker has no lease and knows of no other owner.
+    /// Suits statistics and schedules, which must outlast an outage of the metadata store. It permits no change.
+    fn is_held(&self, topic: &TopicName) -> bool {
+        self.is_owned(topic)
+    }
+
     /// Waits until this broker has finished any handover of the topic's bundle, or until a timeout expires.
     fn settled<'a>(&'a self, topic: &'a TopicName) -> BoxFuture<'a, ()>;
 
