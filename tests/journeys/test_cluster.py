@@ -24,6 +24,10 @@ class Cluster(unittest.TestCase):
         on.broker(f"broker {self.etcd} --kafka-port 0 --lease 20")
         wait_for(lambda: len(on.admin("brokers list standalone")) == 2)
 
+    def put(self, key, value):
+        record = {"key": b64encode(key.encode()).decode(), "value": b64encode(value).decode()}
+        urllib.request.urlopen(self.etcd.removeprefix("--metadata etcd:") + "/v3/kv/put", json.dumps(record).encode()).close()
+
     def spread(self, topic):
         self.on.admin(f"topics create-partitioned-topic {topic} -p {PARTITIONS}")
         owners = {self.on.admin(f"topics lookup {topic}-partition-{n}")["httpUrl"] for n in range(PARTITIONS)}
@@ -110,7 +114,14 @@ class Cluster(unittest.TestCase):
         on.admin("topics delete t-partition-0")
         on.send("t-partition-0", ["kept"])
         self.assertEqual(on.backlog("t", "s"), 1)
-        self.assertEqual(receive(on.client.subscribe("t", "s"), 1)[0].data(), b"kept")
+        self.assertEqual(receive(on.client.subscribe("t-partition-0", "s"), 1)[0].data(), b"kept")
+        # A broker that crashes during the deletion leaves this mark.
+        on.send("t-partition-1", ["deleted"])
+        mark = {"version": 1, "mode": "forced", "subscriptions": {"s": {}}}
+        self.put("/magnetar/deletions/persistent%3A%2F%2Fpublic%2Fdefault%2Ft-partition-1", json.dumps(mark).encode())
+        wait_for(lambda: "finished the deletion" in (on.folder / "log").read_text())
+        on.send("t-partition-1", ["kept"])
+        self.assertEqual(on.backlog("t", "s"), 2)
 
     def test_an_inactive_partition_is_kept_for_its_subscriptions(self):
         on = self.on
@@ -231,10 +242,8 @@ class Cluster(unittest.TestCase):
     def test_a_policy_for_one_partition_is_refused_from_format_version_4_on(self):
         on = self.on
         on.admin("topics create-partitioned-topic t -p 2")
-        put = self.etcd.removeprefix("--metadata etcd:") + "/v3/kv/put"
         for version, status in ((b"3", 204), (b"4", 412)):
-            record = {"key": b64encode(b"/magnetar/format-version").decode(), "value": b64encode(version).decode()}
-            urllib.request.urlopen(put, json.dumps(record).encode()).close()
+            self.put("/magnetar/format-version", version)
             self.assertEqual(on.admin("upgrade status")["formatVersion"], int(version))
             self.assertEqual(on.open(f"{TOPICS}/t-partition-1/messageTTL", 600).status, status)
 

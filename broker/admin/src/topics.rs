@@ -8,7 +8,6 @@ use axum::response::NoContent;
 use magnetar_broker_core::deletion::MARKED;
 use magnetar_broker_core::namespace::StoreError;
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::service::partitions::delete_or_empty;
 use magnetar_broker_topic::{CompactionStatus, InternalStats, Timeline, TopicStats};
 use magnetar_common::bundles::{BundleRange, InvalidRange};
 use magnetar_common::topic_name::TopicName;
@@ -230,7 +229,7 @@ async fn remove(service: Service, Topic(topic): Topic, params: Params) -> AdminR
             "topic {topic} is partitioned; use delete-partitioned-topic (…/partitions)"
         )));
     }
-    delete_or_empty(&service, &topic, params.flag("force")).await?;
+    service.delete_topic(&topic, params.flag("force")).await?;
     Ok(NoContent)
 }
 

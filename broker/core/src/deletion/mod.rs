@@ -14,6 +14,7 @@
 mod belongings;
 mod inactive;
 mod namespaces;
+mod partition;
 mod resume;
 #[cfg(test)]
 mod tests;
@@ -49,7 +50,7 @@ impl BrokerService {
         let emptied = match &mark.target {
             Target::Tenant(name) => Box::pin(self.delete_namespaces_of(name, &mark)).await,
             Target::Namespace(name) => self.delete_topics_of(name, &mark).await,
-            Target::Topic(name) => self.delete_logs_of(name).await,
+            Target::Topic(name) => self.delete_logs_of(name, &mark).await,
         };
         match emptied {
             Ok(()) => Ok(self.finish(&mark).await?),
@@ -79,7 +80,7 @@ impl BrokerService {
                 self.remove_pattern_grants_of_home(home, &mark.fence()).await?;
             }
             self.remove_belongings(&mark.target, mark.mode, &mark.fence()).await?;
-            self.store.finish(mark).await
+            self.remove_mark(mark).await
         };
         match finished.await {
             Err(_) if self.store.is_finished(mark).await? => Ok(()),

@@ -9,7 +9,7 @@ use magnetar_broker_topic::{CloseReason, TopicError};
 use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_common::topic_name::{Domain, TopicName};
 
-use crate::namespace::{LoadError, Mode, StoreError, Target};
+use crate::namespace::{LoadError, Mark, Mode, StoreError, Target};
 use crate::service::partitions::{ChangeError, TOPICS_AT_A_TIME};
 use crate::service::peers::topic_path;
 use crate::service::{BrokerService, partitions};
@@ -32,7 +32,7 @@ impl BrokerService {
         let target = Target::Topic(topic.clone());
         let mut deleting = self.topics.begin_deletion(topic).await?;
         let was_marked = self.store.mark_of(&target).await?.is_some();
-        let mark = (!was_marked).then(|| target.new_mark(Mode::Forced));
+        let mark = if was_marked { None } else { Some(self.new_topic_mark(topic).await?) };
         let outcome = match deleting.delete(CloseReason::Delete { force }, mark).await {
             Ok(()) => Ok(()),
             Err(LoadError::NotFound(_)) if was_marked => Ok(()),
@@ -92,7 +92,15 @@ impl BrokerService {
 
     /// Deletes the log of a marked non-partitioned topic, or the logs of all partitions of a marked
     /// partitioned topic.
-    pub(super) async fn delete_logs_of(self: &Arc<Self>, topic: &TopicName) -> Result<(), ChangeError> {
+    pub(super) async fn delete_logs_of(
+        self: &Arc<Self>,
+        topic: &TopicName,
+        mark: &Mark,
+    ) -> Result<(), ChangeError> {
+        // The owner creates a partition again, so it is asked even if the log is gone.
+        if self.recreation_checks(topic, mark).await?.is_some() {
+            return self.delete_marked_logs(vec![topic.clone()]).await;
+        }
         let logs = match self.store.partitions(topic).await?.filter(|record| record.deleted) {
             Some(record) => self.partitions_in_use(topic, record.partitions).await?,
             // A non-persistent topic has no log, and it was closed before it was marked.
@@ -110,7 +118,10 @@ impl BrokerService {
     }
 
     /// Runs [`Self::delete_marked_log`] on the owner of each topic.
-    pub(super) async fn delete_marked_logs(&self, topics: Vec<TopicName>) -> Result<(), ChangeError> {
+    pub(super) async fn delete_marked_logs(
+        self: &Arc<Self>,
+        topics: Vec<TopicName>,
+    ) -> Result<(), ChangeError> {
         let query = &format!("force=true&{MARKED}=true");
         let delete =
             |topic| async move { self.delete_at_owner(&topic, query, self.delete_marked_log(&topic)).await };
@@ -123,7 +134,7 @@ impl BrokerService {
     /// partitioned topic or its namespace is marked for deletion. Otherwise fails with `NotFound`, because
     /// the request is late and the topic has been recreated.
     #[magnetar_common::boxed]
-    pub async fn delete_marked_log(&self, topic: &TopicName) -> Result<(), LoadError> {
+    pub async fn delete_marked_log<'a>(self: &'a Arc<Self>, topic: &'a TopicName) -> Result<(), LoadError> {
         // The topic is opened before the marks are read, so any mark that is found is older than a recreated
         // topic of this name.
         let mut deleting = self.topics.begin_deletion(topic).await?;
@@ -134,7 +145,15 @@ impl BrokerService {
             deleting.cancel().await;
             return Err(LoadError::NotFound(topic.clone()));
         }
-        deleting.delete(CloseReason::Delete { force: true }, None).await
+        let outcome = deleting.delete(CloseReason::Delete { force: true }, None).await;
+        // A partition is created again while its loads are blocked, because a load under way would miss its cursors.
+        let keeping = marks.iter().flatten().find(|mark| !mark.subscriptions.is_empty());
+        if let Some(mark) = keeping
+            && matches!(outcome, Ok(()) | Err(LoadError::NotFound(_)))
+        {
+            self.finish(mark).await?;
+        }
+        outcome
     }
 
     /// Runs `here` if this broker owns the topic, and otherwise sends the owner a DELETE with `query`.

@@ -10,7 +10,9 @@
 //! - The marks are the list of deletions to finish after a crash.
 //!
 //! The key is `/magnetar/deletions/<encoded name>`, and the value is `{"version": 1, "mode": "forced"}`.
+//! The mark of a single partition can also list `subscriptions`, which earlier releases ignore.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use magnetar_common::layout;
@@ -30,6 +32,12 @@ const FORMAT_VERSION: u32 = 1;
 
 /// Maximum number of attempts to write a deletion mark while other brokers write the same one.
 const ATTEMPTS: usize = 8;
+
+/// Maximum number of writes in one transaction. etcd allows 128 operations, including the checks.
+const WRITES_MAX: usize = 100;
+
+/// The properties of each subscription, by its name.
+type Subscriptions = BTreeMap<String, BTreeMap<String, String>>;
 
 /// The tenant, namespace or topic that a deletion applies to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -57,6 +65,8 @@ pub enum Mode {
 struct Stored {
     version: u32,
     mode: Mode,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    subscriptions: Subscriptions,
 }
 
 /// A deletion mark, with the version at which it was read.
@@ -65,6 +75,8 @@ pub struct Mark {
     pub(crate) target: Target,
     pub(crate) mode: Mode,
     pub(crate) version: Version,
+    /// The subscriptions with which a deleted partition is created again.
+    pub(crate) subscriptions: Subscriptions,
 }
 
 impl Target {
@@ -105,9 +117,20 @@ impl Target {
         self.put_mark(mode, Expect::Missing)
     }
 
+    /// Returns the operation that creates the mark of a forced deletion that keeps these subscriptions.
+    pub(crate) fn new_mark_keeping(&self, subscriptions: Subscriptions) -> Op {
+        self.put_stored(
+            &Stored { version: FORMAT_VERSION, mode: Mode::Forced, subscriptions },
+            Expect::Missing,
+        )
+    }
+
     fn put_mark(&self, mode: Mode, expect: Expect) -> Op {
-        put(&self.mark_key(), &Stored { version: FORMAT_VERSION, mode }, expect)
-            .expect("a deletion mark always serializes to JSON")
+        self.put_stored(&Stored { version: FORMAT_VERSION, mode, subscriptions: BTreeMap::new() }, expect)
+    }
+
+    fn put_stored(&self, stored: &Stored, expect: Expect) -> Op {
+        put(&self.mark_key(), stored, expect).expect("a deletion mark always serializes to JSON")
     }
 
     /// Returns the retriable error for an attempt to use the target while it is being deleted.
@@ -146,7 +169,12 @@ impl NamespaceStore {
             let reason = format!("this release cannot read a deletion mark of version {}", stored.version);
             return Err(StoreError::Corrupt { key, reason });
         }
-        Ok(Some(Mark { target: target.clone(), mode: stored.mode, version }))
+        Ok(Some(Mark {
+            target: target.clone(),
+            mode: stored.mode,
+            version,
+            subscriptions: stored.subscriptions,
+        }))
     }
 
     /// Returns all tenants, namespaces and topics that are being deleted.
@@ -232,6 +260,43 @@ impl NamespaceStore {
         };
         let record = has_record.then_some(Op::Delete { key, expect: Expect::Any });
         self.write_for(&mark.target, [mark.removal()].into_iter().chain(record).collect()).await
+    }
+
+    /// Returns the checks that hold while `topic` is a stored partition of a topic that is not being deleted, or
+    /// `None` if it is no such partition.
+    pub(crate) async fn live_partition_checks(
+        &self,
+        topic: &TopicName,
+    ) -> Result<Option<Vec<Op>>, StoreError> {
+        let (Some(number), Domain::Persistent) = (topic.partition(), topic.domain()) else { return Ok(None) };
+        let key = layout::partitioned_topic(&topic.without_partition());
+        let Some((record, version)) = self.records.read::<PartitionedTopicMetadata>(&key).await? else {
+            return Ok(None);
+        };
+        let namespace = Target::Namespace(topic.namespace().clone());
+        let is_namespace_deleted =
+            self.mark_of(&namespace).await?.is_some_and(|mark| mark.mode != Mode::IfEmpty);
+        if record.deleted || number >= record.partitions || is_namespace_deleted {
+            return Ok(None);
+        }
+        Ok(Some(vec![Op::Check { key, expect: Expect::Version(version) }, namespace.is_unmarked()]))
+    }
+
+    /// Completes the deletion of a partition by applying `writes` in order. The mark is removed together with
+    /// the last of them, and `checks` are part of every transaction.
+    pub(crate) async fn finish_with(
+        &self,
+        mark: &Mark,
+        writes: &[Op],
+        checks: &[Op],
+    ) -> Result<(), StoreError> {
+        let batches = writes.len().div_ceil(WRITES_MAX);
+        for (index, batch) in writes.chunks(WRITES_MAX).enumerate() {
+            let mut ops = [checks, batch].concat();
+            ops.push(if index + 1 == batches { mark.removal() } else { mark.fence() });
+            self.records.metadata.transact(ops).await?;
+        }
+        Ok(())
     }
 
     /// Sets the `deleted` flag in the target's record, in one transaction with `ops`. Apache Pulsar uses this

@@ -2,13 +2,11 @@
 //! durable subscriptions before messages are published to them.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use axum::http::Method;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use magnetar_broker_topic::replication::is_replicator;
 use magnetar_broker_topic::{ConsumerUsage, IndexStats, StartPosition, TopicError, is_internal_cursor};
-use magnetar_common::topic_name::{Domain, TopicName, encode};
+use magnetar_common::topic_name::{TopicName, encode};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
@@ -16,7 +14,6 @@ use serde_json::{Value, json};
 use super::BrokerService;
 use super::peers::{PeerAnswer, Unreachable, topic_path};
 use crate::namespace::{LoadError, StoreError};
-use crate::unloaded::TopicRecords;
 
 /// Maximum number of topics that one operation works on concurrently. It is high enough to hide ledger
 /// latency, and low enough that an operation on a thousand partitions does not monopolize the bookies.
@@ -116,49 +113,6 @@ pub async fn create_missed(
         }
     }
     create_all(service, topic, missed, &subscriptions).await
-}
-
-/// Deletes a topic that this broker serves. A partition returns with its next use, so one that has subscriptions
-/// is created again with them. They would otherwise miss the messages that arrive before their consumers.
-#[magnetar_common::boxed]
-pub async fn delete_or_empty(
-    service: &Arc<BrokerService>,
-    topic: &TopicName,
-    force: bool,
-) -> Result<(), ChangeError> {
-    let subscriptions = subscriptions_to_keep(service, topic).await?;
-    service.delete_topic(topic, force).await?;
-    if subscriptions.is_empty() {
-        return Ok(());
-    }
-    match create_one(service, topic.clone(), &subscriptions).await {
-        // The whole topic has been deleted meanwhile.
-        Err(error) if error.is_not_found() => Ok(()),
-        outcome => outcome,
-    }
-}
-
-/// Returns the subscriptions of a partition whose partitioned topic exists. Reads only records, because a
-/// partition may be deleted for the reason that it cannot be loaded.
-async fn subscriptions_to_keep(
-    service: &BrokerService,
-    topic: &TopicName,
-) -> Result<BTreeMap<String, Subscription>, StoreError> {
-    let mut kept = BTreeMap::new();
-    let (Some(number), Domain::Persistent) = (topic.partition(), topic.domain()) else { return Ok(kept) };
-    let record = service.store.partitions(&topic.without_partition()).await?;
-    if record.is_none_or(|record| record.deleted || number >= record.partitions) {
-        return Ok(kept);
-    }
-    for cursor in TopicRecords::read(&service.metadata, topic).await?.cursors {
-        if !is_internal_cursor(&cursor.name) && !is_replicator(&cursor.name) {
-            let subscription_properties = cursor.properties();
-            let subscription =
-                Subscription { is_durable: true, consumers: Vec::new(), subscription_properties };
-            kept.insert(cursor.name, subscription);
-        }
-    }
-    Ok(kept)
 }
 
 async fn create_all(

@@ -21,7 +21,7 @@ use super::parts::{self, Piece};
 use super::snapshot::Snapshot;
 use super::state::Cursor;
 use crate::failure_log::FailureLog;
-use crate::managed_ledger::{CheckedPut, LedgerList, MlConfig, MlEnv, transact_deleting};
+use crate::managed_ledger::{CheckedPut, LedgerList, MarkDelete, MlConfig, MlEnv, transact_deleting};
 
 /// Number of entries after which a cursor ledger is rolled over. Recovery reads only the last record, but
 /// bookies store all of them.
@@ -142,6 +142,29 @@ impl CursorStore {
             },
         )?;
         Ok(store)
+    }
+
+    /// Returns the write that stores a cursor before the first entry of a managed ledger that does not exist yet.
+    pub(crate) fn put_at_start(
+        managed_ledger: &str,
+        name: &str,
+        properties: BTreeMap<String, String>,
+        now_ms: u64,
+    ) -> Op {
+        let head = Head {
+            ledger: None,
+            next_ledger: None,
+            snapshot: Some(Cursor::new(MarkDelete::before(LedgerId(0))).snapshot()),
+            properties,
+            last_active_ms: now_ms,
+            unused_since_ms: None,
+        };
+        Op::Put {
+            key: layout::cursor(managed_ledger, name),
+            value: head.encode(),
+            expect: Expect::Any,
+            lease: None,
+        }
     }
 
     /// Creates a cursor of any size for a topic that is not loaded.
