@@ -29,6 +29,14 @@ class Tools(Case):
         count = lambda path: self.on.text(path).count("pulsar_storage_size{")
         self.assertTrue(50 <= count("/metrics/summary") <= 200 < 400 <= count("/metrics/"))
 
+    def test_a_retention_policy_without_two_readable_limits_is_refused(self):
+        self.on.admin("namespaces create public/kept")
+        time, size = "retentionTimeInMinutes", "retentionSizeInMB"
+        post = lambda policy: self.on.open("/admin/v2/namespaces/public/kept/retention", policy).status
+        for policy in ({"retentionTime": -1, "retentionSize": -1}, {time: 60.0, size: -1.0}, {time: "7d", size: "1G"}, {time: "60"}):
+            self.assertEqual(post(policy), 412, policy)
+        self.assertEqual(post({time: "60", size: "-1"}), 204)
+
     def test_stats_of_a_partitioned_topic_are_those_of_all_partitions(self):
         self.on.admin("topics create-partitioned-topic split -p 3")
         self.on.send("split", "abcdef")

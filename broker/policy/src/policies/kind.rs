@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::auto_scale::is_auto_scale;
 use super::dead_letter::DeadLetterPolicy;
 use super::entry_filters::are_entry_filters;
-use super::read::quorums;
+use super::read::{quorums, whole};
 
 const DELETE_MODES: [&str; 2] = ["delete_when_no_subscriptions", "delete_when_subscriptions_caught_up"];
 
@@ -49,8 +49,9 @@ impl Kind {
             Kind::List => value.is_array(),
             Kind::Object => value.is_object(),
             Kind::Retention => {
-                let is_none = |name: &str| value[name].as_i64().unwrap_or(0) == 0;
-                value.is_object() && is_none("retentionTimeInMinutes") == is_none("retentionSizeInMB")
+                // A limit that cannot be read would count as 0, which deletes the retained messages.
+                let limits = whole(&value["retentionTimeInMinutes"]).zip(whole(&value["retentionSizeInMB"]));
+                limits.is_some_and(|(time, size)| (time == 0) == (size == 0))
             }
             Kind::Persistence => quorums(value).is_some(),
             Kind::Rate => {
@@ -79,7 +80,7 @@ impl Kind {
             Kind::List => "a JSON array",
             Kind::Object => "a JSON object",
             Kind::Retention => {
-                r#"an object such as {"retentionTimeInMinutes": 10, "retentionSizeInMB": -1}: -1 means unlimited, and either both values are 0 or neither is"#
+                r#"an object such as {"retentionTimeInMinutes": 10, "retentionSizeInMB": -1}: both are integers, -1 means unlimited, and either both values are 0 or neither is"#
             }
             Kind::Persistence => {
                 r#"an object such as {"bookkeeperEnsemble": 3, "bookkeeperWriteQuorum": 3, "bookkeeperAckQuorum": 2}, with 0 < ack quorum <= write quorum <= ensemble"#

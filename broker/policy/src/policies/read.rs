@@ -233,7 +233,7 @@ pub(super) fn inactive(records: &Records<'_>, property: &str) -> Option<Inactive
 }
 
 /// Parses an integer from a JSON number or string. Pulsar accepts both from its tools.
-fn whole(value: &Value) -> Option<i64> {
+pub(super) fn whole(value: &Value) -> Option<i64> {
     value.as_i64().or_else(|| value.as_str()?.trim().parse().ok())
 }
 
