@@ -1,6 +1,7 @@
 """Two brokers, three bookies and etcd; everything is asked of one broker."""
 
 import json
+import signal
 import unittest
 import urllib.request
 from base64 import b64encode
@@ -122,6 +123,23 @@ class Cluster(unittest.TestCase):
         wait_for(lambda: "finished the deletion" in (on.folder / "log").read_text())
         on.send("t-partition-1", ["kept"])
         self.assertEqual(on.backlog("t", "s"), 2)
+
+    def test_a_subscription_that_is_created_while_a_topic_grows_gets_the_new_partitions(self):
+        on = self.on
+        owner = lambda partition: json.loads(on.text(f"/lookup/v2/topic/persistent/public/default/{partition}"))["httpUrl"]
+        self.spread("spread")
+        on.admin("topics create-partitioned-topic t -p 1")
+        on.admin("topics create-subscription t -s s")
+        near, far = sorted((on.process, self.other), key=lambda broker: broker.told["http"] != owner("t-partition-0"))
+        on.connect(near)
+        far.send_signal(signal.SIGSTOP)
+        growth = on.spawn(f"admin topics update-partitioned-topic t -p {PARTITIONS}")
+        wait_for(lambda: on.text(TOPICS).count("/t-partition-") > 1)
+        on.admin("topics create-subscription t -s late")
+        far.send_signal(signal.SIGCONT)
+        self.assertEqual(growth.wait(), 0)
+        on.send("t", "x" * PARTITIONS)
+        self.assertEqual(on.backlog("t", "late"), PARTITIONS)
 
     def test_an_inactive_partition_is_kept_for_its_subscriptions(self):
         on = self.on

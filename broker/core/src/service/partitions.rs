@@ -91,11 +91,19 @@ struct Subscription {
 pub async fn grow(service: &BrokerService, topic: &TopicName, partitions: u32) -> Result<(), ChangeError> {
     let partitions_max = service.config.max_partitions;
     let had = service.store.check_growth(topic, partitions, partitions_max).await?;
-    let subscriptions = subscriptions(service, &topic.with_partition(0)).await?;
-    if !subscriptions.is_empty() {
-        create_all(service, topic, had..partitions, &subscriptions).await?;
+    let first = topic.with_partition(0);
+    let copied = subscriptions(service, &first).await?;
+    if !copied.is_empty() {
+        create_all(service, topic, had..partitions, &copied).await?;
     }
-    Ok(service.store.grow_partitions(topic, partitions, partitions_max).await?)
+    service.store.grow_partitions(topic, partitions, partitions_max).await?;
+    // A subscription that was created meanwhile has only the former partitions.
+    let mut added = subscriptions(service, &first).await?;
+    added.retain(|name, _| !copied.contains_key(name));
+    if !added.is_empty() {
+        create_all(service, topic, had..partitions, &added).await?;
+    }
+    Ok(())
 }
 
 /// Creates the topic's missing partitions, each with the durable subscriptions of partition 0.
