@@ -108,7 +108,7 @@ fn bounded_messages<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Me
 }
 
 #[derive(Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(rename = "NewMessage")]
 struct Message {
     #[serde(default)]
@@ -125,6 +125,13 @@ struct Message {
     deliver_at: Option<i64>,
     #[serde(default)]
     deliver_after_ms: Option<i64>,
+    // Pulsar's API has these two fields. They have no effect.
+    #[serde(default, rename = "replicationClusters")]
+    #[schemars(skip)]
+    _replication_clusters: serde::de::IgnoredAny,
+    #[serde(default, rename = "disableReplication")]
+    #[schemars(skip)]
+    _disable_replication: serde::de::IgnoredAny,
 }
 
 #[derive(Serialize, JsonSchema)]
