@@ -209,11 +209,12 @@ async fn note(
                 );
             }
             Ok(stored) => stored,
-            // A topic with unreadable records gets no maintenance. Loading the topic reports the error in more
-            // detail.
+            // A topic with unreadable records loses its statistics, and counts as unmeasured.
             Err(error) => {
                 INSPECTION_FAILURES.failed(now, topic.as_str(), &error);
-                return service.unloaded.forget(topic);
+                service.unloaded.forget(topic);
+                let due = Due::At(later(now_ms, REVISIT_INTERVAL_LONG));
+                return service.unloaded.note(topic.clone(), None, due, now_ms);
             }
         };
     if stored.needs_replicators(policies, &service.config.cluster) {
