@@ -37,12 +37,13 @@ class Tools(Case):
             self.assertEqual(post(policy), 412, policy)
         self.assertEqual(post({time: "60", size: "-1"}), 204)
 
-    def test_a_message_with_an_unknown_field_is_refused_over_http(self):
+    def test_a_message_with_an_unknown_field_and_no_payload_is_refused_over_http(self):
         self.on.admin("topics create posted")
         post = lambda message: self.on.open("/topics/persistent/public/default/posted", {"messages": [message]}).status
         self.assertEqual(post({"value": "a"}), 400)
-        self.assertEqual(post({"payload": "b", "replicationClusters": [], "disableReplication": False}), 200)
-        self.assertEqual(self.on.payloads("posted"), ["b"])
+        for message in ({"payload": "b", "id": 1}, {"payload": "", "id": 2}, {"key": "k", "eventTime": 1, "disableReplication": False}, {}):
+            self.assertEqual(post(message), 200, message)
+        self.assertEqual(self.on.payloads("posted"), ["b", "", "", ""])
 
     def test_stats_of_a_partitioned_topic_are_those_of_all_partitions(self):
         self.on.admin("topics create-partitioned-topic split -p 3")

@@ -17,7 +17,7 @@ use magnetar_common::topic_name::TopicName;
 use magnetar_proto_pulsar::api::schema::Type;
 use magnetar_proto_pulsar::{api, entry};
 use schemars::JsonSchema;
-use serde::de::{self, SeqAccess, Visitor};
+use serde::de::{self, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::error::{AdminError, AdminResult};
@@ -92,13 +92,13 @@ fn bounded_messages<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Me
 
         fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
             let mut messages = Vec::new();
-            while let Some(message) = list.next_element()? {
+            while let Some(posted) = list.next_element::<PostedMessage>()? {
                 if messages.len() == MESSAGES_MAX {
                     return Err(de::Error::custom(format!(
                         "a request may contain at most {MESSAGES_MAX} messages"
                     )));
                 }
-                messages.push(message);
+                messages.push(posted.checked::<A::Error>()?);
             }
             Ok(messages)
         }
@@ -108,7 +108,7 @@ fn bounded_messages<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Me
 }
 
 #[derive(Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[serde(rename_all = "camelCase")]
 #[schemars(rename = "NewMessage")]
 struct Message {
     #[serde(default)]
@@ -125,13 +125,37 @@ struct Message {
     deliver_at: Option<i64>,
     #[serde(default)]
     deliver_after_ms: Option<i64>,
-    // Pulsar's API has these two fields. They have no effect.
-    #[serde(default, rename = "replicationClusters")]
-    #[schemars(skip)]
-    _replication_clusters: serde::de::IgnoredAny,
-    #[serde(default, rename = "disableReplication")]
-    #[schemars(skip)]
-    _disable_replication: serde::de::IgnoredAny,
+}
+
+/// The fields of a message in Pulsar's API that have no effect.
+const IGNORED_FIELDS: [&str; 2] = ["replicationClusters", "disableReplication"];
+
+/// A [`Message`] as it was posted, which shows whether it had a payload and which other fields it had.
+#[derive(Deserialize)]
+struct PostedMessage {
+    #[serde(default, deserialize_with = "present_string")]
+    payload: Option<String>,
+    #[serde(flatten)]
+    message: Message,
+    #[serde(flatten)]
+    others: BTreeMap<String, IgnoredAny>,
+}
+
+fn present_string<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+    String::deserialize(deserializer).map(Some)
+}
+
+impl PostedMessage {
+    /// Refuses a message whose payload seems to be under another name, because it would be stored empty.
+    fn checked<E: de::Error>(self) -> Result<Message, E> {
+        if let Some(payload) = self.payload {
+            return Ok(Message { payload, ..self.message });
+        }
+        match self.others.keys().find(|name| !IGNORED_FIELDS.contains(&name.as_str())) {
+            Some(name) => Err(E::custom(format!("a message has the unknown field {name:?} and no payload"))),
+            None => Ok(self.message),
+        }
+    }
 }
 
 #[derive(Serialize, JsonSchema)]
