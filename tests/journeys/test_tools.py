@@ -29,13 +29,20 @@ class Tools(Case):
         count = lambda path: self.on.text(path).count("pulsar_storage_size{")
         self.assertTrue(50 <= count("/metrics/summary") <= 200 < 400 <= count("/metrics/"))
 
-    def test_a_retention_policy_without_two_readable_limits_is_refused(self):
+    def test_a_retention_policy_with_unreadable_limits_is_refused(self):
         self.on.admin("namespaces create public/kept")
         time, size = "retentionTimeInMinutes", "retentionSizeInMB"
         post = lambda policy: self.on.open("/admin/v2/namespaces/public/kept/retention", policy).status
         for policy in ({"retentionTime": -1, "retentionSize": -1}, {time: 60.0, size: -1.0}, {time: "7d", size: "1G"}, {time: "60"}):
             self.assertEqual(post(policy), 412, policy)
-        self.assertEqual(post({time: "60", size: "-1"}), 204)
+        for policy in ({}, {time: 0}, {size: 0}, {time: 0.0, size: None}, {time: "60", size: "-1", "note": "x"}):
+            self.assertEqual(post(policy), 204, policy)
+        # An earlier release may have stored such a policy.
+        exported = self.on.run("backup export --namespace public/kept")
+        (self.on.folder / "kept.json").write_text(exported.replace('"60"', '"7d"'))
+        self.on.admin("namespaces delete public/kept")
+        self.on.run("backup import kept.json")
+        self.assertEqual(self.on.admin("namespaces get-retention public/kept")[time], "7d")
 
     def test_a_message_with_an_unknown_field_and_no_payload_is_refused_over_http(self):
         self.on.admin("topics create posted")

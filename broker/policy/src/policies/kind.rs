@@ -48,11 +48,7 @@ impl Kind {
             Kind::Text => value.is_string(),
             Kind::List => value.is_array(),
             Kind::Object => value.is_object(),
-            Kind::Retention => {
-                // A limit that cannot be read would count as 0, which deletes the retained messages.
-                let limits = whole(&value["retentionTimeInMinutes"]).zip(whole(&value["retentionSizeInMB"]));
-                limits.is_some_and(|(time, size)| (time == 0) == (size == 0))
-            }
+            Kind::Retention => is_retention(value),
             Kind::Persistence => quorums(value).is_some(),
             Kind::Rate => {
                 value.as_object().is_some_and(|rate| rate.values().all(|v| v.is_i64() || v.is_boolean()))
@@ -100,4 +96,19 @@ impl Kind {
             }
         }
     }
+}
+
+/// A missing limit is 0. One that is misspelt or is no integer is refused, because it would count as 0 too, which
+/// deletes the retained messages.
+fn is_retention(value: &Value) -> bool {
+    const LIMITS: [&str; 2] = ["retentionTimeInMinutes", "retentionSizeInMB"];
+    let Some(fields) = value.as_object() else { return false };
+    if !LIMITS.iter().any(|name| fields.contains_key(*name)) {
+        return fields.is_empty();
+    }
+    let [time, size] = LIMITS.map(|name| {
+        let limit = &value[name];
+        if limit.is_null() || limit.as_f64() == Some(0.0) { Some(0) } else { whole(limit) }
+    });
+    time.zip(size).is_some_and(|(time, size)| (time == 0) == (size == 0))
 }
