@@ -265,12 +265,16 @@ class Cluster(unittest.TestCase):
             self.assertEqual(on.admin("upgrade status")["formatVersion"], int(version))
             self.assertEqual(on.open(f"{TOPICS}/t-partition-1/messageTTL", 600).status, status)
 
-    def test_a_topic_with_a_damaged_record_counts_as_unmeasured(self):
+    def test_a_topic_with_a_damaged_record_raises_an_alert_until_it_is_deleted(self):
         on = self.on
         self.put("/managed-ledgers/public/default/persistent/t", b"\xff\xff")
         self.assertIn("corrupt", on.attempt("admin topics stats t").stderr)
-        summary = lambda: json.loads(on.text("/admin/v2/namespaces/public/default/summary"))
-        wait_for(lambda: summary()["unmeasured"] == 1, lambda: (summary()["unmeasured"], (on.folder / "log").read_text()[-500:]))
+        overview = lambda: json.loads(on.text("/admin/v2/broker-stats/overview"))
+        wait_for(lambda: "inspect unloaded topics" in (on.folder / "log").read_text())
+        self.assertIn("public/default/t has a damaged record", on.run("admin top"))
+        self.assertEqual(overview()["summary"]["unmeasured"], 1)
+        on.admin("topics delete t --force")
+        wait_for(lambda: not overview()["alerts"], overview)
 
     def test_a_missing_bookie_and_a_silent_broker_are_named(self):
         self.on.admin("topics create-subscription t -s s")

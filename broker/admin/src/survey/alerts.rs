@@ -48,6 +48,7 @@ pub(super) fn of(
             .map(|error| format!("{error}; its topics are missing from this summary; check its log"));
         alerts.extend(advice.map(|advice| alert(format!("Broker {} is not responding", broker.id), advice)));
     }
+    alerts.extend(summary.damaged.iter().map(String::as_str).map(damage_alert));
     alerts.extend(storage.bookies.iter().filter_map(bookie_alert));
     alerts.extend(object_stores::alerts(stores, summary));
     match replicas {
@@ -62,6 +63,17 @@ pub(super) fn of(
         summary.troubled.iter().map(|row| Alert { topic: Some(row.name.clone()), ..topic_alert(row) }),
     );
     alerts
+}
+
+fn damage_alert(topic: &str) -> Alert {
+    Alert {
+        what: format!("{topic} has a damaged record"),
+        advice: "`magnetar admin topics stats` shows the error; repair the record in the metadata store, or \
+                 delete the topic with --force and restore it from a backup"
+            .into(),
+        topic: Some(topic.to_owned()),
+        is_failure: true,
+    }
 }
 
 fn loss_alert(census: &Census) -> Option<Alert> {

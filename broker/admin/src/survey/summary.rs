@@ -29,6 +29,9 @@ pub struct Summary {
     pub brokers: Vec<Broker>,
     /// Number of topics that are omitted because they have not been measured yet.
     pub unmeasured: u64,
+    /// Up to ten of the unmeasured topics whose records in the metadata store cannot be decoded.
+    #[serde(default)]
+    pub damaged: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -223,6 +226,7 @@ impl Summary {
             let wholes = whole_topics(partitions.iter().map(|at| (&census.topics[*at].0, usage(*at))), query);
             topics = merged([topics, wholes], query.limit, |usage| query.sort.key(usage));
         }
+        let damaged = census.damaged.iter().filter(|topic| query.includes(topic));
         Summary {
             total,
             topics,
@@ -230,12 +234,16 @@ impl Summary {
             tenants: tenants.filter(|row| row.usage.topics > 0).collect(),
             brokers: Vec::new(),
             unmeasured: census.unmeasured.iter().filter(|topic| query.includes(topic)).count() as u64,
+            damaged: damaged.take(TROUBLED_MAX).map(ToString::to_string).collect(),
         }
     }
 
     pub(crate) fn merge(mut self, other: Summary, query: &SummaryQuery) -> Summary {
         self.total.add(&other.total);
         self.unmeasured += other.unmeasured;
+        self.damaged.extend(other.damaged);
+        self.damaged.sort();
+        self.damaged.truncate(TROUBLED_MAX);
         self.brokers.extend(other.brokers);
         self.brokers.sort_by(|a, b| a.id.cmp(&b.id));
         Summary {

@@ -39,6 +39,8 @@ pub struct Census {
     /// The topics without statistics: their last owner did not close them cleanly, and they have not been
     /// reopened yet.
     pub unmeasured: Vec<TopicName>,
+    /// The topics with a record that cannot be decoded. They are in `unmeasured` too.
+    pub damaged: Vec<TopicName>,
     /// The subscriptions of each entry in `topics`. Unlike its gauges, they do not include consumer groups.
     pub subscriptions: Vec<SubscriptionTotals>,
     /// The lag of the consumer groups in these topics.
@@ -175,6 +177,8 @@ impl BrokerService {
             Some(figures) => census.push(topic, figures.gauges()),
             None => census.unmeasured.push(topic.clone()),
         });
+        census.damaged = self.unloaded.damaged_among(&census.unmeasured);
+        census.damaged.sort();
         stale
     }
 }

@@ -104,6 +104,8 @@ struct Topic {
     due_ms: Option<u64>,
     /// The time at which the topic was last used as far as this broker knows, in ms since the Unix epoch.
     unused_ms: u64,
+    /// Whether a record of the topic could not be decoded. It stays set until the topic has statistics again.
+    is_damaged: bool,
 }
 
 impl Unloaded {
@@ -119,6 +121,7 @@ impl Unloaded {
         let mut known = self.known();
         let before = known.remove(&topic);
         let unused_ms = before.as_ref().map_or(now_ms, |before| before.unused_ms);
+        let is_damaged = figures.is_none() && before.as_ref().is_some_and(|before| before.is_damaged);
         let figures = figures
             .or(before.and_then(|before| before.figures))
             .filter(|figures| known.lines + figures.lines() <= LINES_MAX);
@@ -129,8 +132,28 @@ impl Unloaded {
         };
         if figures.is_some() || due_ms.is_some() {
             known.lines += figures.as_ref().map_or(0, Figures::lines);
-            known.topics.insert(topic, Topic { figures, due_ms, unused_ms });
+            known.topics.insert(topic, Topic { figures, due_ms, unused_ms, is_damaged });
         }
+    }
+
+    /// Records that a topic has a record that cannot be decoded, and drops its statistics.
+    pub(super) fn note_damaged(&self, topic: TopicName, due_ms: u64, now_ms: u64) {
+        let mut known = self.known();
+        known.remove(&topic);
+        known.topics.insert(
+            topic,
+            Topic { figures: None, due_ms: Some(due_ms), unused_ms: now_ms, is_damaged: true },
+        );
+    }
+
+    /// Returns those of `topics` that have a record that cannot be decoded.
+    pub(crate) fn damaged_among(&self, topics: &[TopicName]) -> Vec<TopicName> {
+        let known = self.known();
+        topics
+            .iter()
+            .filter(|name| known.topics.get(*name).is_some_and(|topic| topic.is_damaged))
+            .cloned()
+            .collect()
     }
 
     pub(super) fn forget(&self, topic: &TopicName) {

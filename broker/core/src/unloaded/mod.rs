@@ -209,12 +209,10 @@ async fn note(
                 );
             }
             Ok(stored) => stored,
-            // A topic with unreadable records loses its statistics, and counts as unmeasured.
             Err(error) => {
                 INSPECTION_FAILURES.failed(now, topic.as_str(), &error);
-                service.unloaded.forget(topic);
-                let due = Due::At(later(now_ms, REVISIT_INTERVAL_LONG));
-                return service.unloaded.note(topic.clone(), None, due, now_ms);
+                let due_ms = later(now_ms, REVISIT_INTERVAL_LONG);
+                return service.unloaded.note_damaged(topic.clone(), due_ms, now_ms);
             }
         };
     if stored.needs_replicators(policies, &service.config.cluster) {
