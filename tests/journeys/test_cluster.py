@@ -140,6 +140,18 @@ class Cluster(unittest.TestCase):
         self.assertEqual(growth.wait(), 0)
         on.send("t", "x" * PARTITIONS)
         self.assertEqual(on.backlog("t", "late"), PARTITIONS)
+        # This time the whole growth happens while the creation waits for partition 0.
+        owners = [owner(f"spread-partition-{n}") for n in range(PARTITIONS)]
+        far, near = sorted((near, far), key=lambda broker: broker.told["http"] != owners[0])
+        on.connect(near)
+        far.send_signal(signal.SIGSTOP)
+        creation = on.spawn("admin topics create-subscription spread -s slow")
+        wait_for(lambda: b"slow" in on.open(f"{TOPICS}/spread-partition-{owners.index(on.http)}/subscriptions").read())
+        on.admin(f"topics update-partitioned-topic spread -p {PARTITIONS + 1}")
+        far.send_signal(signal.SIGCONT)
+        self.assertEqual(creation.wait(), 0)
+        on.send(f"spread-partition-{PARTITIONS}", "x")
+        self.assertEqual(on.backlog("spread", "slow"), 1)
 
     def test_an_inactive_partition_is_kept_for_its_subscriptions(self):
         on = self.on

@@ -96,11 +96,17 @@ pub(super) async fn to_partitions(
             service.call_broker_for(caller, &owner, method, &path, body).await.map_err(AdminError::from)
         }
     };
-    let responses: Vec<PeerAnswer> = stream::iter(targets::expand(service, topic).await?)
+    let mut responses: Vec<PeerAnswer> = stream::iter(targets::expand(service, topic).await?)
         .map(call)
         .buffered(targets::TOPICS_AT_A_TIME)
         .try_collect()
         .await?;
+    if head.method == Method::PUT && matches!(segments[..], ["subscription", _]) {
+        let added = targets::added_since(service, topic, responses.len()).await?;
+        let more: Vec<PeerAnswer> =
+            stream::iter(added).map(call).buffered(targets::TOPICS_AT_A_TIME).try_collect().await?;
+        responses.extend(more);
+    }
     let already = |status: u16| matches!(status, 404 | 409);
     let failed = responses.iter().find(|response| response.status >= 400 && !already(response.status));
     let succeeded = Vec::from_iter(responses.iter().filter(|response| response.is_success()));

@@ -112,7 +112,20 @@ async fn create(
         }
     };
     let topics = targets::expand(&service, &topic).await?;
-    subscription_changes::apply(&service, topics, Selection::Named(name), true, create).await?;
+    let count = topics.len();
+    subscription_changes::apply(&service, topics, Selection::Named(name.clone()), true, create.clone())
+        .await?;
+    let create_missing = move |topic: Handle, name: String| {
+        let creation = create(topic, name);
+        async move {
+            match creation.await {
+                Err(TopicError::Exists(_)) => Ok(()),
+                outcome => outcome,
+            }
+        }
+    };
+    let added = targets::added_since(&service, &topic, count).await?;
+    subscription_changes::apply(&service, added, Selection::Named(name), true, create_missing).await?;
     Ok(NoContent)
 }
 

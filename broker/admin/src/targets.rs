@@ -29,6 +29,16 @@ pub(super) async fn expand(service: &BrokerService, topic: &TopicName) -> AdminR
     }
 }
 
+/// Returns the partitions that a topic has gained since it had `count`. The creation of a subscription ends with
+/// these, because their growth may have finished before partition 0 had the subscription to copy.
+pub(super) async fn added_since(
+    service: &BrokerService,
+    topic: &TopicName,
+    count: usize,
+) -> AdminResult<Vec<TopicName>> {
+    Ok(expand(service, topic).await?.into_iter().skip(count).collect())
+}
+
 /// Returns the topic itself or its partitions, omitting partitions that were never used. Those are empty, and
 /// loading one would create it.
 pub(super) async fn used(service: &BrokerService, topic: &TopicName) -> AdminResult<Vec<TopicName>> {
