@@ -1,5 +1,6 @@
 """Sorted lists, metrics, `doctor`, `bundle` and contexts."""
 
+import json
 import tarfile
 
 from stage import Case, Stage, wait_for
@@ -64,6 +65,15 @@ class Tools(Case):
         self.assertEqual(ill.returncode, 1)
         for subject in ("disk", "port", "broker", "etcd"):
             self.assertRegex(ill.stdout, rf"FAIL +{subject} .*\n +fix: ")
+
+    def test_the_schedule_does_not_count_a_deleted_backup(self):
+        on = self.enterContext(Stage()).broker("standalone --object-store a=./a,b=./b")
+        backup = lambda line: json.loads(on.run(f"backup {line} --output json"))
+        first = backup("create --store a")
+        backup("create --store a")
+        for remaining in (first["startedMs"], None):
+            backup("delete latest --store a")
+            self.assertEqual(backup("schedule")["lastGoodMs"], remaining)
 
     def test_a_bundle_holds_no_secret(self):
         on = self.enterContext(Stage()).secured()

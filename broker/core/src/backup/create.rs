@@ -91,6 +91,11 @@ async fn keep_only_images(job: &Job, id: &str, results: &Results) -> Result<(), 
 
 /// Returns the name of a backup: its date, its time in UTC, and a suffix that makes it unique.
 fn new_id(started_ms: u64, random: u16) -> String {
+    format!("{}{random:04x}", id_prefix(started_ms))
+}
+
+/// Returns the start of the id of a backup that began at this time.
+pub(super) fn id_prefix(started_ms: u64) -> String {
     let digits: String = iso8601(started_ms).chars().filter(char::is_ascii_digit).collect();
-    format!("{}-{}-{:03}{random:04x}", &digits[..8], &digits[8..14], started_ms % 1_000)
+    format!("{}-{}-{:03}", &digits[..8], &digits[8..14], started_ms % 1_000)
 }

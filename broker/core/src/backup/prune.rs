@@ -11,6 +11,7 @@ use serde::Serialize;
 use super::catalog::{Contents, MANIFESTS, Manifest, PARTS, RESTORED, contents_name};
 use super::error::BackupError;
 use super::job::{CONCURRENCY, Job};
+use super::schedule::note_deleted_backups;
 
 /// The backups that pruning keeps. The rules apply separately to the backups of each cluster and of each namespace.
 #[derive(Clone, Debug)]
@@ -118,6 +119,7 @@ async fn prune_locked(job: &Job, keep: Keep) -> Result<Pruned, BackupError> {
     if keep.is_dry_run {
         return Ok(pruned);
     }
+    note_deleted_backups(job, &pruned.deleted, &backups).await?;
     for id in &pruned.deleted {
         job.store.delete(&format!("{MANIFESTS}{id}")).await?;
         job.store.delete(&format!("{RESTORED}{id}")).await?;

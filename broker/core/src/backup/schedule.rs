@@ -7,6 +7,8 @@ use magnetar_common::metadata::{Expect, MetadataError};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::catalog::Manifest;
+use super::create::id_prefix;
 use super::error::BackupError;
 use super::job::Job;
 use super::prune::Keep;
@@ -67,6 +69,39 @@ pub async fn set_schedule(job: &Job, plan: Option<(Duration, Option<usize>)>) ->
 pub(super) async fn note_good_backup(service: &BrokerService, started_ms: u64) -> Result<(), BackupError> {
     service.metadata.put(LAST_GOOD, started_ms.to_string().into(), Expect::Any).await?;
     Ok(())
+}
+
+/// If the last good backup is among `deleted`, the newest good one that stays takes its place. `backups` are those
+/// in the job's store, oldest first.
+pub(super) async fn note_deleted_backups(
+    job: &Job,
+    deleted: &[String],
+    backups: &[Manifest],
+) -> Result<(), BackupError> {
+    let service = &job.service;
+    let Some(last_good_ms) = service.store.setting::<u64>(LAST_GOOD).await? else { return Ok(()) };
+    let prefix = id_prefix(last_good_ms);
+    if !deleted.iter().any(|id| id.starts_with(&prefix)) {
+        return Ok(());
+    }
+    let instance = job.instance().await?;
+    let newest = backups.iter().rfind(|backup| {
+        backup.instance == instance
+            && backup.namespace.is_none()
+            && backup.problems.is_empty()
+            && !deleted.contains(&backup.id)
+    });
+    match newest {
+        Some(backup) => note_good_backup(service, backup.started_ms).await,
+        None => remove(service, LAST_GOOD).await,
+    }
+}
+
+async fn remove(service: &BrokerService, key: &str) -> Result<(), BackupError> {
+    match service.metadata.delete(key, Expect::Any).await {
+        Ok(()) | Err(MetadataError::NotFound { .. }) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
 }
 
 #[derive(Default)]
