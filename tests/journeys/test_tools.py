@@ -66,7 +66,7 @@ class Tools(Case):
         for subject in ("disk", "port", "broker", "etcd"):
             self.assertRegex(ill.stdout, rf"FAIL +{subject} .*\n +fix: ")
 
-    def test_the_schedule_does_not_count_a_deleted_backup(self):
+    def test_the_schedule_does_not_count_a_deleted_backup_and_ends_without_naming_a_store(self):
         on = self.enterContext(Stage()).broker("standalone --object-store a=./a,b=./b")
         backup = lambda line: json.loads(on.run(f"backup {line} --output json"))
         first = backup("create --store a")
@@ -74,6 +74,8 @@ class Tools(Case):
         for remaining in (first["startedMs"], None):
             backup("delete latest --store a")
             self.assertEqual(backup("schedule")["lastGoodMs"], remaining)
+        backup("schedule --every 1d --store b")
+        self.assertIsNone(backup("schedule --off")["schedule"])
 
     def test_a_bundle_holds_no_secret(self):
         on = self.enterContext(Stage()).secured()

@@ -137,8 +137,11 @@ async fn set_schedule(service: Service, params: Params) -> AdminResult<Json<Sche
     if keep == Some(0) {
         return Err(AdminError::bad_request("a schedule must keep at least one backup"));
     }
-    let plan = (seconds > 0).then_some((Duration::from_secs(seconds.into()), keep));
-    backup::set_schedule(&*job(&service, &params)?, plan).await?;
+    if seconds == 0 {
+        backup::end_schedule(&service).await?;
+    } else {
+        backup::set_schedule(&*job(&service, &params)?, Duration::from_secs(seconds.into()), keep).await?;
+    }
     schedule(service).await
 }
 

@@ -38,5 +38,5 @@ pub use job::{Job, Progress, is_restoring};
 pub use peers::{PEER_PATH, PeerRequest, serve_peer};
 pub use prune::{Keep, Pruned, prune, verify};
 pub use restore::restore;
-pub use schedule::{Schedule, ScheduleStatus, ScheduledBackups, schedule_status, set_schedule};
+pub use schedule::{Schedule, ScheduleStatus, ScheduledBackups, end_schedule, schedule_status, set_schedule};
 pub use selection::Selection;

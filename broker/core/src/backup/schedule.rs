@@ -49,21 +49,19 @@ pub async fn schedule_status(service: &BrokerService) -> Result<ScheduleStatus, 
     Ok(ScheduleStatus { schedule, last_good_ms })
 }
 
-/// Schedules backups into the job's store at an interval, of which some are kept. `None` ends the schedule.
-pub async fn set_schedule(job: &Job, plan: Option<(Duration, Option<usize>)>) -> Result<(), BackupError> {
+/// Schedules backups into the job's store at an interval, of which some are kept.
+pub async fn set_schedule(job: &Job, interval: Duration, keep: Option<usize>) -> Result<(), BackupError> {
     let service = &job.service;
-    let Some((interval, keep)) = plan else {
-        return match service.metadata.delete(SCHEDULE, Expect::Any).await {
-            Ok(()) | Err(MetadataError::NotFound { .. }) => Ok(()),
-            Err(error) => Err(error.into()),
-        };
-    };
     let store = job.store.info.name.clone();
     let schedule =
         Schedule { store, interval_seconds: interval.as_secs(), keep, since_ms: service.clock.unix_ms() };
     let record = serde_json::to_vec(&schedule).map_err(BackupError::failed)?;
     service.metadata.put(SCHEDULE, record.into(), Expect::Any).await?;
     Ok(())
+}
+
+pub async fn end_schedule(service: &BrokerService) -> Result<(), BackupError> {
+    remove(service, SCHEDULE).await
 }
 
 pub(super) async fn note_good_backup(service: &BrokerService, started_ms: u64) -> Result<(), BackupError> {
