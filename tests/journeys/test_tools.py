@@ -77,6 +77,13 @@ class Tools(Case):
         backup("schedule --every 1d --store b")
         self.assertIsNone(backup("schedule --off")["schedule"])
 
+    def test_an_access_check_understands_the_full_name_of_a_topic(self):
+        on = self.enterContext(Stage()).secured()
+        request = "shop/eu --role till --operation write --resource topic --name"
+        on.admin(f"rules add {request} t")
+        for name in ("t", "shop/eu/t", "persistent://shop/eu/t"):
+            self.assertEqual(on.admin(f"access check {request} {name}")["allowed"], True, name)
+
     def test_a_bundle_holds_no_secret(self):
         on = self.enterContext(Stage()).secured()
         on.send("bundled", ["hunter2"], lambda _: {"partition_key": "hunter2"}, properties={"password": "hunter2"})

@@ -153,12 +153,22 @@ fn choice<T: DeserializeOwned>(params: &Params, name: &str) -> AdminResult<T> {
     T::deserialize(json!(text)).map_err(|error| AdminError::bad_request(format!("invalid {name}: {error}")))
 }
 
+/// Parses a topic's name within the namespace, or its full name as other commands take it.
+fn topic_in(namespace: &NamespaceName, name: &str) -> AdminResult<TopicName> {
+    let (scheme, path) = name.split_once("://").unwrap_or(("persistent", name));
+    let (scheme, local) = match path.strip_prefix(&format!("{namespace}/")) {
+        Some(local) => (scheme, local),
+        None => ("persistent", name),
+    };
+    Ok(TopicName::of_scheme(scheme, namespace.clone(), local)?)
+}
+
 fn permission_in(namespace: NamespaceName, params: &Params) -> AdminResult<Permission> {
     let operation: Operation = choice(params, "operation")?;
     let name = || {
         params.get("name").map(str::to_owned).ok_or_else(|| AdminError::bad_request("the name is missing"))
     };
-    let topic = || Ok::<_, AdminError>(TopicName::of_scheme("persistent", namespace.clone(), &name()?)?);
+    let topic = || topic_in(&namespace, &name()?);
     let object = match choice(params, "resource")? {
         Resource::Topic => Object::Topic(topic()?),
         Resource::Schema => Object::Schema(topic()?),
