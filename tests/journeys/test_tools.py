@@ -84,6 +84,10 @@ class Tools(Case):
         for name in ("t", "shop/eu/t", "persistent://shop/eu/t"):
             self.assertEqual(on.admin(f"access check {request} {name}")["allowed"], True, name)
 
+    def test_a_list_of_roles_may_have_spaces_after_its_commas(self):
+        self.on.admin("tenants create spaced --allowed-clusters standalone --admin-roles 'ann, bob'")
+        self.assertEqual(self.on.admin("tenants get spaced")["adminRoles"], ["ann", "bob"])
+
     def test_a_bundle_holds_no_secret(self):
         on = self.enterContext(Stage()).secured()
         on.send("bundled", ["hunter2"], lambda _: {"partition_key": "hunter2"}, properties={"password": "hunter2"})

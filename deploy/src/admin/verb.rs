@@ -104,6 +104,11 @@ impl Values {
         self.0.get(name).map(|values| values.iter().map(String::as_str).collect()).unwrap_or_default()
     }
 
+    /// Returns a list of names without the spaces around its commas.
+    pub(super) fn names(&self, name: &str) -> Vec<&str> {
+        self.all(name).into_iter().map(str::trim).collect()
+    }
+
     /// Returns the value of a required argument as an integer.
     pub(super) fn count(&self, name: &str) -> Result<i64> {
         let text = self.get(name)?;

@@ -15,11 +15,11 @@ const MODE: Arg =
     option("subscription-auth-mode", Some('m'), "Subscription authorization mode: None or Prefix").required();
 
 fn actions(values: &Values) -> Result<Option<Value>> {
-    Ok(Some(json!(values.all("actions"))))
+    Ok(Some(json!(values.names("actions"))))
 }
 
 fn roles(values: &Values) -> Result<Option<Value>> {
-    Ok(Some(json!(values.all("roles"))))
+    Ok(Some(json!(values.names("roles"))))
 }
 
 fn mode(values: &Values) -> Result<Option<Value>> {

@@ -43,7 +43,7 @@ pub(super) const POLICIES: &[Verb] = policies! {
     ], persistence;
     "clusters", "replication", "the clusters between which the namespace's topics are replicated", [
         option("clusters", Some('c'), "Names of the clusters, including this one, comma-separated").required().many()
-    ], |values| Ok(Some(json!(values.all("clusters"))));
+    ], |values| Ok(Some(json!(values.names("clusters"))));
     "deduplication", "deduplication", "whether message deduplication is enabled", [
         flag("enable", Some('e'), "Enable deduplication; without this flag, it is disabled")
     ], |values| Ok(Some(json!(values.find("enable").is_some())));

@@ -15,8 +15,8 @@ const CLUSTERS: Arg =
         .required();
 
 fn info(values: &Values) -> Result<Option<Value>> {
-    let roles = values.all("admin-roles");
-    let clusters = values.all("allowed-clusters");
+    let roles = values.names("admin-roles");
+    let clusters = values.names("allowed-clusters");
     Ok(Some(json!({"adminRoles": roles, "allowedClusters": clusters})))
 }
 
