@@ -8,6 +8,7 @@ import subprocess
 import unittest
 
 import confluent_kafka as rdkafka
+import records
 from load import Load
 from mixed_load import Amqp, RocketMq, Transactions
 from stage import BINARY, ROOT, SOON, Stage, wait_for
@@ -140,3 +141,25 @@ class From6abd530(Upgrade):
         for load in self.others:
             load.finish()
         self.finish()
+
+
+class OldOwner(unittest.TestCase):
+    def test_a_first_commit_is_confirmed_only_when_its_partition_has_offsets(self):
+        on = self.enterContext(Stage())
+        etcd = on.etcd()
+        released = released_binary("6abd530")
+        on.bookie(etcd, "b", program=released)
+        line = f"broker {etcd} --ensemble 1 --write-quorum 1 --ack-quorum 1 --kafka-port 0"
+        on.broker(line)
+        group = self.enterContext(records.consumer(on, "g"))
+        # The new broker becomes the coordinator while it is alone.
+        group.committed([rdkafka.TopicPartition("t", 0)], SOON)
+        old = on.serve(f"{line} --bind 127.0.0.1 --broker-port 0 --http-port 0", program=released)
+        names = (f"t{number}" for number in range(100))
+        topic = next(name for name in names if on.admin(f"topics lookup {name}")["httpUrl"] == old.told["http"])
+        on.admin(f"topics create {topic}")
+        offsets = [rdkafka.TopicPartition(topic, 0, 0)]
+        with self.assertRaisesRegex(rdkafka.KafkaException, "COORDINATOR_LOAD_IN_PROGRESS"):
+            group.commit(offsets=offsets, asynchronous=False)
+        records.watermarks(on, topic)
+        group.commit(offsets=offsets, asynchronous=False)

@@ -17,6 +17,7 @@ pub mod group_offsets;
 pub mod group_rates;
 pub mod history;
 pub mod idle;
+pub mod indexing;
 mod keyed_locks;
 mod listings;
 pub mod loader;

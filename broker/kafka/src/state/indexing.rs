@@ -6,11 +6,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use axum::http::Method;
 use futures::stream::{self, StreamExt};
 use magnetar_broker_core::client::ClientError;
 use magnetar_broker_core::jobs::within;
-use magnetar_broker_core::namespace::Owner;
+use magnetar_broker_core::service::indexing::index_at_owner;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_kafka::Code;
 
@@ -18,13 +17,8 @@ use super::Kafka;
 use crate::context::DESCRIPTION_AGE_MAX;
 use crate::groups::Partition;
 
-/// The admin API path on which an owner indexes a partition. The request is the partition's name as a JSON string.
-const PATH: &str = "/admin/v2/kafka/index";
-
 /// Maximum time for which a commit waits. Indexing that has begun continues while the client retries.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for which a partition that moves or is being counted is retried.
-const RETRY_TIME: Duration = Duration::from_secs(1);
 const CONCURRENCY: usize = 16;
 
 const RETRY: Code = Code::CoordinatorLoadInProgress;
@@ -93,22 +87,6 @@ impl Kafka {
         {
             return Ok(());
         }
-        let attempt = |owner: Option<Owner>| self.index_at(owner, partition);
-        service.at_owner(partition, RETRY_TIME, ClientError::is_retriable, attempt).await
-    }
-
-    async fn index_at(&self, owner: Option<Owner>, partition: &TopicName) -> Result<(), ClientError> {
-        let Some(owner) = owner else {
-            self.service.topics.get_or_load(partition, false).await?.index().await?;
-            return Ok(());
-        };
-        let body = serde_json::Value::from(partition.as_str()).to_string();
-        let reason = match self.service.call_broker(&owner, Method::POST, PATH, body).await {
-            // An owner of an earlier release does not have the path.
-            Ok(answer) if answer.is_success() || matches!(answer.status, 404 | 405) => return Ok(()),
-            Ok(answer) => String::from_utf8_lossy(&answer.body).into_owned(),
-            Err(error) => error.to_string(),
-        };
-        Err(ClientError::Unreachable { address: owner.http_url, reason })
+        index_at_owner(service, partition).await
     }
 }
