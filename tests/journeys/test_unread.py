@@ -107,6 +107,22 @@ class Unread(unittest.TestCase):
         wait_for(lambda: records.watermarks(on, "busy")[0])
         self.assertEqual(on.payloads("rare"), VALUES)
 
+    def test_a_stopped_group_holds_the_partitions_that_are_added(self):
+        on = self.on
+        on.admin("topics create-partitioned-topic t -p 1")
+        on.admin("topics create-subscription t -s queue")
+        with records.consumer(on, "g") as group:
+            group.commit(offsets=[rdkafka.TopicPartition("t", 0, len(VALUES))], asynchronous=False)
+        on.admin("topics update-partitioned-topic t -p 4")
+        for number in reversed(range(4)):
+            on.send(f"t-partition-{number}", VALUES)
+            on.admin(f"topics unload t-partition-{number}")
+            on.send(f"t-partition-{number}", ["last"])
+            on.admin(f"topics clear-backlog t-partition-{number} -s queue")
+        wait_for(lambda: self.stored("t-partition-0") < len(VALUES))
+        for number in range(1, 4):
+            self.assertEqual(on.payloads(f"t-partition-{number}"), [*VALUES, "last"])
+
     def test_an_inactive_topic_is_kept_while_a_kafka_group_lags_in_it(self):
         on = self.on
         group = records.consumer(on, "g")
