@@ -123,6 +123,22 @@ class Unread(unittest.TestCase):
         for number in range(1, 4):
             self.assertEqual(on.payloads(f"t-partition-{number}"), [*VALUES, "last"])
 
+    def test_a_group_holds_a_topic_while_its_first_commit_is_in_an_open_transaction(self):
+        on = self.on
+        for topic in ("held", "free"):
+            on.admin(f"topics create-subscription {topic} -s queue")
+            records.produce(on, topic, VALUES)
+        producer = rdkafka.Producer(records.settings(on) | {"transactional.id": "t", "transaction.timeout.ms": 900_000})
+        producer.init_transactions(SOON)
+        producer.begin_transaction()
+        with records.consumer(on, "g") as group:
+            producer.send_offsets_to_transaction([rdkafka.TopicPartition("held", 0, 0)], group.consumer_group_metadata(), SOON)
+        for topic in ("held", "free"):
+            on.admin(f"topics clear-backlog {topic} -s queue")
+        wait_for(lambda: self.stored("free") < len(VALUES))
+        producer.commit_transaction(SOON)
+        self.assertEqual(on.payloads("held"), VALUES)
+
     def test_an_inactive_topic_is_kept_while_a_kafka_group_lags_in_it(self):
         on = self.on
         group = records.consumer(on, "g")

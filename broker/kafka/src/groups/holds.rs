@@ -22,6 +22,7 @@ impl Group {
         name.namespace.tenant() == topic.namespace().tenant()
             && !self.has_offset_on(topic)
             && (self.offsets().contains_key(&(topic.clone(), HOLD_PARTITION))
+                || self.pending.partitions().any(|(pending, _)| pending == topic)
                 || self.committing_subscription(name).contains(topic))
     }
 
