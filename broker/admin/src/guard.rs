@@ -15,6 +15,7 @@ use magnetar_broker_core::access::rules::Operation;
 use magnetar_broker_core::access::{
     Login, ORIGINAL_DETAILS, Object, Permission, Scope, Subscriptions, audit,
 };
+use magnetar_broker_core::coordinator::StateTopic;
 use magnetar_broker_core::namespace::internal_topics::is_internal;
 use magnetar_broker_core::namespace::recording;
 use magnetar_broker_core::service::BrokerService;
@@ -176,22 +177,27 @@ async fn admit(
     Ok(Some(Admitted { session, permit }))
 }
 
-/// Rejects the changes that would make a topic of the brokers unusable, or lose the state of the transaction coordinators.
+/// Rejects the changes that would make a topic of the brokers unusable, or lose the state of a coordinator.
 async fn check_brokers_topic(route: &str, head: &mut Parts) -> AdminResult<()> {
     let is_harmless = ["/unload", "/compaction", "/trim"].iter().any(|verb| route.ends_with(verb));
     if head.method.is_safe() || is_harmless || !route.contains("{topic}") {
         return Ok(());
     }
-    let disables = route.ends_with("/partitions") || route.ends_with("/terminate");
+    let disables =
+        head.method != Method::DELETE && (route.ends_with("/partitions") || route.ends_with("/terminate"));
+    let harms_groups = disables || route.ends_with("/truncate");
     match head.extract::<Topic>().await {
         Ok(Topic(topic)) if is_state_topic(&topic) => Err(AdminError::precondition(format!(
             "{topic} stores the state of transactions; it can only be unloaded, compacted and trimmed"
         ))),
-        Ok(Topic(topic)) if is_internal(&topic) && disables && head.method != Method::DELETE => {
+        Ok(Topic(topic)) if StateTopic::KAFKA_GROUPS.contains(&topic) && harms_groups => {
             Err(AdminError::precondition(format!(
-                "{topic} is internal to the brokers; it cannot be partitioned or terminated"
+                "{topic} stores the Kafka groups; it cannot be partitioned, terminated or truncated"
             )))
         }
+        Ok(Topic(topic)) if is_internal(&topic) && disables => Err(AdminError::precondition(format!(
+            "{topic} is internal to the brokers; it cannot be partitioned or terminated"
+        ))),
         _ => Ok(()),
     }
 }

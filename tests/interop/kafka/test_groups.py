@@ -113,6 +113,16 @@ class Groups(Case):
         on.create("t")
         self.assertEqual(committed(on.consumer("g"), "t").offset, OFFSET_INVALID)
 
+    def test_the_topic_of_the_groups_cannot_be_written_truncated_or_terminated(self):
+        on, stored = self.on, "pulsar/kafka/__consumer_offsets"
+        on.create("guarded")
+        commit(on.consumer("guarded"), "guarded", 0)
+        with self.subTest("produce"), self.assertRaises(pulsar.NotAllowedError):
+            on.client.create_producer(f"{stored}-partition-0")
+        for line in (f"truncate {stored}", f"terminate {stored}-partition-0", f"update-partitioned-topic {stored} -p 17"):
+            with self.subTest(line):
+                self.assertIn("stores the Kafka groups", on.attempt(f"admin topics {line}").stderr)
+
     def test_a_group_reads_on_whatever_state_its_coordinator_died_in(self):
         on = self.enterContext(Site()).broker()
         for state in ("EMPTY", "COMPLETING_REBALANCING", "PREPARING_REBALANCING", "STABLE"):

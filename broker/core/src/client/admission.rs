@@ -8,6 +8,7 @@ use magnetar_common::topic_name::TopicName;
 use magnetar_proto_pulsar::api;
 
 use super::ClientError;
+use crate::coordinator::StateTopic;
 use crate::namespace::Purpose;
 use crate::service::BrokerService;
 
@@ -93,9 +94,9 @@ impl BrokerService {
 
 /// Fails for a topic that only brokers may write to. A client's entry would stop the topic's coordinator.
 pub fn check_writable(topic: &TopicName) -> Result<(), ClientError> {
-    if crate::transactions::is_state_topic(topic) {
+    if crate::transactions::is_state_topic(topic) || StateTopic::KAFKA_GROUPS.contains(topic) {
         return Err(TopicError::NotAllowed(format!(
-            "{topic} stores the state of transactions; only brokers write to it"
+            "{topic} stores the state of transactions or groups; only brokers write to it"
         ))
         .into());
     }

@@ -24,6 +24,15 @@ pub struct StateTopic {
 }
 
 impl StateTopic {
+    /// The topic that stores the Kafka groups of all tenants. Every protocol must keep its clients from writing to it.
+    pub const KAFKA_GROUPS: StateTopic =
+        StateTopic { namespace: "kafka", name: "__consumer_offsets", shards: 16 };
+
+    /// Returns whether the name is that of this topic, or of one of its shards.
+    pub fn contains(&self, topic: &TopicName) -> bool {
+        topic.local().starts_with(self.name) && topic.without_partition() == self.topic_name()
+    }
+
     pub fn namespace_name(&self) -> NamespaceName {
         NamespaceName::new(SYSTEM_TENANT, self.namespace).expect("the name is a constant")
     }

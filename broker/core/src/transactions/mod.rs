@@ -75,7 +75,7 @@ pub async fn wake_coordinator(service: &BrokerService, id: TransactionId) {
 
 /// Returns whether the name is that of the state topic, or of one of its partitions.
 pub fn is_state_topic(topic: &TopicName) -> bool {
-    topic.local().starts_with(STATE_TOPIC.name) && topic.without_partition() == STATE_TOPIC.topic_name()
+    STATE_TOPIC.contains(topic)
 }
 
 /// Fails while the cluster has a broker that does not know transactions. It would deliver aborted messages.

@@ -46,10 +46,9 @@ pub(crate) use topic_names::{parse_topic, short_topic_name};
 pub(crate) use usage::UsageByTopic;
 
 /// The topic that stores the groups of all tenants.
-pub(crate) const STATE_TOPIC: StateTopic =
-    StateTopic { namespace: "kafka", name: "__consumer_offsets", shards: SHARDS };
+pub(crate) const STATE_TOPIC: StateTopic = StateTopic::KAFKA_GROUPS;
 
-pub(crate) const SHARDS: u32 = 16;
+pub(crate) const SHARDS: u32 = STATE_TOPIC.shards;
 
 /// The full name of a group. Group ids are scoped to a namespace.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
