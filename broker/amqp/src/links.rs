@@ -462,6 +462,10 @@ async fn attach(
         Home::Memory(url) => {
             Some(amqp.broker_at(url).ok_or_else(|| Closed::Retry(format!("its broker {url} is down")))?)
         }
+        // Only a first attempt trusts the last known owner, because a retry may follow that broker's refusal.
+        Home::Topic | Home::AdoptedTopic if delay.is_zero() => {
+            amqp.service.likely_relay_target(&queue.topic).await?
+        }
         Home::Topic | Home::AdoptedTopic => amqp.service.relay_target(&queue.topic).await?,
     };
     let Some(broker) = broker else {

@@ -63,14 +63,24 @@ class Cluster(Case):
             self.brokers = [publisher, consumer, self.on.serve(self.line)]
             self.on.connect(publisher)
 
-    def test_queues_in_memory_outlast_an_outage_of_etcd_and_end_with_their_broker(self):
+    def test_queues_serve_new_clients_without_etcd_and_those_in_memory_end_with_their_broker(self):
         home, other = (self.channel(url_of(broker)) for broker in self.brokers[:2])
         queue = self.queue(home, durable=False)
         self.send(other, queue, ["kept"])
+        durable = self.queue(home)
+        for broker in self.brokers:
+            self.send(self.channel(url_of(broker)), durable, ["before"])
+        self.assertEqual(self.drain(home, durable), ["before"] * 3)
         self.on.etcd_process.send_signal(signal.SIGSTOP)
         # The outage lasts longer than a broker's lease, and than the time that a missing broker has to return.
         end = time.monotonic() + 15
         wait_for(lambda: time.monotonic() > end)
+        for broker in self.brokers:
+            channel = self.channel(url_of(broker))
+            channel.queue_declare(durable, durable=True)
+            self.send(channel, durable, ["during"])
+            self.assertEqual(Inbox(channel, durable, auto_ack=True).bodies(1), ["during"])
+            channel.connection.close()
         self.on.etcd_process.send_signal(signal.SIGCONT)
         wait_for(lambda: self.on.attempt("admin brokers list standalone").stdout.count("127.0.0.1") == 3)
         self.assertEqual(self.count(other, self.queue(other)), 0)

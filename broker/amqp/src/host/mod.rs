@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_core::access::{Caller, Permission, Scope, audit};
-use magnetar_broker_core::namespace::SYSTEM_TENANT;
+use magnetar_broker_core::namespace::{SYSTEM_TENANT, StoreError};
 use magnetar_common::topic_name::NamespaceName;
 use serde_json::Value;
 
@@ -111,9 +111,21 @@ impl Host {
 }
 
 impl Amqp {
+    /// Returns whether a namespace exists. While the metadata store is unavailable, its queues show that it does.
+    async fn namespace_exists(&self, namespace: &NamespaceName) -> Result<bool, StoreError> {
+        let read = Box::pin(self.service.store.namespace(namespace));
+        if self.state.topology.read(namespace, |host| host.queues.is_empty()) {
+            return Ok(read.await?.is_some());
+        }
+        match self.service.unless_silent(read).await {
+            Err(_) | Ok(Err(StoreError::Metadata(_))) => Ok(true),
+            Ok(found) => Ok(found?.is_some()),
+        }
+    }
+
     /// Checks that a namespace exists and is not the brokers' own, and waits until this broker knows its exchanges.
     pub(crate) async fn check_virtual_host(&self, namespace: &NamespaceName) -> Result<(), Exception> {
-        if namespace.tenant() == SYSTEM_TENANT || self.service.store.namespace(namespace).await?.is_none() {
+        if namespace.tenant() == SYSTEM_TENANT || !self.namespace_exists(namespace).await? {
             return Err(
                 Code::NotFound.because(format_args!("no vhost '{}'", names::virtual_host_of(namespace)))
             );

@@ -138,7 +138,7 @@ impl BrokerService {
 
     /// Works like [`Self::relay_target`], but returns the last known owner while the metadata store is unavailable, and
     /// `None` while the topic is still open here. The caller must be ready for that broker's refusal.
-    pub(crate) async fn likely_relay_target(&self, topic: &TopicName) -> Result<Option<Owner>, ClientError> {
+    pub async fn likely_relay_target(&self, topic: &TopicName) -> Result<Option<Owner>, ClientError> {
         if self.ownership.is_owned(topic) || self.topics.get(topic).is_some() {
             return Ok(None);
         }
