@@ -32,6 +32,12 @@ pub fn inspect(token: &str) -> Option<Value> {
     Some(json!({ "header": token.header, "claims": token.claims }))
 }
 
+/// Returns whether a secret has the three parts and the header of a token. Nothing is verified.
+pub fn is_token(secret: &[u8]) -> bool {
+    secret.len() <= TOKEN_BYTES_MAX
+        && std::str::from_utf8(secret).is_ok_and(|text| jsonwebtoken::decode_header(text).is_ok())
+}
+
 /// Strips the text that is often copied along with a token: the HTTP header name and scheme, the prefix of
 /// Pulsar's `authParams`, and quotes.
 pub(super) fn strip_wrapping(text: &str) -> &str {

@@ -422,6 +422,17 @@ class Features(Case):
         with self.assertRaises(pika.exceptions.ProbableAuthenticationError):
             self.connect(url_of(on.process))
 
+    def test_a_bare_token_is_accepted_as_a_password_and_as_a_new_secret(self):
+        on = self.enterContext(Stage()).secured("--amqp-port 0")
+        token = on.token_of("shop")
+        channel = self.channel(url_of(on.process, "shop%2Feu", f":{token}"))
+        channel.connection.update_secret(token, "renewal")
+        self.send(channel, self.queue(channel), "x", user_id="shop")
+        self.assertEqual(on.call("any", "GET", "/api/whoami", password=token)[1]["name"], "shop")
+        self.assertEqual(on.call("any", "PUT", "/api/users/ann", {"password": token, "tags": ""}, password=on.token)[0], 400)
+        with self.assertRaises(pika.exceptions.ProbableAuthenticationError):
+            self.connect(url_of(on.process, "shop%2Feu", f":{token[:-8]}"))
+
     def test_another_protocol_version_is_answered_with_ours(self):
         on, _ = self.start()
         host, port = on.process.told["amqp"].rsplit(":", 1)
