@@ -57,6 +57,19 @@ class Delivery(Case):
         wait_for(lambda: self.count(channel, letters) == 1)
         self.assertEqual(sorted(Inbox(channel, letters, auto_ack=True).bodies(3)), list("012"))
 
+    def test_an_imported_limit_waits_for_its_dead_letter_queue_and_for_higher_policies(self):
+        channel = self.channel()
+        for queue in ("q-kept", "q-cut"):
+            channel.queue_declare(queue, durable=True)
+            self.send(channel, queue, "123")
+        limit = {"name": "short", "pattern": "^q", "definition": {"max-length": 1, "dead-letter-exchange": "amq.fanout"}}
+        others = [{"name": name, "pattern": name, "priority": 1, "definition": {"max-length": 9}} for name in ("x", "y", "z", "kept")]
+        binding = {"source": "amq.fanout", "destination": "dead", "destination_type": "queue"}
+        definitions = {"policies": [limit, *others], "queues": [{"name": "dead"}], "bindings": [binding]}
+        self.assertEqual(self.on.call("any", "POST", "/api/definitions", definitions)[0], 200)
+        self.assertEqual(self.drain(channel, "q-kept"), list("123"))
+        self.assertEqual(sorted(Inbox(channel, "dead").bodies(2)), list("12"))
+
     def test_the_markers_of_transactions_do_not_count_as_messages(self):
         channel = self.channel()
         queue = self.queue(channel)

@@ -80,7 +80,7 @@ impl Call {
     /// Checks a whole file, and then declares what it lists. An import that fails halfway can be repeated.
     pub(super) async fn import(&self, only_host: Option<&str>) -> Answered {
         let definitions: Definitions = self.json()?;
-        let settings = Box::pin(self.plan_settings(only_host)).await?;
+        let mut settings = Box::pin(self.plan_settings(only_host)).await?;
         let host_name =
             |described: &Described| only_host.or(described.vhost.as_deref()).unwrap_or("/").to_owned();
         let listed = definitions.vhosts.iter().filter(|_| only_host.is_none()).map(|host| host.name.clone());
@@ -117,7 +117,8 @@ impl Call {
             self.create_virtual_host(name).await?;
             self.host(name).await?;
         }
-        // The policies come before the queues, so that no message arrives without its limits.
+        let late_policies = Box::pin(self.take_late_policies(&mut settings)).await?;
+        // The other policies come before the queues, so that no message arrives without its limits.
         let skipped = Box::pin(self.apply_settings(settings)).await?;
         for exchange in definitions.exchanges.iter().filter(is_own) {
             objects::declare_exchange(&hosts[&host_name(exchange)], &exchange.name, exchange.clone()).await?;
@@ -137,6 +138,7 @@ impl Call {
                     .await?;
             }
         }
+        Box::pin(self.apply_policies(late_policies)).await?;
         Ok(Answer::Json(json!({ "skipped": skipped })))
     }
 }

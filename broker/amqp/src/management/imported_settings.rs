@@ -1,5 +1,7 @@
 //! Imports the users, permissions, policies and limits from a file of definitions.
 
+use std::cmp::Reverse;
+
 use magnetar_broker_core::namespace::StoreError;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -33,12 +35,15 @@ pub(super) struct Skipped {
     parameters: usize,
 }
 
+/// A checked policy, after the name of its virtual host.
+type PlannedPolicy = (String, PolicyKind, PolicyRecord);
+
 /// The checked entries. Each but a user has the name of its virtual host first.
 #[derive(Default)]
 pub(super) struct Plan {
     users: Vec<DescribedUser>,
     permissions: Vec<(String, DescribedPermission)>,
-    policies: Vec<(String, PolicyKind, PolicyRecord)>,
+    policies: Vec<PlannedPolicy>,
     limits: Vec<(String, String, Option<u64>)>,
     skipped: Skipped,
 }
@@ -186,12 +191,38 @@ impl Call {
         })
     }
 
-    pub(super) async fn apply_settings(&self, plan: Plan) -> Result<Skipped, Exception> {
-        for (host, kind, record) in plan.policies {
+    /// Takes the policies of the virtual hosts that have queues out of the plan. They act on stored messages at once, so
+    /// they must wait until the targets of their dead letters exist.
+    pub(super) async fn take_late_policies(&self, plan: &mut Plan) -> Result<Vec<PlannedPolicy>, Exception> {
+        let mut late = Vec::new();
+        for (host, kind, record) in std::mem::take(&mut plan.policies) {
+            let namespace = self.named_host(&host)?.namespace;
+            let has_queues = self.amqp.state.topology.read(&namespace, |known| !known.queues.is_empty());
+            // A policy that the caller may not set stays, so that it stops the import before anything is declared.
+            if has_queues && self.administers(namespace.tenant()).await? {
+                late.push((host, kind, record));
+            } else {
+                plan.policies.push((host, kind, record));
+            }
+        }
+        Ok(late)
+    }
+
+    /// Stores policies in the order of their precedence, so that none applies for a moment in the place of another.
+    pub(super) async fn apply_policies(&self, mut policies: Vec<PlannedPolicy>) -> Result<(), Exception> {
+        policies.sort_by_cached_key(|(_, kind, record)| {
+            (matches!(kind, PolicyKind::Operator), Reverse(record.priority), record.name.clone())
+        });
+        for (host, kind, record) in policies {
             let name = record.name.clone();
             let set = async { self.administered(&host).await?.set_policy(kind, &name, Some(record)).await };
             self.audited(&format!("import policy {host} {name}"), set).await?;
         }
+        Ok(())
+    }
+
+    pub(super) async fn apply_settings(&self, plan: Plan) -> Result<Skipped, Exception> {
+        self.apply_policies(plan.policies).await?;
         for (host, name, max) in plan.limits {
             let set = async { self.administered(&host).await?.set_limit(&name, max).await };
             self.audited(&format!("import limit {host} {name}"), set).await?;
