@@ -70,6 +70,17 @@ class Delivery(Case):
         self.assertEqual(self.drain(channel, "q-kept"), list("123"))
         self.assertEqual(sorted(Inbox(channel, "dead").bodies(2)), list("12"))
 
+    def test_at_least_once_keeps_a_dead_letter_that_would_circle(self):
+        channel = self.channel()
+        letters = self.queue(channel)
+        queue = self.queue(channel, queue_type="quorum", message_ttl=0, overflow="reject-publish", dead_letter_strategy="at-least-once", dead_letter_exchange="amq.direct")
+        channel.queue_bind(queue, "amq.direct", queue)
+        self.send(channel, queue, ["kept"])
+        wait_for(lambda: "in a cycle" in (self.on.folder / "log").read_text() or self.on.backlog(queue, "amqp") == 0)
+        self.assertEqual(self.on.backlog(queue, "amqp"), 1)
+        channel.queue_bind(letters, "amq.direct", queue)
+        self.assertEqual(Inbox(channel, letters).bodies(1), ["kept"])
+
     def test_the_markers_of_transactions_do_not_count_as_messages(self):
         channel = self.channel()
         queue = self.queue(channel)

@@ -163,7 +163,8 @@ impl Publisher {
         let mut letter =
             DeadLetter::new(original, decoded.recent_deaths, source.name(), *exit, target, now_ms);
         letter.blind_keys = decoded.blind_keys.filter(|_| target.routing_key.is_none());
-        let route = match self.amqp.state.topology.exchange(source.namespace(), &letter.message.exchange) {
+        let mut route = match self.amqp.state.topology.exchange(source.namespace(), &letter.message.exchange)
+        {
             Some(exchange) => {
                 let properties = letter.message.decoded_properties();
                 self.amqp
@@ -178,12 +179,13 @@ impl Publisher {
             }
             None => Route::default(),
         };
+        route.queues.retain(|queue| !letter.is_cycle_at(queue.name()));
         if route.queues.is_empty() && target.is_at_least_once {
-            return Err("the dead-letter exchange routes the message to no queue".into());
+            return Err("the dead-letter exchange routes the message to no queue, or in a cycle".into());
         }
         let entry = letter.to_entry(source.is_stored().then_some(&source.topic), now_ms, route.delay_ms);
         for queue in route.queues {
-            if !letter.is_cycle_at(queue.name()) && !flight.done.contains(&queue.id()) {
+            if !flight.done.contains(&queue.id()) {
                 let copy = Copy { letter: self.next_number, queue: queue.id(), bytes: entry.len() };
                 self.unsent.push_back((queue, entry.clone(), copy));
                 flight.copies_left += 1;
