@@ -57,7 +57,9 @@ impl Host {
             let described = names::describe("exchange", exchange, &self.namespace);
             return Err(Code::AccessRefused.because(format_args!("cannot publish to internal {described}")));
         }
-        Ok(self.amqp.route(&self.namespace, found, routing_key, properties, headers).await)
+        let route = self.amqp.route(&self.namespace, found, routing_key, properties, headers).await;
+        self.amqp.check_route(&self.namespace, &route)?;
+        Ok(route)
     }
 
     /// Prepares a message. `user` is the name under which the client has logged in, and `reply_address` is that of its
@@ -95,7 +97,7 @@ impl Host {
         {
             return refuse("invalid message: the headers CC and BCC must be arrays".into());
         }
-        let Route { queues, delay_ms } =
+        let Route { queues, delay_ms, .. } =
             self.route(&message.exchange, &message.routing_key, &properties, &headers).await?;
         if properties.string(Property::ReplyTo) == Some(replies::PSEUDO_QUEUE.as_bytes()) {
             let Some(address) = reply_address else {

@@ -1,11 +1,14 @@
 """A publisher, a consumer and their queue on three brokers. MAGNETAR_CHAOS_ROUNDS asks for more kills than one."""
 
+import base64
 import concurrent.futures
 import datetime
+import json
 import os
 import signal
 import threading
 import time
+import urllib.request
 
 import pika
 from site_of_amqp import Case, Inbox, Stage, url_of, wait_for
@@ -14,7 +17,7 @@ from site_of_amqp import Case, Inbox, Stage, url_of, wait_for
 class Cluster(Case):
     def setUp(self):
         self.on = on = self.enterContext(Stage())
-        etcd = on.etcd()
+        self.etcd = etcd = on.etcd()
         self.bookie = on.bookie(etcd, "b0")
         quorums = "--ensemble 1 --write-quorum 1 --ack-quorum 1"
         self.line = f"broker {etcd} --bind 127.0.0.1 --broker-port 0 --http-port 0 --amqp-port 0 --lease 3 {quorums}"
@@ -88,6 +91,21 @@ class Cluster(Case):
         self.brokers[0].kill()
         self.on.connect(self.brokers[1])
         wait_for(lambda: queue not in self.on.text("/api/bindings"))
+
+    def test_a_message_for_a_damaged_queue_or_exchange_is_not_dropped(self):
+        channel = self.channel(url_of(self.brokers[0]))
+        for name in ("topics/damaged", "amqp-exchanges/damaged"):
+            record = {"key": f"/magnetar/routing/public/default/{name}", "value": "{"}
+            body = json.dumps({field: base64.b64encode(text.encode()).decode() for field, text in record.items()})
+            urllib.request.urlopen(self.etcd.split("etcd:")[1] + "/v3/kv/put", body.encode()).close()
+        log = self.on.folder / "log"
+        wait_for(lambda: log.read_text().count("a record is unreadable") >= 2 * len(self.brokers))
+        queue = self.queue(channel, message_ttl=0, dead_letter_exchange="damaged")
+        self.send(channel, queue, ["kept"])
+        with self.refused(406, "corrupt"):
+            self.send(channel, "damaged", ["refused"])
+        wait_for(lambda: "could not store a dead letter" in log.read_text())
+        self.assertEqual(self.on.backlog(queue, "amqp"), 1)
 
     def test_a_broker_that_pauses_costs_its_consumer_no_auto_delete_queue(self):
         channel = self.channel(url_of(self.brokers[0]))

@@ -16,7 +16,7 @@ use super::{Outcome, log};
 use crate::Amqp;
 use crate::dead_letter::DeadLetter;
 use crate::links::{LinkEvent, Links};
-use crate::topology::{Queue, Route};
+use crate::topology::{Destination, Queue, Route};
 
 /// Maximum number of failed letters whose finished copies are remembered. The engine retries far fewer at a time.
 const FAILED_MAX: usize = 1_000;
@@ -177,8 +177,11 @@ impl Publisher {
                     )
                     .await
             }
-            None => Route::default(),
+            None => {
+                Route { missing: [Destination::Exchange(target.exchange.clone())].into(), ..Route::default() }
+            }
         };
+        self.amqp.check_route(source.namespace(), &route).map_err(|error| error.reason)?;
         route.queues.retain(|queue| !letter.is_cycle_at(queue.name()));
         if route.queues.is_empty() && target.is_at_least_once {
             return Err("the dead-letter exchange routes the message to no queue, or in a cycle".into());

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use magnetar_broker_core::namespace::StoreError;
 use magnetar_common::topic_name::NamespaceName;
 use magnetar_proto_amqp::properties::Properties;
 use magnetar_proto_amqp::{Table, Value, table};
@@ -14,8 +15,11 @@ use super::arguments::Arguments;
 use super::hashing::score;
 use super::index::{END_OF_KEY, Source, VirtualHost};
 use super::patterns::Search;
-use super::records::{BindingRecord, Destination, Exchange, ExchangeKind, Queue};
+use super::records::{
+    BindingRecord, Destination, Exchange, ExchangeKind, ExchangeRecord, Queue, QueueRecord,
+};
 use crate::Amqp;
+use crate::exception::{Code, Exception};
 use crate::message::DURATION_MS_MAX;
 
 /// Number of lookups in the index that make one slice.
@@ -26,6 +30,8 @@ const SLICE_LOOKUPS: usize = 2_048;
 pub(crate) struct Route {
     pub(crate) queues: Vec<Arc<Queue>>,
     pub(crate) delay_ms: u64,
+    /// The queues and exchanges on the way that have ended, never existed or are unreadable.
+    pub(crate) missing: BTreeSet<Destination>,
 }
 
 /// The progress of one message through the exchanges.
@@ -40,6 +46,7 @@ struct Router<'a> {
     reached: BTreeSet<String>,
     pending: Vec<Arc<Exchange>>,
     queues: BTreeMap<u64, Arc<Queue>>,
+    missing: BTreeSet<Destination>,
     is_delayed: bool,
     lookups: usize,
 }
@@ -61,6 +68,22 @@ struct Passage<'a> {
 }
 
 impl Amqp {
+    /// Fails if the route lacks a queue or an exchange because its record is unreadable, since the message would be lost.
+    pub(crate) fn check_route(&self, namespace: &NamespaceName, route: &Route) -> Result<(), Exception> {
+        let records = &self.service.records;
+        for destination in &route.missing {
+            let key = destination.key(namespace);
+            let failure = match destination {
+                Destination::Queue(_) => records.get::<QueueRecord>(&key).err(),
+                Destination::Exchange(_) => records.get::<ExchangeRecord>(&key).err(),
+            };
+            if let Some(error @ StoreError::Corrupt { .. }) = failure {
+                return Err(Code::PreconditionFailed.because(error));
+            }
+        }
+        Ok(())
+    }
+
     /// Routes a message. The headers `CC` and `BCC` hold further routing keys.
     pub(crate) async fn route(
         &self,
@@ -79,6 +102,7 @@ impl Amqp {
         let delay_ms = delay.and_then(|delay| delay.as_u64().or_else(|| delay.as_str()?.parse().ok()));
         Route {
             queues: router.queues.into_values().collect(),
+            missing: router.missing,
             delay_ms: delay_ms.unwrap_or(0).min(DURATION_MS_MAX),
         }
     }
@@ -119,6 +143,7 @@ impl<'a> Router<'a> {
             reached: BTreeSet::new(),
             pending: Vec::new(),
             queues: BTreeMap::new(),
+            missing: BTreeSet::new(),
             is_delayed: false,
             lookups: 0,
         }
@@ -139,6 +164,8 @@ impl<'a> Router<'a> {
             let alternate = passage.exchange.alternate.as_ref().filter(|_| !passage.has_matched);
             if let Some(alternate) = alternate.and_then(|name| host.exchanges.get(name)) {
                 self.reach(alternate);
+            } else if let Some(name) = alternate {
+                self.missing.insert(Destination::Exchange(name.clone()));
             }
             let Some(next) = self.pending.pop() else { return true };
             *passage = Passage::new(next);
@@ -153,6 +180,8 @@ impl<'a> Router<'a> {
             passage.keys_started += 1;
             if let Some(queue) = key.and_then(|key| host.queues.get(key)) {
                 self.queues.insert(queue.id(), Arc::clone(queue));
+            } else if let Some(name) = key {
+                self.missing.insert(Destination::Queue(name.to_owned()));
             }
             return key.is_some();
         }
@@ -217,12 +246,14 @@ impl<'a> Router<'a> {
         match &record.destination {
             Destination::Queue(name) => {
                 let Some(queue) = host.queues.get(name).filter(|queue| queue.id() == id) else {
+                    self.missing.insert(record.destination.clone());
                     return false;
                 };
                 self.queues.entry(id).or_insert_with(|| Arc::clone(queue));
             }
             Destination::Exchange(name) => {
                 let Some(exchange) = host.exchanges.get(name).filter(|found| found.record.id == id) else {
+                    self.missing.insert(record.destination.clone());
                     return false;
                 };
                 self.reach(exchange);
