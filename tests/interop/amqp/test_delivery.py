@@ -81,6 +81,15 @@ class Delivery(Case):
         channel.queue_bind(letters, "amq.direct", queue)
         self.assertEqual(Inbox(channel, letters).bodies(1), ["kept"])
 
+    def test_a_declaration_over_http_postpones_the_expiry_of_a_queue(self):
+        channel = self.channel()
+        queue = self.queue(channel, expires=3_000)
+        self.send(channel, queue, ["kept"])
+        unused = self.queue(channel, expires=3_500)
+        declaration = {"arguments": {"x-expires": 3_000}}
+        wait_for(lambda: self.on.call("any", "PUT", f"/api/queues/%2F/{queue}", declaration) and unused not in self.on.text("/api/bindings"))
+        self.assertEqual(self.drain(channel, queue), ["kept"])
+
     def test_the_markers_of_transactions_do_not_count_as_messages(self):
         channel = self.channel()
         queue = self.queue(channel)

@@ -74,7 +74,13 @@ pub(super) async fn declare_exchange(host: &Host, name: &str, described: Describ
 
 pub(super) async fn declare_queue(host: &Host, name: &str, described: Described) -> Answered {
     let planned = host.plan_queue(described.queue(name)).await?;
-    Ok(Answer::Done { is_created: host.declare_queue(&planned).await?.id() == planned.id() })
+    let queue = host.declare_queue(&planned).await?;
+    let is_created = queue.id() == planned.id();
+    // A declaration postpones the expiry. Other queues need not be loaded for it.
+    if !is_created && queue.settings.expires_ms.is_some() {
+        Box::pin(links::ask(&host.amqp, &queue, Request::Count { is_use: true })).await?;
+    }
+    Ok(Answer::Done { is_created })
 }
 
 pub(super) async fn bind(
