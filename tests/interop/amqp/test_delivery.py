@@ -90,6 +90,14 @@ class Delivery(Case):
         wait_for(lambda: self.on.call("any", "PUT", f"/api/queues/%2F/{queue}", declaration) and unused not in self.on.text("/api/bindings"))
         self.assertEqual(self.drain(channel, queue), ["kept"])
 
+    def test_a_policy_changes_the_timeout_of_a_running_consumer(self):
+        channel = self.channel(f"{self.url}?heartbeat=1")
+        queue = self.queue(channel, durable=False)
+        Inbox(channel, queue)
+        self.assertEqual(self.on.call("any", "PUT", "/api/policies/%2F/p", {"pattern": ".", "definition": {"consumer-timeout": 1}})[0], 201)
+        with self.refused(406, "timed out"):
+            wait_for(lambda: self.send(channel, queue, ["held"]))
+
     def test_the_markers_of_transactions_do_not_count_as_messages(self):
         channel = self.channel()
         queue = self.queue(channel)

@@ -42,8 +42,8 @@ pub(super) struct Consumer {
     spec: ConsumerSpec,
     acknowledges: bool,
     prefetch: u64,
-    /// The time for which the consumer may hold a message.
-    timeout: Option<Duration>,
+    /// The time for which the consumer may hold a message, if it overrides the queue's.
+    own_timeout_ms: Option<u64>,
     unacknowledged: u64,
     /// Number of deliveries over the current link, and the total that the queue has been allowed.
     received: u64,
@@ -221,7 +221,6 @@ impl Connection {
             .inner()
             .get("x-consumer-timeout")
             .and_then(|value| table::value_to_json(value).as_u64());
-        let timeout = own_timeout_ms.or(queue.settings.consumer_timeout_ms).map(Duration::from_millis);
         let consumer = Consumer {
             channel: number,
             tag: tag.clone(),
@@ -229,7 +228,7 @@ impl Connection {
             spec,
             acknowledges: !consume.no_ack,
             prefetch: if prefetch == 0 { UNACKNOWLEDGED_MAX } else { prefetch },
-            timeout,
+            own_timeout_ms,
             unacknowledged: 0,
             received: 0,
             allowed: 0,
@@ -414,7 +413,9 @@ impl Connection {
         if consumer.acknowledges {
             consumer.unacknowledged += 1;
             channel.prefetched += 1;
-            held.deadline = consumer.timeout.map(|timeout| self.host.amqp.service.clock.now() + timeout);
+            let timeout_ms = consumer.own_timeout_ms.or(consumer.queue.settings.consumer_timeout_ms);
+            held.deadline =
+                timeout_ms.map(|ms| self.host.amqp.service.clock.now() + Duration::from_millis(ms));
             channel.unacknowledged.insert(channel.last_delivery_tag, held);
         } else {
             held.settle(&mut self.links, Settlement::Acknowledge);
@@ -439,6 +440,15 @@ impl Connection {
             &deliver(tag, channel.last_delivery_tag, false, &reply.message),
         );
         self.output.content(reply.channel, &reply.message);
+    }
+
+    /// Gives the consumers the current settings of their queues, which a policy may have changed.
+    pub(super) fn update_consumer_settings(&mut self) {
+        for consumer in self.consumers.values_mut() {
+            if let Some(current) = self.host.amqp.state.topology.current(&consumer.queue) {
+                consumer.queue = current;
+            }
+        }
     }
 
     /// Closes each channel that has held a message for longer than `x-consumer-timeout` allows.

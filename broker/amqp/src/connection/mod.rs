@@ -340,6 +340,7 @@ impl Connection {
     fn on_tick(&mut self, is_reading: bool) -> Handled {
         let heartbeat = self.opened.heartbeat;
         self.tick = self.host.amqp.service.clock.sleep(heartbeat.map_or(IDLE_TICK, |interval| interval / 2));
+        self.update_consumer_settings();
         self.close_overdue_channels();
         self.fail_overdue_closes();
         let channels = &self.channels;
