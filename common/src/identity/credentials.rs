@@ -37,18 +37,6 @@ impl Credentials {
         }
     }
 
-    /// Builds credentials from `user:password`. Clients that know only passwords send a token as one, with or without
-    /// the prefix `token:`.
-    pub fn of_login(login: Vec<u8>) -> Self {
-        let password = login.splitn(2, |byte| *byte == b':').nth(1).unwrap_or_default();
-        // Every JSON Web Token starts with these letters.
-        match password.strip_prefix(b"token:").filter(|token| token.starts_with(b"eyJ")) {
-            Some(token) => Self::of_method("token", token),
-            None if tokens::is_token(password) => Self::of_method("token", password),
-            None => Self::Basic(login),
-        }
-    }
-
     /// Returns the authentication method name and data to send in a Pulsar CONNECT. The inverse of
     /// [`Self::of_method`].
     pub fn method(&self) -> (&'static str, &[u8]) {
@@ -67,7 +55,15 @@ impl Credentials {
         let (scheme, data) = value.split_once(' ').unwrap_or((&value, ""));
         match scheme.to_ascii_lowercase().as_str() {
             "bearer" => Self::Token(data.trim().to_owned()),
-            "basic" => Self::of_login(BASE64_STANDARD.decode(data.trim()).unwrap_or_default()),
+            "basic" => {
+                let login = BASE64_STANDARD.decode(data.trim()).unwrap_or_default();
+                // Tools that know only passwords send a token as one. Every JSON Web Token starts with these letters.
+                let password = login.splitn(2, |byte| *byte == b':').nth(1).unwrap_or_default();
+                match password.strip_prefix(b"token:").filter(|token| token.starts_with(b"eyJ")) {
+                    Some(token) => Self::of_method("token", token),
+                    None => Self::Basic(login),
+                }
+            }
             _ => Self::None,
         }
     }

@@ -92,6 +92,12 @@ impl Authenticator {
         &self.roles
     }
 
+    /// Returns a password as a token, if it has that form and tokens are enabled. Nothing is verified.
+    pub fn token_in(&self, password: &[u8]) -> Option<Credentials> {
+        (self.tokens.is_some() && tokens::is_token(password))
+            .then(|| Credentials::of_method("token", password))
+    }
+
     /// Verifies a peer's credentials and returns its identity. Invalid credentials are rejected, and never
     /// treated as anonymous. Cancel-safe.
     #[crate::boxed]

@@ -33,7 +33,7 @@ pub fn inspect(token: &str) -> Option<Value> {
 }
 
 /// Returns whether a secret has the three parts and the header of a token. Nothing is verified.
-pub fn is_token(secret: &[u8]) -> bool {
+pub(super) fn is_token(secret: &[u8]) -> bool {
     secret.len() <= TOKEN_BYTES_MAX
         && std::str::from_utf8(secret).is_ok_and(|text| jsonwebtoken::decode_header(text).is_ok())
 }

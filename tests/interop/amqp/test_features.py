@@ -429,7 +429,8 @@ class Features(Case):
         channel.connection.update_secret(token, "renewal")
         self.send(channel, self.queue(channel), "x", user_id="shop")
         self.assertEqual(on.call("any", "GET", "/api/whoami", password=token)[1]["name"], "shop")
-        self.assertEqual(on.call("any", "PUT", "/api/users/ann", {"password": token, "tags": ""}, password=on.token)[0], 400)
+        self.assertEqual(on.call("any", "PUT", "/api/users/ann", {"password": token, "tags": ""}, password=on.token)[0], 201)
+        self.assertEqual([on.call(user, "GET", "/api/whoami", password=token)[1]["name"] for user in ("ann", "any")], ["ann", "shop"])
         with self.assertRaises(pika.exceptions.ProbableAuthenticationError):
             self.connect(url_of(on.process, "shop%2Feu", f":{token[:-8]}"))
 

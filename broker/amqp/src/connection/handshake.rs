@@ -84,11 +84,11 @@ fn unexpected() -> Failure {
     Code::CommandInvalid.because("unexpected frame during the handshake").into()
 }
 
-/// Returns the login for a user name and a password. The password may be a token.
+/// Returns the login for a user name and a password. A password that starts with `token:` is a token.
 pub(super) fn login_with(user: &str, password: &[u8]) -> Login {
     let credentials = match password.strip_prefix(b"token:") {
         Some(token) => Credentials::of_method("token", token),
-        None => Credentials::of_login([user.as_bytes(), b":", password].concat()),
+        None => Credentials::Basic([user.as_bytes(), b":", password].concat()),
     };
     Login { credentials, original: None }
 }

@@ -131,11 +131,21 @@ impl Access {
             Some(_) if !self.has_password_file && link.certificate.is_none() => Err(INVALID_LOGIN),
             _ => self.verify_configured(authenticator, &Credentials::Basic(pair.to_vec()), link).await,
         };
-        let outcome = match outcome {
+        let mut outcome = match outcome {
             Err(Rejected::Missing(_)) if !self.users.is_empty() => Err(INVALID_LOGIN),
             outcome => outcome,
         };
         let has_failed = matches!(outcome, Err(Rejected::Invalid(_)));
+        // RabbitMQ's OAuth clients send a bare token. It is tried last, because a real password may have the same form.
+        if matches!(outcome, Err(Rejected::Invalid(_) | Rejected::Missing(_)))
+            && let Some(token) = authenticator.token_in(password)
+        {
+            outcome = self.verify_configured(authenticator, &token, link).await;
+            // A token proves nothing about the named user, so it does not count as a login of that user.
+            if outcome.is_ok() {
+                return outcome;
+            }
+        }
         if has_failed && known.is_none() && !self.users.is_empty() && password.len() <= PASSWORD_BYTES_MAX {
             // A wrong name takes as long as a wrong password.
             self.users.derive_verifiers_in_vain(password).await?;

@@ -6,7 +6,6 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use magnetar_common::identity::tokens;
 use magnetar_common::metadata::Op;
 use magnetar_common::topic_name::NamespaceName;
 
@@ -199,11 +198,10 @@ impl BrokerService {
         // A login would take such a password for a token, or end it at the zero byte.
         if !(1..=PASSWORD_BYTES_MAX).contains(&password.len())
             || password.starts_with("token:")
-            || tokens::is_token(password.as_bytes())
             || password.contains('\0')
         {
             return Err(StoreError::Invalid(format!(
-                "a password must have 1 to {PASSWORD_BYTES_MAX} bytes and no zero byte, and must not be a JSON Web Token or start with token:"
+                "a password must have 1 to {PASSWORD_BYTES_MAX} bytes and no zero byte, and must not start with token:"
             )));
         }
         let salts = [new_salt(&self.random), new_salt(&self.random)];
