@@ -92,14 +92,38 @@ class Cluster(Case):
         self.on.connect(self.brokers[1])
         wait_for(lambda: queue not in self.on.text("/api/bindings"))
 
+    def damage(self, name):
+        log = self.on.folder / "log"
+        before = log.read_text().count("a record is unreadable")
+        record = {"key": f"/magnetar/routing/public/default/{name}", "value": "{"}
+        body = json.dumps({field: base64.b64encode(text.encode()).decode() for field, text in record.items()})
+        urllib.request.urlopen(self.etcd.split("etcd:")[1] + "/v3/kv/put", body.encode()).close()
+        wait_for(lambda: log.read_text().count("a record is unreadable") >= before + len(self.brokers))
+
+    def test_a_damaged_binding_or_policy_refuses_messages_until_it_is_removed_or_replaced(self):
+        self.url = url_of(self.brokers[0])
+        channel = self.channel()
+        channel.queue_declare("q", durable=True)
+        channel.queue_bind("q", "amq.direct", "intact")
+        self.damage("topics/q/amqp-bindings/damaged")
+        with self.refused(406, "topics/q/amqp-bindings"):
+            self.send(self.channel(), "other", ["refused"], "amq.direct")
+        self.send(channel, "intact", ["routed"], "amq.direct")
+        self.assertEqual(channel.queue_delete("q").method.message_count, 1)
+        for method, body in (("DELETE", None), ("PUT", {"pattern": ".", "definition": {"max-length": 9}})):
+            self.damage("amqp-policies/p")
+            with self.refused(406, "amqp-policies/p"):
+                self.send(self.channel(), "other", ["refused"], "amq.direct")
+            with self.refused(406, "policy is corrupt"):
+                self.queue(self.channel())
+            self.assertEqual(self.on.call("any", method, "/api/policies/%2F/p", body)[0], 204)
+            self.send(channel, self.queue(channel), ["accepted"], "amq.direct")
+
     def test_a_message_for_a_damaged_queue_or_exchange_is_not_dropped(self):
         channel = self.channel(url_of(self.brokers[0]))
-        for name in ("topics/damaged", "amqp-exchanges/damaged"):
-            record = {"key": f"/magnetar/routing/public/default/{name}", "value": "{"}
-            body = json.dumps({field: base64.b64encode(text.encode()).decode() for field, text in record.items()})
-            urllib.request.urlopen(self.etcd.split("etcd:")[1] + "/v3/kv/put", body.encode()).close()
+        self.damage("topics/damaged")
+        self.damage("amqp-exchanges/damaged")
         log = self.on.folder / "log"
-        wait_for(lambda: log.read_text().count("a record is unreadable") >= 2 * len(self.brokers))
         queue = self.queue(channel, message_ttl=0, dead_letter_exchange="damaged")
         self.send(channel, queue, ["kept"])
         with self.refused(406, "corrupt"):

@@ -36,12 +36,17 @@ impl Host {
     }
 
     async fn replace<T: Record>(&self, name: &str, wanted: Option<T>) -> Result<bool, Exception> {
+        let key = key_of::<T>(&self.namespace, name);
+        if Box::pin(self.amqp.service.records.repair(&self.namespace, &key, wanted.as_ref())).await? {
+            self.amqp.refresh_others(&key).await;
+            return Ok(true);
+        }
         let mut existed = false;
         let replace = |record: &mut Option<T>| {
             existed = std::mem::replace(record, wanted.clone()).is_some();
             Ok(())
         };
-        self.amqp.change_record(&self.namespace, &key_of::<T>(&self.namespace, name), None, replace).await?;
+        self.amqp.change_record(&self.namespace, &key, None, replace).await?;
         Ok(existed)
     }
 

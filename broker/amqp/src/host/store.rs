@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use crate::Amqp;
 use crate::exception::Exception;
-use crate::topology::{Bindable, BindingRecord, ExchangeRecord, Home, Queue, QueueRecord};
+use crate::topology::{Bindable, BindingRecord, ExchangeRecord, Home, Queue, QueueRecord, is_part_of};
 
 /// Delay before the removal of an earlier process's queues is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -166,7 +166,8 @@ impl Amqp {
         self.change_record(namespace, &key, None, delete).await?;
         let Some(deleted) = deleted else { return Ok(Vec::new()) };
         let bindings = self.bindings_to(namespace, &deleted);
-        let mut parts = Vec::new();
+        let mut parts = self.service.records.unreadable(namespace, &[BindingRecord::KIND]);
+        parts.retain(|part| is_part_of(part, &key));
         for part in self.service.records.parts::<BindingRecord>(&key) {
             if part.destination_id == known.id() {
                 parts.push(part.key(namespace));

@@ -9,6 +9,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::{FuturesUnordered, StreamExt};
 use magnetar_broker_core::client::ClientError;
+use magnetar_broker_core::records::Record;
 use magnetar_broker_topic::accounts::{self, Account};
 use magnetar_broker_topic::{QueueStatus, Timer, TopicEvent};
 use tokio::sync::mpsc;
@@ -22,7 +23,7 @@ use super::stream::StreamConsumer;
 use super::{ClientId, Closed, Command, Event, Input, Publish, Request, Sink};
 use crate::Amqp;
 use crate::exception::{Code, Exception};
-use crate::topology::{Queue, QueueKind};
+use crate::topology::{OperatorPolicy, PolicyRecord, Queue, QueueKind};
 
 /// Maximum number of inputs of one kind that are handled before the other kinds get a turn.
 const BATCH_MAX: usize = 512;
@@ -100,6 +101,16 @@ pub(super) async fn run(amqp: Amqp, queue: Arc<Queue>, mut inbox: mpsc::Unbounde
 
 impl Task {
     async fn open(amqp: &Amqp, queue: &Arc<Queue>) -> Result<Task, Closed> {
+        // Without its policy, the queue might drop messages that it should keep or dead-letter.
+        if queue.settings.kind != QueueKind::Stream
+            && let Some(key) = amqp
+                .service
+                .records
+                .unreadable(queue.namespace(), &[PolicyRecord::KIND, OperatorPolicy::KIND])
+                .pop()
+        {
+            return Err(Closed::Refused(format!("a policy is corrupt; set it again or remove it: {key}")));
+        }
         // The queue is in the registry already, so a later deletion or change reaches its inbox.
         let queue = &amqp.state.topology.current(queue).ok_or(Closed::Missing)?;
         let log = Log::open(amqp, queue).await?;

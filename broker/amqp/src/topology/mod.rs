@@ -23,6 +23,6 @@ pub(crate) use self::policies::{
 };
 pub(crate) use self::records::{
     Bindable, Binding, BindingRecord, Destination, Exchange, ExchangeKind, ExchangeRecord, Home, Queue,
-    QueueRecord, exchange_key, queue_key,
+    QueueRecord, exchange_key, is_part_of, queue_key,
 };
 pub(crate) use self::routing::Route;

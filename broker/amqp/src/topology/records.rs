@@ -259,6 +259,11 @@ pub(crate) fn exchange_key(namespace: &NamespaceName, name: &str) -> String {
     key_of::<ExchangeRecord>(namespace, name)
 }
 
+/// Returns whether a key is that of a part of the record at `parent`.
+pub(crate) fn is_part_of(key: &str, parent: &str) -> bool {
+    key.strip_prefix(parent).is_some_and(|rest| rest.starts_with('/'))
+}
+
 pub(crate) fn queue_key(namespace: &NamespaceName, name: &str) -> Option<String> {
     names::topic_of(namespace, name).as_ref().map(topic_routing_key)
 }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use magnetar_broker_core::namespace::StoreError;
+use magnetar_broker_core::records::Record;
 use magnetar_common::topic_name::NamespaceName;
 use magnetar_proto_amqp::properties::Properties;
 use magnetar_proto_amqp::{Table, Value, table};
@@ -15,8 +16,9 @@ use super::arguments::Arguments;
 use super::hashing::score;
 use super::index::{END_OF_KEY, Source, VirtualHost};
 use super::patterns::Search;
+use super::policies::PolicyRecord;
 use super::records::{
-    BindingRecord, Destination, Exchange, ExchangeKind, ExchangeRecord, Queue, QueueRecord,
+    BindingRecord, Destination, Exchange, ExchangeKind, ExchangeRecord, Queue, QueueRecord, is_part_of,
 };
 use crate::Amqp;
 use crate::exception::{Code, Exception};
@@ -32,6 +34,8 @@ pub(crate) struct Route {
     pub(crate) delay_ms: u64,
     /// The queues and exchanges on the way that have ended, never existed or are unreadable.
     pub(crate) missing: BTreeSet<Destination>,
+    /// The keys of the unreadable bindings and policies that might lead to further queues.
+    pub(crate) unreadable: Vec<String>,
 }
 
 /// The progress of one message through the exchanges.
@@ -68,8 +72,12 @@ struct Passage<'a> {
 }
 
 impl Amqp {
-    /// Fails if the route lacks a queue or an exchange because its record is unreadable, since the message would be lost.
+    /// Fails if the route may lack a queue because a record is unreadable, since the message would be lost.
     pub(crate) fn check_route(&self, namespace: &NamespaceName, route: &Route) -> Result<(), Exception> {
+        if let Some(key) = route.unreadable.first() {
+            return Err(Code::PreconditionFailed
+                .because(format_args!("a binding or policy is corrupt; set it again or remove it: {key}")));
+        }
         let records = &self.service.records;
         for destination in &route.missing {
             let key = destination.key(namespace);
@@ -93,6 +101,13 @@ impl Amqp {
         properties: &Properties,
         headers: &Table,
     ) -> Route {
+        // The keys reveal no source, so any exchange but the default one may be affected. They are read first, because
+        // a repair during the routing may come too late for this message.
+        let mut unreadable = Vec::new();
+        if !exchange.record.name.is_empty() {
+            unreadable =
+                self.service.records.unreadable(namespace, &[BindingRecord::KIND, PolicyRecord::KIND]);
+        }
         let mut router = Router::new(routing_key, properties, headers);
         let mut passage = Passage::new(exchange);
         while !self.state.topology.read(namespace, |host| router.work(host, &mut passage)) {
@@ -100,7 +115,9 @@ impl Amqp {
         }
         let delay = headers.inner().get("x-delay").filter(|_| router.is_delayed).map(table::value_to_json);
         let delay_ms = delay.and_then(|delay| delay.as_u64().or_else(|| delay.as_str()?.parse().ok()));
+        unreadable.retain(|key| !router.queues.values().any(|queue| is_part_of(key, &queue.key())));
         Route {
+            unreadable,
             queues: router.queues.into_values().collect(),
             missing: router.missing,
             delay_ms: delay_ms.unwrap_or(0).min(DURATION_MS_MAX),
@@ -217,9 +234,12 @@ impl<'a> Router<'a> {
             self.lookups += 1;
             if passage.exchange.kind == ExchangeKind::ConsistentHash {
                 let score = score(passage.hash, record);
-                if passage.best.as_ref().is_none_or(|(best, _)| score > *best) && host.has_destination(record)
-                {
-                    passage.best = Some((score, Arc::clone(record)));
+                if passage.best.as_ref().is_none_or(|(best, _)| score > *best) {
+                    if host.has_destination(record) {
+                        passage.best = Some((score, Arc::clone(record)));
+                    } else {
+                        self.missing.insert(record.destination.clone());
+                    }
                 }
             } else if passage.exchange.kind != ExchangeKind::Headers
                 || self.has_headers(&record.binding.arguments)

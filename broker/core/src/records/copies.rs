@@ -1,14 +1,15 @@
 //! Holds this broker's copies of the records, and charges them to their tenants. No IO.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
 use std::sync::Arc;
 
 use magnetar_broker_topic::accounts::{Accounts, Charge, Count, Limit, Purpose};
 use magnetar_common::metadata::{Value, Version};
+use magnetar_common::topic_name::NamespaceName;
 use parking_lot::RwLock;
 
-use super::areas::Place;
+use super::areas::{Place, ROUTING};
 use super::record::{Decoded, Record, RecordType};
 use crate::namespace::StoreError;
 
@@ -23,6 +24,8 @@ pub(super) struct Copies {
 #[derive(Default)]
 struct Index {
     rows: BTreeMap<Box<str>, Row>,
+    /// The keys of the records of declared kinds that have no readable form.
+    unreadable: BTreeSet<String>,
     tenants: HashMap<String, Usage>,
 }
 
@@ -86,6 +89,19 @@ impl Copies {
         below.filter_map(|(_, row)| Arc::clone(&row.decoded.as_ref()?.record).downcast().ok()).collect()
     }
 
+    pub(super) fn unreadable(&self, namespace: &NamespaceName, kinds: &[&str]) -> Vec<String> {
+        let index = self.index.read();
+        if index.unreadable.is_empty() {
+            return Vec::new();
+        }
+        let prefix = format!("{ROUTING}/{namespace}/");
+        let keys = index.unreadable.range::<str, _>((Bound::Included(&*prefix), Bound::Unbounded));
+        keys.take_while(|key| key.starts_with(&prefix))
+            .filter(|key| Place::of(key).is_some_and(|place| kinds.contains(&place.kind)))
+            .cloned()
+            .collect()
+    }
+
     /// Returns up to `count` keys after `after`, and not after `until`.
     pub(super) fn keys_between(&self, after: Option<&str>, until: Option<&str>, count: usize) -> Vec<String> {
         let range = (
@@ -112,12 +128,13 @@ impl Copies {
         let tenant = place.namespace.tenant();
 
         let mut index = self.index.write();
-        let Index { rows, tenants } = &mut *index;
+        let Index { rows, unreadable, tenants } = &mut *index;
         let usage = tenants.entry(tenant.to_owned()).or_insert_with(|| {
             let account = self.accounts.of_tenant(tenant);
             let counts = Limit::ALL.map(|limit| account.count(limit, 0));
             Usage { memory: account.charge(Purpose::Definitions, 0), counts }
         });
+        unreadable.remove(key);
         let earlier = rows.remove(key);
         if let Some(row) = &earlier {
             usage.memory.subtract(row.memory_bytes(key));
@@ -138,6 +155,9 @@ impl Copies {
                     earlier.and_then(|row| row.decoded)
                 }
             };
+            if declared.is_some() && decoded.is_none() {
+                unreadable.insert(key.to_owned());
+            }
             let row = Row { version: value.version, stored_bytes: value.bytes.len(), decoded };
             usage.memory.add(row.memory_bytes(key));
             for (limit, number) in row.counts(key, limit) {

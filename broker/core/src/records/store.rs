@@ -118,6 +118,11 @@ impl RecordStore {
         Ok(self.copies.parts(&format!("{ROUTING}/{namespace}")))
     }
 
+    /// Returns the keys of a namespace's records and parts of these kinds, of which this broker has no readable form.
+    pub fn unreadable(&self, namespace: &NamespaceName, kinds: &[&str]) -> Vec<String> {
+        self.copies.unreadable(namespace, kinds)
+    }
+
     fn check_loaded(&self) -> Result<(), StoreError> {
         if !self.loaded.is_given() {
             return Err(StoreError::Metadata("the broker has not read its records yet".into()));
@@ -204,6 +209,32 @@ impl RecordStore {
             Ok(())
         };
         self.change(namespace, key, None, replace).await
+    }
+
+    /// Replaces or deletes a record if it cannot be decoded, and returns whether it did.
+    pub async fn repair<T: Record>(
+        &self,
+        namespace: &NamespaceName,
+        key: &str,
+        wanted: Option<&T>,
+    ) -> Result<bool, StoreError> {
+        let found = self.metadata().get(key).await?;
+        let Some(damaged) = found.filter(|found| decode::<T>(&found.bytes).is_err()) else {
+            return Ok(false);
+        };
+        let expect = Expect::Version(damaged.version);
+        let (op, _reserved) = match wanted {
+            None => (Op::Delete { key: key.to_owned(), expect }, Reserved::default()),
+            Some(record) => {
+                let value = encode(record)?;
+                let reserved =
+                    self.reserve(namespace, key, record, &value, Size { records: 1, ..Size::default() })?;
+                (Op::Put { key: key.to_owned(), value: value.into(), expect, lease: damaged.lease }, reserved)
+            }
+        };
+        let is_written = self.namespaces.write_routing(namespace, op).await?;
+        self.refresh(key).await?;
+        Ok(is_written)
     }
 
     /// Checks that a record may grow from the size `before`. A change that enlarges nothing is always allowed.
