@@ -27,6 +27,13 @@ class Memory(Case):
         self.send(channel, queue, [LARGE] * 40)
         self.assertLess(self.held(), SHARE)
 
+    def test_every_refused_message_of_a_burst_is_dead_lettered(self):
+        channel = self.connect().channel()
+        letters = self.queue(channel)
+        queue = self.queue(channel, max_length=1, overflow="reject-publish-dlx", dead_letter_exchange="", dead_letter_routing_key=letters)
+        self.send(channel, queue, [LARGE * 4] * 8)
+        wait_for(lambda: self.count(channel, letters) == 7, lambda: self.count(channel, letters))
+
     def test_the_backlogs_of_unused_queues_take_little_memory(self):
         channel = self.channel()
         queues = [self.queue(channel, max_priority=5) for _ in range(12)]

@@ -90,8 +90,25 @@ impl DeadLetters {
         Ok(Some(DeadLetters(sender)))
     }
 
-    /// Makes one attempt for a message that the length limit has refused. Its publisher knows of the refusal.
-    pub(super) fn store_refused(&self, entry: Bytes, account: &Account) {
+    /// Makes one attempt for a message that the length limit has refused, and resolves after it. The publisher gets its
+    /// refusal only then, so its window bounds these letters.
+    pub(super) fn store_refused(&self, entry: Bytes, account: &Account) -> BoxFuture<'static, ()> {
+        let charge = account.charge(Purpose::Queues, size_of::<InFlight>() + entry.len());
+        let (reply, outcome) = oneshot::channel();
+        let _ = self.0.send(Letter {
+            message: None,
+            entry,
+            exit: Exit::Dropped,
+            reply: Some(reply),
+            _charge: Some(charge),
+        });
+        // The task must outlive a change of the queue's policy.
+        let handle = self.clone();
+        outcome.map(move |_| drop(handle)).boxed()
+    }
+
+    /// Makes one attempt for a refused message whose publisher cannot wait, if the tenant has memory for it.
+    pub(super) fn try_store_refused(&self, entry: Bytes, account: &Account) {
         if let Ok(charge) = account.try_charge(Purpose::Queues, size_of::<InFlight>() + 3 * entry.len()) {
             let _ = self.0.send(Letter {
                 message: None,

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use futures::FutureExt;
 use magnetar_broker_message::Expansion;
 use magnetar_broker_topic::accounts::Purpose;
 use magnetar_broker_topic::dispatch::Amount;
 use magnetar_broker_topic::{LengthLimit, QueueStatus};
 
 use super::log::Written;
+use super::requests::Answer;
 use super::task::Task;
 use super::{ClientId, Event, Outcome, Publish};
 use crate::exception::Code;
@@ -100,7 +102,14 @@ impl Task {
                     .as_ref()
                     .filter(|_| self.queue.settings.overflow == Overflow::RejectToDeadLetters)
                 {
-                    letters.store_refused(publish.entry, &self.account);
+                    if decoded.recent_deaths == 0 {
+                        let answer = Answer::Refused(client, publish.number);
+                        let stored = letters.store_refused(publish.entry, &self.account);
+                        self.answers.push(stored.map(move |()| Some(answer)).boxed());
+                        continue;
+                    }
+                    // Full queues that dead-letter to each other must not wait for each other.
+                    letters.try_store_refused(publish.entry, &self.account);
                 }
                 self.report(client, publish.number, Outcome::Dropped);
             }
@@ -139,7 +148,7 @@ impl Task {
         self.report(client, number, outcome);
     }
 
-    fn report(&mut self, client: ClientId, number: u64, outcome: Outcome) {
+    pub(super) fn report(&mut self, client: ClientId, number: u64, outcome: Outcome) {
         if let Some(client) = self.clients.get_mut(&client) {
             client.unconfirmed -= 1;
             client.sink.send(Event::Published { number, outcome });

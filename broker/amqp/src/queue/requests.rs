@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::stream::StreamConsumer;
 use super::task::Task;
-use super::{ClientId, Closed, ConsumerSpec, Counts, Event, Reply, Request};
+use super::{ClientId, Closed, ConsumerSpec, Counts, Event, Outcome, Reply, Request};
 use crate::exception::{Code, Exception};
 use crate::topology::Overflow;
 
@@ -25,6 +25,8 @@ const POLICIES_TIMEOUT: Duration = Duration::from_secs(1);
 /// An answer of the engine. One that is `None` instead means that the engine has ended.
 pub(super) enum Answer {
     Status(Purpose, QueueStatus),
+    /// The attempt to dead-letter the refused message with this number has ended.
+    Refused(ClientId, u64),
     Pulled(ClientId, Pulled),
     Acknowledged(ClientId, Vec<u64>, Result<(), TransactionError>),
 }
@@ -131,6 +133,7 @@ impl Task {
                 self.admit(status);
             }
             Answer::Status(Purpose::Review, status) => self.review(status)?,
+            Answer::Refused(client, number) => self.report(client, number, Outcome::Dropped),
             Answer::Pulled(client, Pulled { messages, left }) => {
                 let Some(pulled) = messages.first() else {
                     self.reply(client, Ok(Reply::Message { delivery: None, left }));
