@@ -23,6 +23,7 @@ use magnetar_broker_core::service::BrokerService;
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::{Link, Stream};
 use magnetar_common::shutdown::Signal;
+use magnetar_common::topic_name::TopicName;
 
 use crate::calls::Calls;
 use crate::host::{RemoveDeadQueues, SweepBindings};
@@ -124,6 +125,16 @@ impl Protocol for AmqpProtocol {
 
     fn records(&self) -> Vec<RecordType> {
         topology::record_types(&self.state)
+    }
+
+    fn check_restore<'a>(
+        &'a self,
+        service: &'a Arc<BrokerService>,
+        topic: &'a TopicName,
+        records: &'a BTreeMap<String, serde_json::Value>,
+    ) -> BoxFuture<'a, Result<Vec<String>, String>> {
+        let amqp = self.on(service);
+        async move { amqp.check_restore(topic, records).await }.boxed()
     }
 
     fn inspection(&self) -> Option<&dyn Inspection> {

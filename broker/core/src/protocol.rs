@@ -68,6 +68,17 @@ pub trait Protocol: Send + Sync {
         Vec::new()
     }
 
+    /// Checks the restore of one topic under its own name, without the rest of the backup's `records`. Returns warnings,
+    /// or the reason why messages would be lost. Runs only if the protocol has ports.
+    fn check_restore<'a>(
+        &'a self,
+        _service: &'a Arc<BrokerService>,
+        _topic: &'a TopicName,
+        _records: &'a BTreeMap<String, serde_json::Value>,
+    ) -> BoxFuture<'a, Result<Vec<String>, String>> {
+        future::ok(Vec::new()).boxed()
+    }
+
     /// Returns the detector for this protocol's clients, which builds the error for a client that connects to
     /// the wrong port.
     fn greeting(&self) -> &dyn Greeting;

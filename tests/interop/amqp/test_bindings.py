@@ -93,6 +93,24 @@ class Bindings(Case):
         with self.refused(404, "no exchange"):
             channel.exchange_declare("shop", passive=True)
 
+    def test_the_restore_of_one_queue_needs_its_dead_letter_target_and_names_its_ended_bindings(self):
+        channel = self.start()
+        for exchange in ("source", "dead"):
+            channel.exchange_declare(exchange, "fanout", durable=True)
+        channel.queue_bind(queue := self.queue(channel, dead_letter_exchange="dead"), "source")
+        self.send(channel, queue, ["kept"])
+        self.on.run("backup create")
+        channel.queue_delete(queue)
+        for exchange in ("source", "dead"):
+            channel.exchange_delete(exchange)
+        restore = f"backup restore latest --topic {queue}"
+        self.assertIn("dead-letter exchange 'dead'", self.on.attempt(restore).stderr)
+        channel.exchange_declare("dead", "fanout", durable=True)
+        channel.queue_bind(self.queue(channel), "dead")
+        done = self.on.attempt(restore)
+        self.assertIn("exchange 'source' was deleted", done.stdout + done.stderr)
+        self.assertEqual(self.drain(channel, queue), ["kept"])
+
     def test_a_route_that_takes_several_turns_reaches_each_matching_queue_once(self):
         channel = self.start()
         channel.exchange_declare("first", "fanout")

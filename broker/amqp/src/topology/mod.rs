@@ -10,6 +10,7 @@ mod limits;
 mod patterns;
 mod policies;
 mod records;
+mod restoring;
 mod routing;
 
 pub(crate) use self::arguments::{
