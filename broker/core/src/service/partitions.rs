@@ -12,6 +12,7 @@ use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use super::BrokerService;
+use super::indexing::{index_at_owner, is_indexed};
 use super::peers::{PeerAnswer, Unreachable, topic_path};
 use crate::namespace::{LoadError, StoreError};
 
@@ -86,15 +87,23 @@ struct Subscription {
 }
 
 /// Increases a topic's number of partitions. Each new partition gets the durable subscriptions of partition
-/// 0, starting at its earliest position.
+/// 0, starting at its earliest position, and an index if Kafka groups may hold the topic's messages.
 #[magnetar_common::boxed]
 pub async fn grow(service: &BrokerService, topic: &TopicName, partitions: u32) -> Result<(), ChangeError> {
     let partitions_max = service.config.max_partitions;
     let had = service.store.check_growth(topic, partitions, partitions_max).await?;
     let first = topic.with_partition(0);
     let copied = subscriptions(service, &first).await?;
-    if !copied.is_empty() {
+    let is_held = is_indexed(service, &first).await? && !service.policies.of(topic).await?.has_retention;
+    if is_held || !copied.is_empty() {
         create_all(service, topic, had..partitions, &copied).await?;
+    }
+    if is_held {
+        stream::iter(had..partitions)
+            .map(|partition| index_one(service, topic.with_partition(partition)))
+            .buffer_unordered(TOPICS_AT_A_TIME)
+            .try_collect::<()>()
+            .await?;
     }
     service.store.grow_partitions(topic, partitions, partitions_max).await?;
     // A subscription that was created meanwhile has only the former partitions.
@@ -246,6 +255,11 @@ async fn stats(service: &BrokerService, partition: &TopicName) -> Result<Stats, 
         }
     };
     Ok(stats)
+}
+
+async fn index_one(service: &BrokerService, partition: TopicName) -> Result<(), Unreachable> {
+    let outcome = index_at_owner(service, &partition).await;
+    outcome.map_err(|error| Unreachable(format!("could not index {partition} for its Kafka groups: {error}")))
 }
 
 async fn create_one(
