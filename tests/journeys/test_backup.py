@@ -298,6 +298,26 @@ class Backups(unittest.TestCase):
             backup(on, f"restore latest --topic {namespace}/t")
             self.assertEqual(on.admin(f"rules list {namespace}"), [])
 
+    def test_a_half_written_namespace_has_no_grants_and_the_restore_of_a_topic_completes_it(self):
+        on = self.enterContext(Stage()).with_users("--object-store store")
+        on.admin("topics create shop/eu/t")
+        on.admin("namespaces grant-permission shop/eu --role clerk --actions consume")
+        on.admin("rules add shop/eu --role clerk --operation read --resource topic --name t --deny")
+        on.admin("rules add shop/eu --role auditor --operation read --resource topic --name t")
+        access = {line: on.admin(line) for line in ("namespaces permissions shop/eu", "rules list shop/eu")}
+        backup(on, "create")
+        # An import writes like a restore. This record has no namespace, so it stops the import halfway.
+        definitions = json.loads(on.run("backup export"))
+        definitions["records"]["/admin/partitioned-topics/shop/missing/persistent/t"] = {"partitions": 1}
+        (on.folder / "broken.json").write_text(json.dumps(definitions))
+        on.admin("namespaces delete shop/eu --force")
+        self.assertIn("does not exist", on.attempt("backup import broken.json").stderr)
+        grants_meanwhile = on.admin("namespaces permissions shop/eu")
+
+        backup(on, "restore latest --topic shop/eu/t")
+        self.assertEqual({line: on.admin(line) for line in access}, access)
+        self.assertEqual(grants_meanwhile, {})
+
     def test_a_whole_restore_after_a_partial_one_brings_everything_and_a_part_comes_from_the_own_backup(self):
         store = f"--object-store {self.enterContext(Stage()).folder}"
         on = self.enterContext(Stage()).with_users(store)

@@ -7,6 +7,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use magnetar_broker_log::cursor::CursorStore;
 use magnetar_broker_log::managed_ledger::{ImageSource, Restored, StoredLedgers, TopicImage};
 
+use magnetar_broker_topic::policies::GRANTS;
 use magnetar_broker_topic::{check_subscription_name, is_internal_cursor, is_reserved_property};
 use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_common::layout;
@@ -41,6 +42,9 @@ pub(super) fn of_namespaces() -> impl Iterator<Item = &'static str> {
 }
 
 pub(super) const RETENTION: &str = "retention_policies";
+
+/// The property that a namespace's record has in place of its grants, until all of its rules are written.
+pub(super) const RULES_PENDING: &str = "magnetar_rules_pending";
 
 const PAGE_SIZE: usize = 200;
 
@@ -93,6 +97,8 @@ enum Kind {
     Cluster,
     Tenant,
     Namespace,
+    /// A rule that denies access. It is written before the records that allow access.
+    Denial,
     /// A record below one of [`of_namespaces`], with the index of that key.
     OfNamespace(usize),
     /// A part of a record. It is written after its parent, because brokers delete a part that has none.
@@ -321,6 +327,9 @@ impl Definitions {
         let skipped = super::registries::keys_to_skip(service, &self.records).await?;
         let mut by_kind = BTreeMap::<Kind, Vec<_>>::new();
         let mut imported = Imported::default();
+        let rules = self.records.keys().filter(|key| is_access_key(key) && !is_user_key(key));
+        let mut with_rules = BTreeSet::from_iter(rules.filter_map(|key| namespace_of_key(key)));
+        with_rules.retain(|namespace| !restored.contains(namespace));
         for (key, value) in &self.records {
             let invalid = |reason: String| BackupError::Refused(reason).about(format_args!("record {key:?}"));
             let (kind, namespace) = classify(key).ok_or_else(|| invalid("it is not a definition".into()))?;
@@ -347,7 +356,10 @@ impl Definitions {
             {
                 record.entry(RETENTION).or_insert_with(|| retention.clone());
             }
-            let bytes = self.encode(key, value, kind, &service.config).map_err(invalid)?;
+            let awaits_rules = kind == Kind::Namespace
+                && namespace.as_ref().is_some_and(|namespace| with_rules.contains(namespace));
+            let stage = if is_access_key(key) && value["effect"] == "deny" { Kind::Denial } else { kind };
+            let mut bytes = self.encode(key, value, kind, &service.config).map_err(invalid)?;
             let parent = match (kind, namespace) {
                 (Kind::Namespace, Some(namespace)) => Some(Target::Tenant(namespace.tenant().into())),
                 (_, namespace) => namespace.map(Target::Namespace),
@@ -366,8 +378,11 @@ impl Definitions {
                 (Kind::Tenant, _) => is_initial_tenant(service, key).await?,
                 _ => true,
             };
+            if awaits_rules {
+                bytes = withhold_grants(&bytes)?;
+            }
             if key != layout::DYNAMIC_CONFIGURATION {
-                by_kind.entry(kind).or_default().push((key.clone(), bytes, parent, replaces));
+                by_kind.entry(stage).or_default().push((key.clone(), bytes, parent, replaces));
             }
         }
         if by_kind.contains_key(&Kind::Part) {
@@ -387,7 +402,32 @@ impl Definitions {
                 imported.count(is_created);
             }
         }
+        for namespace in &with_rules {
+            self.add_withheld_grants(service, namespace).await?;
+        }
         Ok(imported)
+    }
+
+    /// Completes a namespace that this attempt or an interrupted one has written. Grants that were set meanwhile win.
+    async fn add_withheld_grants(
+        &self,
+        service: &BrokerService,
+        namespace: &NamespaceName,
+    ) -> Result<(), BackupError> {
+        let Some(record) = self.records.get(&layout::namespace(namespace)) else { return Ok(()) };
+        let stored = service.store.namespace(namespace).await?;
+        if stored.is_some_and(|policies| policies.others.contains_key(RULES_PENDING)) {
+            let updated = service.store.update_namespace(namespace, |policies| {
+                if policies.others.remove(RULES_PENDING).is_some()
+                    && let Some(grants) = record.get(GRANTS)
+                {
+                    policies.others.entry(GRANTS.to_owned()).or_insert_with(|| grants.clone());
+                }
+                Ok(())
+            });
+            updated.await?;
+        }
+        Ok(())
     }
 
     /// Sets the dynamic settings that this cluster has not set.
@@ -462,6 +502,14 @@ impl Imported {
     fn count(&mut self, is_created: bool) {
         *(if is_created { &mut self.created } else { &mut self.existing }) += 1;
     }
+}
+
+/// Replaces the grants in a namespace's record with [`RULES_PENDING`].
+fn withhold_grants(record: &[u8]) -> Result<Vec<u8>, BackupError> {
+    let mut record: Map<String, Value> = serde_json::from_slice(record).map_err(BackupError::failed)?;
+    record.remove(GRANTS);
+    record.insert(RULES_PENDING.to_owned(), Value::Bool(true));
+    serde_json::to_vec(&record).map_err(BackupError::failed)
 }
 
 fn rename_cluster(record: &mut Map<String, Value>, from: &str, to: &str) {

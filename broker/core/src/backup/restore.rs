@@ -15,7 +15,8 @@ use serde_json::{Map, Value};
 
 use super::catalog::{Contents, Manifest, Problem, RESTORED, RestoreNotice, contents_name};
 use super::definitions::{
-    Definitions, Existing, RETENTION, is_unused_default, namespace_of_key, namespaces, restore_topic,
+    Definitions, Existing, RETENTION, RULES_PENDING, is_unused_default, namespace_of_key, namespaces,
+    restore_topic,
 };
 use super::error::BackupError;
 use super::hold;
@@ -167,7 +168,8 @@ async fn keeps_own_access(
 ) -> Result<bool, BackupError> {
     let key = layout::namespace(namespace);
     let is_replaced = existing == Existing::ReplaceUnusedDefault && is_unused_default(service, &key).await?;
-    Ok(!is_replaced && service.store.namespace(namespace).await?.is_some())
+    let stored = service.store.namespace(namespace).await?;
+    Ok(!is_replaced && stored.is_some_and(|policies| !policies.others.contains_key(RULES_PENDING)))
 }
 
 /// Returns whether the topic's namespace exists, and would delete messages that `retention` keeps.
