@@ -13,6 +13,7 @@ import unittest
 
 import certificates
 import confluent_kafka as rdkafka
+import pika
 import pulsar
 import records
 from stage import SOON, Stage, metric, receive, wait_for
@@ -218,6 +219,22 @@ class Replication(unittest.TestCase):
         b.text(f"/admin/v2/persistent/{TOPIC}/maxMessageSize", 10_000)
         b.expect(["first", "y" * 2_000, "last"])
         wait_for(lambda: metric(a.text("/metrics/"), "magnetar_replication_stalled_links") == 0)
+
+    def test_the_largest_message_that_a_cluster_accepts_is_replicated(self):
+        a, b = self.sites(flags="--amqp-port 0")
+        port = int(a.process.told["amqp"].rsplit(":", 1)[1])
+        with pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", port, "shop/eu")) as connection:
+            connection.channel().queue_declare("t", durable=True)
+            for size in range(2_170, 2_000, -10):
+                channel = connection.channel()
+                channel.confirm_delivery()
+                with contextlib.suppress(pika.exceptions.ChannelClosedByBroker):
+                    channel.basic_publish("", "t", bytes(5 << 20), pika.BasicProperties(headers={"h": "y" * size}))
+                    break
+        consumer = b.client.subscribe(TOPIC, "s")
+        self.link(a)
+        wait_for(lambda: b.backlog(TOPIC, "s"), lambda: a.why("b"))
+        self.assertEqual(len(consumer.receive(SOON * 1000).data()), 5 << 20)
 
     def test_the_other_cluster_gets_a_replicated_subscription_at_once_and_a_topics_own_retention(self):
         a, b = self.sites()

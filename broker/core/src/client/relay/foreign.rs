@@ -12,14 +12,19 @@ use magnetar_common::topic_name::TopicName;
 use magnetar_proto_pulsar::Command;
 use magnetar_proto_pulsar::api::command_lookup_topic_response::LookupType;
 use magnetar_proto_pulsar::api::{self, ServerError};
+use magnetar_proto_pulsar::frame::FRAME_PADDING;
 
 use super::connection::{Connection, Member};
 use super::{Lane, Relay, Traffic};
-use crate::client::{ClientError, METADATA_ALLOWANCE_BYTES};
+use crate::client::ClientError;
 use crate::service::peers::PeerClient;
 
 const QUIC_SCHEME: &str = "pulsar+quic://";
 const REDIRECTS_MAX: usize = 10;
+
+/// Number of bytes by which a replicated entry may exceed the largest message: a frame's padding, less 1 KiB for the
+/// command. A new entry gets less, which leaves space for the metadata that replication adds.
+const PADDING_BYTES: usize = FRAME_PADDING - (1 << 10);
 
 pub(crate) struct ForeignCluster {
     pub(crate) peers: PeerClient,
@@ -211,7 +216,7 @@ impl ForeignProducer {
     /// Refuses an entry for which the broker would close the connection of all its producers.
     pub(crate) fn check_size(&self, entry: &Bytes) -> Result<(), ClientError> {
         let bytes_max = self.member.connection.message_bytes_max();
-        if entry.len() > bytes_max + METADATA_ALLOWANCE_BYTES {
+        if entry.len() > bytes_max + PADDING_BYTES {
             Err(ClientError::TooLarge { bytes: entry.len(), bytes_max })
         } else {
             Ok(())
