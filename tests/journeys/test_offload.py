@@ -5,6 +5,8 @@ import contextlib
 import os
 import random
 import signal
+import socket
+import struct
 import time
 import unittest
 import uuid
@@ -19,6 +21,18 @@ from stage import SOON, TOPICS, Stage, metric, receive, scrape, wait_for
 KILLS = 200 if os.environ.get("MAGNETAR_TEST_FULL") else 6
 ONE_COPY = "--ensemble 1 --write-quorum 1 --ack-quorum 1"
 VALUES = [f"value {number}" for number in range(35)]
+
+
+def read_with_rollback(on, topic):
+    """Creates a reader that starts some hours ago. Python's client lacks that option, so this sends CONNECT and SUBSCRIBE."""
+    name = f"persistent://public/default/{topic}".encode()
+    connect = b"\x0a\x01t\x20\x15"
+    subscribe = bytes([0x0A, len(name)]) + name + b"\x12\x01r\x18\x00\x20\x01\x28\x01\x40\x00\x80\x01\xff\x7f"
+    link = on.enter_context(socket.create_connection(("127.0.0.1", int(on.service.rsplit(":", 1)[1])), SOON))
+    for kind, fields in ((2, connect), (4, subscribe)):
+        command = bytes([8, kind, kind << 3 | 2, len(fields)]) + fields
+        link.sendall(struct.pack(">II", len(command) + 4, len(command)) + command)
+        link.recv(1024)
 
 
 class Offloading(unittest.TestCase):
@@ -161,7 +175,12 @@ class Offloading(unittest.TestCase):
             "find": lambda: on.text(f"{TOPICS}/find/messageid/1"),
             "last": lambda: on.client.subscribe("last", "late").get_last_message_id(),
             "offsets": lambda: records.read(on, "offsets"),
+            "compacted": lambda: on.client.create_reader("compacted", pulsar.MessageId.latest, is_read_compacted=True).seek(1 << 50),
+            "rollback": lambda: read_with_rollback(on, "rollback"),
         }
+        on.send("compacted", ["old"])
+        on.admin("topics compact compacted")
+        wait_for(lambda: "SUCCESS" in on.text(f"{TOPICS}/compacted/compaction"))
         for topic in requests:
             on.admin(f"topics create-subscription {topic} -s s")
             on.send(topic, VALUES)
@@ -174,6 +193,7 @@ class Offloading(unittest.TestCase):
                     waiting.submit(on.send, topic, ["new"]).result(15)
                 response.result(SOON)
                 self.assertEqual(on.backlog(topic, "s"), len(VALUES) + 1)
+        self.assertEqual(on.backlog("rollback", "r"), len(VALUES) + 1)
 
     def test_a_topic_has_stats_while_its_backlog_cannot_be_read_from_the_store(self):
         on = self.start(is_cluster=False)

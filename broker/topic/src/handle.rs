@@ -172,6 +172,15 @@ impl Handle {
 
     /// Registers a consumer, creating the subscription durably first where needed. No message is sent before `flow`.
     pub async fn subscribe(&self, mut request: Subscribe) -> Result<(), TopicError> {
+        if !request.durable
+            && let Some(rollback) = request.rollback
+        {
+            let search = Box::pin(self.resolve_rollback(request.subscription.clone(), rollback));
+            if let Some(start) = search.await? {
+                request.start = Some(start);
+                request.rollback = None;
+            }
+        }
         let welcome = std::mem::take(&mut request.welcome);
         self.ask(|reply| Message::Subscribe(Box::new(request), AdmissionReply { welcome, reply })).await
     }

@@ -1,6 +1,7 @@
 //! Reads offloaded entries for requests outside the topic's task, so that a slow object store does not hold up publishing.
 
 use std::ops::ControlFlow;
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -8,10 +9,12 @@ use magnetar_broker_log::managed_ledger::{LedgerList, MlReader};
 use magnetar_proto_base::ids::Position;
 
 use crate::actor::Topic;
+use crate::compaction::Compacted;
 use crate::delivery::Finder;
 use crate::error::TopicError;
 use crate::handle::Handle;
 use crate::request::{Name, SeekTarget, StartPosition};
+use crate::upkeep::millis;
 
 /// Returns whether some ledger is only in an object store.
 pub(crate) fn has_released(list: &LedgerList) -> bool {
@@ -29,6 +32,28 @@ impl Topic {
     pub(crate) fn offloaded_log(&self) -> Option<(LedgerList, MlReader)> {
         let ml = self.base.log.stored().ok()?;
         has_released(ml.ledgers()).then(|| (ml.ledgers().clone(), ml.reader()))
+    }
+
+    /// Returns a search for the first entry published at or after `unix_ms`, if some ledger is only in an object store.
+    fn offloaded_search(
+        &self,
+        unix_ms: u64,
+        compacted: Option<Compacted>,
+    ) -> Option<BoxFuture<'static, Result<StartPosition, TopicError>>> {
+        let (list, reader) = self.offloaded_log()?;
+        let end = list.next_after(self.base.stable_mark());
+        let search = async move {
+            // The compacted ledger may have older entries than the log.
+            if let Some(compacted) = compacted
+                && let Some(position) = compacted.find_by_time(unix_ms).await?
+            {
+                return Ok::<_, TopicError>(StartPosition::At { position, ack_set: Vec::new() });
+            }
+            let found = Finder::from_snapshot(&list, reader).find_by_time(unix_ms).await?;
+            let position = found.map_or(end, |found| found.min(end));
+            Ok(StartPosition::At { position, ack_set: Vec::new() })
+        };
+        Some(search.boxed())
     }
 }
 
@@ -68,17 +93,27 @@ impl Handle {
         target: SeekTarget,
     ) -> Result<SeekTarget, TopicError> {
         let SeekTarget::PublishTime(unix_ms) = target else { return Ok(target) };
-        let snapshot = self.run_sync(move |topic| {
-            // The compacted ledger may have older entries than the log.
-            if topic.compacted().is_some() && topic.subscriptions.reads_compacted(&subscription) {
+        let search = self.run_sync(move |topic| {
+            let compacted = topic.compacted().filter(|_| topic.subscriptions.reads_compacted(&subscription));
+            Ok(topic.offloaded_search(unix_ms, compacted))
+        });
+        let Some(search) = search.await? else { return Ok(target) };
+        Ok(SeekTarget::Id(search.await?))
+    }
+
+    /// Turns the rollback of a new reader into a position, if the search may have to read from an object store.
+    pub(crate) async fn resolve_rollback(
+        &self,
+        subscription: String,
+        rollback: Duration,
+    ) -> Result<Option<StartPosition>, TopicError> {
+        let search = self.run_sync(move |topic| {
+            if topic.subscriptions.contains(&subscription) {
                 return Ok(None);
             }
-            Ok(topic.offloaded_log().map(|log| (log, topic.base.stable_mark())))
+            Ok(topic.offloaded_search(topic.base.now_ms().saturating_sub(millis(rollback)), None))
         });
-        let Some(((list, reader), stable)) = snapshot.await? else { return Ok(target) };
-        let end = list.next_after(stable);
-        let found = Finder::from_snapshot(&list, reader).find_by_time(unix_ms).await?;
-        let position = found.map_or(end, |found| found.min(end));
-        Ok(SeekTarget::Id(StartPosition::At { position, ack_set: Vec::new() }))
+        let Some(search) = search.await? else { return Ok(None) };
+        search.await.map(Some)
     }
 }
