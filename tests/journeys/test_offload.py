@@ -14,6 +14,7 @@ import uuid
 import confluent_kafka as rdkafka
 import pulsar
 import records
+from confluent_kafka import admin
 from load import Load
 from s3 import KEY, S3, SECRET
 from stage import SOON, TOPICS, Stage, metric, receive, scrape, wait_for
@@ -194,6 +195,24 @@ class Offloading(unittest.TestCase):
                 response.result(SOON)
                 self.assertEqual(on.backlog(topic, "s"), len(VALUES) + 1)
         self.assertEqual(on.backlog("rollback", "r"), len(VALUES) + 1)
+
+    def test_the_first_compaction_by_kafkas_rules_waits_for_the_store_without_holding_up_publishing(self):
+        on = self.start(is_cluster=False)
+        waiting = self.enterContext(concurrent.futures.ThreadPoolExecutor())
+        on.send("t", VALUES, lambda _: {"partition_key": "old"})
+        self.release("t")
+        client = admin.AdminClient(records.settings(on))
+        policy = admin.ConfigEntry("cleanup.policy", "compact", incremental_operation=admin.AlterConfigOpType.SET)
+        change = admin.ConfigResource("topic", "t", incremental_configs=[policy])
+        with self.silent_store() as has_request:
+            client.incremental_alter_configs([change])[change].result(SOON)
+            on.spawn("admin topics compact t")
+            wait_for(has_request)
+            for _ in range(3):
+                waiting.submit(on.admin, "topics stats t").result(15)
+                waiting.submit(on.send, "t", ["new"], lambda _: {"partition_key": "new"}).result(15)
+        wait_for(lambda: "SUCCESS" in on.text(f"{TOPICS}/t/compaction"))
+        self.assertEqual(records.read(on, "t")[0][1], len(VALUES) - 1)
 
     def test_a_topic_has_stats_while_its_backlog_cannot_be_read_from_the_store(self):
         on = self.start(is_cluster=False)

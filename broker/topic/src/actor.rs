@@ -17,6 +17,7 @@ use super::compaction::{self, Compacted, Compaction};
 use super::error::TopicError;
 use super::event::Event;
 use super::gauges::GaugeWriter;
+use super::index::LedgerIndexes;
 use super::mailbox::{Mailbox, Message};
 use super::publishing::{DEDUPLICATION_CURSOR, Publishing};
 use super::request::{AddProducer, Name, Origin, ProducerReady, SeekTarget, Subscribe};
@@ -36,8 +37,9 @@ pub(crate) struct Topic {
     pub(super) subscriptions: Subscriptions,
     /// Compaction state. `None` if the topic was never compacted and no policy requires compaction.
     pub(super) compaction: Option<Box<Compaction>>,
-    /// Lock that is held while the stored messages are counted to build the index.
-    pub(super) counting: Arc<tokio::sync::Mutex<()>>,
+    /// Lock that is held while the stored messages are counted to build the index. It holds the counts that a
+    /// compaction waits for.
+    pub(super) counting: Arc<tokio::sync::Mutex<LedgerIndexes>>,
     pub(super) upkeep: Upkeep,
     pub(super) meter: GaugeWriter,
     pub(super) loaded_ms: u64,

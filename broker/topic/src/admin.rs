@@ -221,6 +221,13 @@ impl Handle {
     /// [`Self::compaction_status`]. Returns `Exists` if a compaction is in progress.
     #[magnetar_common::boxed]
     pub async fn compact(&self) -> Result<(), TopicError> {
+        // Kafka's compaction needs the index, and the topic's task does not count offloaded ledgers.
+        let needs_index = self.run_sync(|topic| {
+            Ok(topic.base.policies.cleanup.compaction.is_some() && topic.offloaded_log().is_some())
+        });
+        if needs_index.await? {
+            self.index().await?;
+        }
         self.run(|topic| topic.compact().boxed()).await
     }
 

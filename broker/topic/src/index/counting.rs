@@ -28,12 +28,12 @@ use crate::rates::Counter;
 /// followed by the entries that arrived meanwhile.
 const INLINE_COUNT_BYTES_MAX: u64 = 4 << 20;
 
-/// Maximum number of counting rounds. Producers may write as fast as the counting reads, so the last round
-/// blocks the topic until everything is counted.
+/// Producers may write as fast as the counting reads, so from this round on the topic is blocked until everything is
+/// counted. Offloaded ledgers are never counted that way.
 const ROUNDS: usize = 8;
 
 /// The index ranges of the fully counted ledgers, each numbered from 0.
-type LedgerIndexes = BTreeMap<LedgerId, Indexes>;
+pub(crate) type LedgerIndexes = BTreeMap<LedgerId, Indexes>;
 
 impl Handle {
     /// Indexes the topic if necessary, and returns a watch of its index bounds that is updated until the
@@ -44,11 +44,6 @@ impl Handle {
             Some(index) => Ok(Ok(index.bounds.subscribe())),
             None => Ok(Err(Arc::clone(&topic.counting).try_lock_owned())),
         });
-        let busy = || {
-            TopicError::NotReady(
-                "the topic's stored messages are being counted to assign offsets; retry later".into(),
-            )
-        };
         let turn = match known.await? {
             Ok(bounds) => return Ok(bounds),
             Err(turn) => turn.map_err(|_| busy())?,
@@ -64,32 +59,43 @@ impl Handle {
             round += 1;
             let known = counted.clone();
             let left =
-                match self.run(move |topic| topic.index_for_reader(known, round == ROUNDS).boxed()).await? {
+                match self.run(move |topic| topic.index_for_reader(known, round >= ROUNDS).boxed()).await? {
                     Ok(bounds) => return Ok(bounds),
                     Err(left) => left,
                 };
-            // Errors are ignored here, because the ledger may have been deleted. The last round reports any
-            // error that persists.
             for view in left {
-                counted.extend(view.count().await.map(|indexes| (view.id, indexes)));
+                match view.count().await {
+                    Ok(indexes) => _ = counted.insert(view.id, indexes),
+                    Err(error) if round >= ROUNDS => return Err(error),
+                    // The ledger may have been deleted.
+                    Err(_) => {}
+                }
             }
         }
     }
 }
 
 impl Topic {
-    /// Indexes the topic if necessary, and blocks the topic's task while it counts.
+    /// Indexes the topic if necessary, and blocks the topic's task while it counts. If ledgers are offloaded, it counts
+    /// in the background for a later call, and returns `NotReady`.
     pub(crate) async fn index_now(&mut self) -> Result<(), TopicError> {
         if self.base.index.is_some() {
             return Ok(());
         }
-        let busy = |_| {
-            TopicError::NotReady(
-                "the topic's stored messages are being counted to assign offsets; retry later".into(),
-            )
+        let mut counted = Arc::clone(&self.counting).try_lock_owned().map_err(|_| busy())?;
+        let known = LedgerIndexes::clone(&counted);
+        let Err(left) = self.begin_index(known, true).await? else {
+            counted.clear();
+            return Ok(());
         };
-        let _turn = Arc::clone(&self.counting).try_lock_owned().map_err(busy)?;
-        self.begin_index(LedgerIndexes::new(), true).await.map(drop)
+        tokio::spawn(async move {
+            for view in left {
+                // The next call tries this ledger again, unless it has been deleted.
+                let Ok(indexes) = view.count().await else { break };
+                counted.insert(view.id, indexes);
+            }
+        });
+        Err(busy())
     }
 
     /// Indexes the topic like [`Self::begin_index`], and then applies its retention. The log may hold expired
@@ -129,7 +135,7 @@ impl Topic {
         let bytes: u64 = left.iter().filter_map(|view| Some(ml.ledgers().get(view.id)?.closed_size())).sum();
         let needs_objects =
             left.iter().any(|view| ml.ledgers().get(view.id).is_some_and(|info| info.is_released()));
-        if (bytes > INLINE_COUNT_BYTES_MAX || needs_objects) && !is_last {
+        if needs_objects || (bytes > INLINE_COUNT_BYTES_MAX && !is_last) {
             return Ok(Err(left));
         }
         for view in left {
@@ -213,6 +219,12 @@ async fn record(ml: &mut ManagedLedger, found: &LedgerIndexes) -> Result<(), Top
         (id, indexes)
     };
     ml.index(ml.uncounted().into_iter().map(place).collect()).await.map_err(not_ready)
+}
+
+fn busy() -> TopicError {
+    TopicError::NotReady(
+        "the topic's stored messages are being counted to assign offsets; retry later".into(),
+    )
 }
 
 fn not_ready(error: MlError) -> TopicError {

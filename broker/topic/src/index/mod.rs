@@ -31,6 +31,7 @@ use magnetar_proto_pulsar::message::Summary;
 use magnetar_proto_pulsar::stamp::Stamp;
 use tokio::sync::watch;
 
+pub(crate) use counting::LedgerIndexes;
 use idempotence::Producers;
 pub use idempotence::SequenceError;
 pub use isolation::Isolation;
