@@ -261,7 +261,8 @@ async fn expired_topics(
         (
             by_ttl,
             "message TTL",
-            "their subscriptions skip the restored messages unless you raise it before clients connect",
+            "their subscriptions skip the restored messages, even without clients; to get them, raise the TTL, delete \
+             each topic, and restore it with --topic",
         ),
     ];
     let describe = |(topics, policy, consequence): (Vec<TopicName>, &str, &str)| {
