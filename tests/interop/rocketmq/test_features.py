@@ -360,6 +360,17 @@ class Features(unittest.TestCase):
         shutil.copytree(hidden, store, dirs_exist_ok=True)
         self.assertEqual([message.body for message in wait_for(lambda: client.pop("t"))], ["offloaded"])
 
+    def test_a_stale_commit_does_not_bring_back_a_cleared_backlog(self):
+        on, client = self.start()
+        client.create("t")
+        for number in range(3):
+            client.send("t", number)
+        client.commit("t", 1)
+        on.admin("topics clear-backlog t -s g")
+        on.admin("topics unload t-partition-0")
+        client.commit("t", 1)
+        self.assertEqual(client.offset("t"), 3)
+
     def test_bad_input_is_refused_and_the_connection_stays_usable(self):
         _, client = self.start()
         client.create("t")

@@ -20,6 +20,11 @@ const SEEK_RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// offsets, and their next commit would undo the reset. The name is part of the stored format.
 const PENDING_RESET_PROPERTY: &str = "magnetar.reset";
 
+/// Marks a skip like a reset, because a consumer's next commit would undo it too.
+pub(super) fn mark_skip(cursor: &mut Cursor) {
+    cursor.set_properties(vec![(PENDING_RESET_PROPERTY.to_owned(), 1)]);
+}
+
 impl Subscriptions {
     pub(crate) fn has_pending_reset(&self, name: &str) -> bool {
         self.by_name.get(name).is_some_and(|subscription| {
