@@ -148,6 +148,11 @@ impl Rocket {
             Ok(())
         };
         let decision = schedule.decide(self, position_of(held), releases, check).await?;
+        if releases && decision == Decision::Truncated {
+            let reason =
+                "the half message was truncated, and is not delivered unless it was committed before";
+            return Err(Kind::Invalid.because(reason));
+        }
         if decision == Decision::Contradicting {
             let first = if releases { "rolled back" } else { "committed" };
             tracing::warn!(

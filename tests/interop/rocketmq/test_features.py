@@ -371,6 +371,19 @@ class Features(unittest.TestCase):
         client.commit("t", 1)
         self.assertEqual(client.offset("t"), 3)
 
+    def test_the_commit_of_a_truncated_half_message_fails(self):
+        on, client = self.start()
+        client.create("t")
+        dropped = client.send_half("t", "dropped")
+        on.admin("topics truncate __rocketmq_half")
+        later = client.send_half("t", "later")
+        for _ in range(2):
+            client.decide(later, True)
+            client.decide(dropped, False)
+            self.assertIn("truncated", self.refusal(lambda: client.decide(dropped, True)).remark)
+            on.admin("topics unload __rocketmq_half")
+        self.assertEqual(client.bodies("t"), ["later"])
+
     def test_bad_input_is_refused_and_the_connection_stays_usable(self):
         _, client = self.start()
         client.create("t")

@@ -97,6 +97,8 @@ pub enum Decision {
     Late,
     /// The message was checked back, and then decided the other way.
     Contradicting,
+    /// An operator has truncated the log since the message was held. It is unknown whether it was decided before that.
+    Truncated,
 }
 
 /// A holding log at its owner.
@@ -170,6 +172,9 @@ impl Schedule {
     ) -> Result<Decision, H::Error> {
         let _turn = self.turns.lock(&position).await;
         let Some(message) = self.read(position).await? else {
+            if self.topic.has_skipped(SUBSCRIPTION, position).await.map_err(ClientError::from)? {
+                return Ok(Decision::Truncated);
+            }
             let is_contradicted = self.checked.lock().get(&position) == Some(&Some(!releases));
             return Ok(if is_contradicted { Decision::Contradicting } else { Decision::Late });
         };

@@ -137,6 +137,12 @@ impl Handle {
         self.run_sync(move |topic| Ok(topic.subscriptions.has_pending_reset(&name))).await
     }
 
+    /// Returns whether a skip or a truncation has passed this position since the last [`Self::clear_pending_reset`].
+    pub async fn has_skipped(&self, subscription: &str, position: Position) -> Result<bool, TopicError> {
+        let name = subscription.to_owned();
+        self.run_sync(move |topic| Ok(topic.subscriptions.has_skipped(&name, position))).await
+    }
+
     /// Records that a consumer has followed the subscription's reset. The cursor's next write makes that durable.
     pub async fn clear_pending_reset(&self, subscription: &str) -> Result<(), TopicError> {
         let name = subscription.to_owned();

@@ -81,7 +81,7 @@ impl Subscriptions {
         let Some(target) = target else { return Ok(0) };
         let skipped = subscription.skip_through(target, base.log.ledgers());
         if skipped > 0 && base.log.ledgers().next_index().is_some() {
-            super::seek::mark_skip(&mut subscription.cursor);
+            super::seek::mark_skip(&mut subscription.cursor, target);
         }
         if let Some(durability) = &mut subscription.durability {
             durability.persist_now(&subscription.cursor).await?;

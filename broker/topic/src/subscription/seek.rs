@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use magnetar_broker_log::cursor::Cursor;
+use magnetar_proto_base::ids::Position;
 
 use super::state::dispatcher;
 use super::subscribing::cursor_at;
@@ -19,10 +20,17 @@ const SEEK_RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The cursor property that marks a reset which consumers that read by index have yet to follow. They keep their own
 /// offsets, and their next commit would undo the reset. The name is part of the stored format.
 const PENDING_RESET_PROPERTY: &str = "magnetar.reset";
+/// The cursor properties with the last entry of a skip. They are removed together with the mark of a pending reset.
+const SKIPPED_LEDGER_PROPERTY: &str = "magnetar.skipped-ledger";
+const SKIPPED_ENTRY_PROPERTY: &str = "magnetar.skipped-entry";
 
 /// Marks a skip like a reset, because a consumer's next commit would undo it too.
-pub(super) fn mark_skip(cursor: &mut Cursor) {
-    cursor.set_properties(vec![(PENDING_RESET_PROPERTY.to_owned(), 1)]);
+pub(super) fn mark_skip(cursor: &mut Cursor, last: Position) {
+    cursor.set_properties(vec![
+        (PENDING_RESET_PROPERTY.to_owned(), 1),
+        (SKIPPED_LEDGER_PROPERTY.to_owned(), last.ledger_id.0.cast_signed()),
+        (SKIPPED_ENTRY_PROPERTY.to_owned(), last.entry_id.0.cast_signed()),
+    ]);
 }
 
 impl Subscriptions {
@@ -30,6 +38,16 @@ impl Subscriptions {
         self.by_name.get(name).is_some_and(|subscription| {
             subscription.cursor.properties().iter().any(|(key, _)| key == PENDING_RESET_PROPERTY)
         })
+    }
+
+    pub(crate) fn has_skipped(&self, name: &str, position: Position) -> bool {
+        let Some(subscription) = self.by_name.get(name) else { return false };
+        let number = |property: &str| {
+            let found = subscription.cursor.properties().iter().find(|(key, _)| key == property);
+            found.map(|(_, value)| value.cast_unsigned())
+        };
+        let last = number(SKIPPED_LEDGER_PROPERTY).zip(number(SKIPPED_ENTRY_PROPERTY));
+        last.is_some_and(|last| (position.ledger_id.0, position.entry_id.0) <= last)
     }
 
     pub(crate) fn clear_pending_reset(&mut self, name: &str, cx: &Context<'_>) {
