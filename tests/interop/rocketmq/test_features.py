@@ -227,6 +227,7 @@ class Features(unittest.TestCase):
 
     def test_a_topic_with_a_held_message_is_not_deleted_as_inactive(self):
         on, client = self.start()
+        on.text("/admin/v2/namespaces/public/default/inactiveTopicPolicies", {"deleteWhileInactive": False})
         on.admin("topics create awaited")
         client.send("awaited", "delayed", TIMER_DELAY_SEC=3600)
         rule = {"deleteWhileInactive": True, "maxInactiveDurationSeconds": 1}

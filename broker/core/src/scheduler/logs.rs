@@ -19,6 +19,7 @@ use crate::namespace::internal_topics::{DELAYED_MESSAGES, HALF_MESSAGES};
 use crate::records::TIMED_TOPICS;
 use crate::service::{BrokerService, KeyedLocks};
 
+const INACTIVITY_POLICY: &str = "inactive_topic_policies";
 const PAGE_RECORDS: usize = 1_000;
 /// Maximum number of a log's messages that are due and wait for their target or for a producer's decision.
 const DUE_MAX: u32 = 50_000;
@@ -111,7 +112,7 @@ pub fn policies() -> Map<String, Value> {
 }
 
 fn never_inactive() -> (String, Value) {
-    ("inactive_topic_policies".into(), json!({ "deleteWhileInactive": false }))
+    (INACTIVITY_POLICY.into(), json!({ "deleteWhileInactive": false }))
 }
 
 /// Durably stores a message for `target` in a holding log, and returns its position there. The metadata has the time at which
@@ -142,8 +143,11 @@ pub async fn hold<H: Host>(
     }
     // Messages are released by a producer without a schema.
     service.producer_schema(target, None).await?;
-    // A topic looks unused while its messages are held, and they would be dropped with it.
-    if policies.inactive.is_some() && incarnation.is_some() {
+    // A topic looks unused while its messages are held, and they would be dropped with it. Only the topic's own policy
+    // also protects it from a later change of its namespace's.
+    let own = service.policies.own(target).await.map_err(ClientError::from)?;
+    let is_protected = policies.inactive.is_none() && own.contains_key(INACTIVITY_POLICY);
+    if !is_protected && incarnation.is_some() {
         let keep = |own: &mut Map<String, Value>| own.extend([never_inactive()]);
         service
             .store
