@@ -98,16 +98,27 @@ class Cluster(unittest.TestCase):
         producer.__exit__()
         self.assertEqual((leaving.wait(20), self.clients[1].bodies("t")), (0, ["before", "after"]))
 
-    def test_sends_and_pulls_go_on_at_every_broker_while_etcd_is_unavailable(self):
-        def send_and_pull():
+    def test_clients_go_on_at_every_broker_while_etcd_is_unavailable(self):
+        def use_every_broker():
             for client in self.clients:
                 offset = int(client.send("t", "x")["queueOffset"])
                 self.assertEqual(wait_for(lambda: client.bodies("t", offset=offset)), ["x"])  # noqa: B023
+                self.assertTrue(client.lock("t", "ada"))
+                client.decide(client.send_half("t", "half"), True)
+                client.send("t", "delayed", TIMER_DELAY_MS=1)
+                wait_for(lambda: client.bodies("t", offset=offset) == ["x", "half", "delayed"])  # noqa: B023
+                popped = client.pop("t", "poppers")
+                self.assertEqual(len(popped), 3)
+                for message in popped:
+                    client.acknowledge("t", message.offset, "poppers")
+                client.commit("t", offset)
 
-        send_and_pull()
+        # The first round changes policies, which empties the brokers' caches.
+        for _ in range(2):
+            use_every_broker()
         self.on.etcd_process.send_signal(signal.SIGSTOP)
         wait_for(lambda: (self.on.folder / "log").read_text().count("the broker's lease has expired") >= len(self.brokers))
-        send_and_pull()
+        use_every_broker()
 
     def test_kills_lose_no_acknowledged_message_and_show_no_rolled_back_one(self):
         acknowledged, stop, numbers = [], threading.Event(), itertools.count()

@@ -35,8 +35,8 @@ pub use self::logs::{KnownLogs, Log, hold, logs_of_this_broker, policies};
 use crate::client::{ClientError, Consumer, ConsumerOptions};
 use crate::service::{BrokerService, KeyedLocks};
 
-/// The name is part of the stored format.
-const SUBSCRIPTION: &str = "rocketmq";
+/// The only subscription of a holding log. The name is part of the stored format.
+pub const SUBSCRIPTION: &str = "rocketmq";
 /// Maximum number of messages, and their size, that are being released or checked at a time.
 const WORKING_MAX: usize = 256;
 const WORKING_BYTES_MAX: usize = 8 << 20;

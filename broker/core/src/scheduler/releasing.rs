@@ -230,6 +230,10 @@ impl Schedule {
         for recalled in messages.extract_if(.., |_| are_held.next() == Some(false)) {
             left.retain(|position| *position != recalled.position);
         }
+        if !host.service().ownership.is_owned(&self.name) {
+            // A new owner may have accepted a recall. It has then fenced the cursor, so this write fails.
+            self.acknowledge(Vec::new()).await?;
+        }
         let mut done = 0;
         let mut outcome = Ok(());
         while done < messages.len() && outcome.is_ok() {

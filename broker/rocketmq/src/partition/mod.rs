@@ -20,7 +20,7 @@ use magnetar_broker_core::namespace::{LoadError, Purpose};
 use magnetar_broker_core::scheduler::{self, Arrivals, Log, Release, Schedule};
 use magnetar_broker_core::service::KeyedLocks;
 use magnetar_broker_topic::accounts::Account;
-use magnetar_broker_topic::{Converter, Handle, is_internal_cursor};
+use magnetar_broker_topic::{Acks, Converter, Handle, is_internal_cursor};
 use magnetar_common::topic_name::TopicName;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -36,6 +36,8 @@ const TICK: Duration = Duration::from_secs(1);
 const IDLE_TICKS_MAX: u32 = 60;
 /// Maximum number of groups that use one partition at a time.
 const GROUPS_MAX: usize = 10_000;
+/// Timeout of the write with which a broker without a lease confirms that it still has a partition.
+const OWNERSHIP_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The open partitions of this broker.
 #[derive(Default)]
@@ -74,9 +76,14 @@ impl Registry {
 
 impl Rocket {
     pub(crate) async fn work_here(&self, name: &TopicName, work: &Work, payload: &Bytes) -> Outcome<Reply> {
-        let may_serve =
-            |open: &Arc<Partition>| self.service.ownership.is_owned(name) || open.is_safe_without_lease(work);
-        let partition = match self.state.partitions.get(name).filter(may_serve) {
+        let mut open = self.state.partitions.get(name);
+        if let Some(partition) = &open
+            && !self.service.ownership.is_owned(name)
+            && !partition.may_serve_without_lease(self, work).await?
+        {
+            open = None;
+        }
+        let partition = match open {
             Some(partition) => partition,
             None => match Box::pin(self.open_for(name, work)).await? {
                 Ok(partition) => partition,
@@ -214,13 +221,28 @@ impl Partition {
         Bounds { start: bounds.start, end: bounds.stable }
     }
 
-    /// Returns whether work is correct even if another broker has taken the partition. That broker has fenced this one's
-    /// writes, and stored messages never change. The end of the partition, its locks and its pops may be outdated here.
-    fn is_safe_without_lease(&self, work: &Work) -> bool {
-        match work {
-            Work::Append | Work::OfGroup(_, GroupWork::Wait { offset: Some(_), .. }) => true,
-            Work::OfGroup(_, GroupWork::Pull(pull)) => pull.offset <= self.bounds().end,
-            _ => false,
+    /// Returns whether this broker may do the work although another one could have taken the partition.
+    ///
+    /// A new owner fences the log and every cursor, and stored messages never change, so appends and reads are safe. Work
+    /// that depends on a subscription first writes its cursor, which shows that there is no new owner.
+    #[magnetar_common::boxed]
+    async fn may_serve_without_lease(&self, rocket: &Rocket, work: &Work) -> Outcome<bool> {
+        let subscription = match work {
+            Work::Append | Work::Release(_) => return Ok(true),
+            Work::Read { offset } => return Ok(*offset < self.bounds().end),
+            Work::OfGroup(_, GroupWork::Pull(pull)) => return Ok(pull.offset <= self.bounds().end),
+            Work::OfGroup(_, GroupWork::Wait { offset: Some(_), .. }) => return Ok(true),
+            Work::OfGroup(_, GroupWork::Reset { .. } | GroupWork::Delete) => return Ok(false),
+            Work::OfGroup(group, _) => group.as_str(),
+            Work::TargetOf(_) | Work::Decide { .. } => scheduler::SUBSCRIPTION,
+            _ => return Ok(false),
+        };
+        let write = self.topic.acknowledge_for(subscription, Acks { cumulative: false, entries: Vec::new() });
+        match rocket.within(OWNERSHIP_CHECK_TIMEOUT, write).await {
+            Some(written) => Ok(written.is_ok()),
+            None => {
+                Err(Kind::Unavailable.because("the broker could not confirm that it still owns the queue"))
+            }
         }
     }
 
