@@ -116,7 +116,12 @@ class Cluster(unittest.TestCase):
         # The first round changes policies, which empties the brokers' caches.
         for _ in range(2):
             use_every_broker()
+        first = self.clients[0]
+        self.assertTrue(first.lock("t", "bob", "leaving"))
         self.on.etcd_process.send_signal(signal.SIGSTOP)
+        # The end of a lock and a group's first offset must wait for etcd, and must not hold up the queue.
+        first.request(42, {"consumerGroup": "leaving", "clientId": "bob", "mqSet": [{"topic": "t", "brokerName": "magnetar", "queueId": 0}]})
+        first.request(11, topic="t", queueId=0, consumerGroup="new", queueOffset=0, commitOffset=1, sysFlag=5)
         wait_for(lambda: (self.on.folder / "log").read_text().count("the broker's lease has expired") >= len(self.brokers))
         use_every_broker()
 

@@ -71,6 +71,10 @@ impl Locks {
         }
     }
 
+    pub(super) fn has_ended(&self, now: Duration) -> bool {
+        self.held.lock().values().any(|(_, until)| *until <= now)
+    }
+
     /// Removes the locks that have ended. Returns whether any lock is left.
     pub(super) async fn expire(&self, topic: &Handle, now: Duration) -> bool {
         let _turn = self.changing.lock().await;
