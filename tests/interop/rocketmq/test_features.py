@@ -385,6 +385,17 @@ class Features(unittest.TestCase):
             on.admin("topics unload __rocketmq_half")
         self.assertEqual(client.bodies("t"), ["later"])
 
+    def test_a_group_that_has_changed_from_pops_to_pulls_follows_a_reset(self):
+        on, client = self.start()
+        client.create("t")
+        client.send("t", "x")
+        client.acknowledge("t", client.pop("t")[0].offset)
+        client.pull("t", client.offset("t"))
+        on.admin("readers reset t g --offset 0 --execute")
+        self.assertEqual(client.offset("t"), 0)
+        client.commit("t", 1)
+        self.assertEqual(client.offset("t"), 0)
+
     def test_bad_input_is_refused_and_the_connection_stays_usable(self):
         _, client = self.start()
         client.create("t")

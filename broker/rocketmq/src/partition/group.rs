@@ -54,6 +54,8 @@ pub(super) struct Progress {
     moved_to: Option<u64>,
     /// Whether the last pop was ordered.
     pub(super) is_ordered: bool,
+    /// Whether a consumer has pulled since the last pop. The engine stays attached when a group changes its mode.
+    is_pulling: bool,
     /// Whether the last pull has found the subscription paused.
     is_paused: bool,
     checked_at: Option<Duration>,
@@ -138,6 +140,7 @@ impl Group {
             }
             match work {
                 GroupWork::Pull(_) | GroupWork::Pop(_) => {
+                    progress.is_pulling = matches!(work, GroupWork::Pull(_));
                     progress.consumed_until = progress.consumed_until.max(now + 5 * CHECK_INTERVAL)
                 }
                 GroupWork::Wait { timeout, .. } => progress.consumed_until = now + *timeout + CHECK_INTERVAL,
@@ -222,7 +225,8 @@ impl Group {
         let _turn = self.storing.lock().await;
         let is_reset = partition.topic.has_pending_reset(&self.name).await?;
         let current = partition.topic.subscription_index(&self.name).await?;
-        let is_popping = self.engine.lock().is_some();
+        let is_pulling = self.progress.lock().is_pulling;
+        let is_popping = !is_pulling && self.engine.lock().is_some();
         if is_reset && is_popping {
             partition.topic.clear_pending_reset(&self.name).await?;
         }
