@@ -396,6 +396,13 @@ class Features(unittest.TestCase):
         client.commit("t", 1)
         self.assertEqual(client.offset("t"), 0)
 
+    def test_a_pull_from_a_negative_offset_is_moved_to_the_start(self):
+        _, client = self.start()
+        client.create("t")
+        client.send("t", "unread")
+        moved, _ = client.request(11, accepted=(21,), topic="t", queueId=0, consumerGroup="g", queueOffset=-1, sysFlag=4)
+        self.assertEqual(moved["nextBeginOffset"], "0")
+
     def test_bad_input_is_refused_and_the_connection_stays_usable(self):
         _, client = self.start()
         client.create("t")

@@ -223,9 +223,10 @@ impl Request<'_> {
                 self.command.field("expressionType"),
             )?
         };
+        let offset = self.unsigned("queueOffset")?;
         let pull = Pull {
-            // A negative offset is outside every queue.
-            offset: self.unsigned("queueOffset")?.unwrap_or(u64::MAX),
+            // A negative offset is outside every queue. The response moves its consumer to the start.
+            offset: offset.unwrap_or(u64::MAX),
             count_max: self.count_max()?.min(PULL_COUNT_MAX),
             bytes_max: self
                 .unsigned("maxMsgBytes")?
@@ -244,7 +245,7 @@ impl Request<'_> {
             Pulled::Moved => (response::OFFSET_MOVED, "OFFSET_MOVED"),
         };
         let command = refusal(code, remark)
-            .with("nextBeginOffset", next)
+            .with("nextBeginOffset", if offset.is_some() { next } else { bounds.start })
             .with("minOffset", bounds.start)
             .with("maxOffset", bounds.end)
             .with("suggestWhichBrokerId", 0);
