@@ -154,7 +154,7 @@ impl Rocket {
             return Err(Kind::Invalid.because(reason));
         }
         if decision == Decision::Contradicting {
-            let first = if releases { "rolled back" } else { "committed" };
+            let first = if releases { "rolled back or given up" } else { "committed" };
             tracing::warn!(
                 log = schedule.topic.name(),
                 position = %position_of(held), ?id,
@@ -163,6 +163,9 @@ impl Rocket {
                  outcome stands; raise --rocketmq-check-interval above the time of a local transaction"
             );
             self.service.meters.count_error(RocketMqProtocol::NAME, format_args!("ContradictingOutcome"));
+            if releases {
+                return Err(Kind::Invalid.because(format_args!("the half message was already {first}")));
+            }
         }
         Ok(decision == Decision::First)
     }

@@ -403,6 +403,15 @@ class Features(unittest.TestCase):
         moved, _ = client.request(11, accepted=(21,), topic="t", queueId=0, consumerGroup="g", queueOffset=-1, sysFlag=4)
         self.assertEqual(moved["nextBeginOffset"], "0")
 
+    def test_a_commit_fails_after_a_check_back_has_rolled_its_message_back(self):
+        _, client = self.start()
+        client.create("t")
+        client.join(producers=["p"])
+        half = client.send_half("t", "slow", first_check=0)
+        ((_, fields), *_) = wait_for(client.check_backs)
+        client.decide(fields, False)
+        self.assertIn("rolled back", self.refusal(lambda: client.decide(half, True)).remark)
+
     def test_bad_input_is_refused_and_the_connection_stays_usable(self):
         _, client = self.start()
         client.create("t")

@@ -99,6 +99,7 @@ impl Schedule {
                 let _turn = self.turns.lock(&position).await;
                 if self.are_held(vec![position]).await?[0] {
                     self.release(host, std::slice::from_ref(&undecided)).await?;
+                    self.note_outcome(position, false);
                     self.acknowledge(vec![position]).await?;
                     tracing::warn!(topic = %message.target, moved_to = %undecided.target, "no producer has decided a half message; giving it up");
                 }

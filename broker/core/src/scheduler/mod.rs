@@ -183,9 +183,7 @@ impl Schedule {
         if releases && self.release(host, std::slice::from_ref(&message)).await.is_err() {
             logs::append(host, Log::Delayed, &message.target, message.overdue()).await?;
         }
-        if let Some(outcome) = self.checked.lock().get_mut(&position) {
-            *outcome = Some(releases);
-        }
+        self.note_outcome(position, releases);
         self.acknowledge(vec![position]).await?;
         Ok(Decision::First)
     }
@@ -218,6 +216,12 @@ impl Schedule {
             self.note_doubt(host);
         }
         stored
+    }
+
+    fn note_outcome(&self, position: Position, releases: bool) {
+        if let Some(outcome) = self.checked.lock().get_mut(&position) {
+            *outcome = Some(releases);
+        }
     }
 
     fn note_doubt(&self, host: &impl Host) {
