@@ -98,6 +98,26 @@ class Cluster(unittest.TestCase):
         producer.__exit__()
         self.assertEqual((leaving.wait(20), self.clients[1].bodies("t")), (0, ["before", "after"]))
 
+    def test_a_delayed_message_of_a_recreated_topic_survives_an_etcd_outage(self):
+        self.clients[0].send("t", "old", TIMER_DELAY_MS=1)
+        wait_for(lambda: self.clients[0].bodies("t"))
+        releasing = self.brokers.index(self.owner_of("__rocketmq_delayed"))
+        other = self.clients[releasing - 1]
+        other.request(215, topic="t")
+        other.create("t")
+        other.send("t", "new", TIMER_DELAY_MS=1000)
+        self.on.etcd_process.send_signal(signal.SIGSTOP)
+        # Each send waits until a read from etcd has timed out, and the release's read times out meanwhile.
+        for _ in range(2):
+            self.assertRaises(Refused, other.send, "unknown", "x")
+        self.on.etcd_process.send_signal(signal.SIGCONT)
+
+        def delivered():
+            with contextlib.suppress(Refused):
+                return other.bodies("t")
+
+        self.assertEqual(wait_for(delivered), ["new"])
+
     def test_clients_go_on_at_every_broker_while_etcd_is_unavailable(self):
         def use_every_broker():
             for client in self.clients:

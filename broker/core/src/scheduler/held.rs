@@ -97,12 +97,8 @@ impl HeldMessage {
     pub(super) async fn has_target(&self, service: &BrokerService) -> Result<bool, ClientError> {
         let Some(incarnation) = self.incarnation() else { return Ok(true) };
         let topic = self.target.without_partition();
-        for age_max in [DESCRIPTION_AGE_MAX, Duration::ZERO] {
-            if service.describe(&topic, age_max).await?.is_some_and(|found| found.incarnation == incarnation)
-            {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+        let Some(known) = service.describe(&topic, DESCRIPTION_AGE_MAX).await? else { return Ok(false) };
+        // The description may be of an earlier topic, and has any age while the metadata store is unavailable.
+        Ok(known.incarnation == incarnation || service.store.incarnation(&topic).await? == Some(incarnation))
     }
 }
