@@ -157,6 +157,17 @@ async fn both_kinds(world: &World) -> [Handle; 2] {
 }
 
 #[tokio::test]
+async fn a_pulled_message_shows_which_commands_the_queue_has_seen() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let queue = Protocol::attach(&topic, plain()).await;
+    queue.join(1, &[]);
+    publish(&topic, &["first"]).await;
+    topic.command_queue(queue.peer.consumer(QUEUE), 7, Vec::new());
+    assert_eq!(queue.pull(1).await.unwrap().epoch, Some(7));
+}
+
+#[tokio::test]
 async fn an_urgent_message_comes_first_after_a_reload_and_after_a_requeue() {
     let world = World::start().await;
     let topic = world.topic().await;

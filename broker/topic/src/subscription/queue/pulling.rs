@@ -75,7 +75,9 @@ impl Subscription {
             self.deadlines_mut().set(id, later_ms(cx.now_ms, invisible_for));
             self.note_change(cx);
         }
-        let delivery = self.prepare_delivery(entry, self.dispatcher.attempts().of(id), id.ack_set(), 1, cx);
+        let mut delivery =
+            self.prepare_delivery(entry, self.dispatcher.attempts().of(id), id.ack_set(), 1, cx);
+        delivery.epoch = Some(self.queue().epoch());
         let bytes = entry.bytes.len().max(entry.summary.uncompressed_size as usize);
         pull.bytes += bytes / id.part.map_or(1, |part| part.size as usize);
         let is_last_attempt = self.is_last_attempt(id, cx);
