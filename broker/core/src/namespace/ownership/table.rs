@@ -96,6 +96,9 @@ impl Table {
             && ranges.get(&range.low()).is_some_and(|(found, _)| found == range)
         {
             ranges.remove(&range.low());
+            if ranges.is_empty() {
+                held.remove(namespace);
+            }
         }
         self.changed();
     }
