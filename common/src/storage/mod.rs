@@ -8,6 +8,7 @@ mod async_writer;
 mod linux_aio;
 mod mapped;
 mod memory;
+mod pages;
 mod real;
 mod sparing;
 
@@ -16,6 +17,8 @@ pub use aligned::{ALIGNMENT, AlignedBuffer, align_up};
 pub use async_writer::{AsyncWriter, Completions, WriteOutcome};
 pub use mapped::map_sealed;
 pub use memory::{MemoryStorage, Unsynced};
+#[doc(hidden)]
+pub use pages::read_into_pages;
 pub use real::RealStorage;
 pub use sparing::SparingStorage;
 

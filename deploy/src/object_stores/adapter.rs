@@ -10,9 +10,12 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
 use futures::{FutureExt, TryFutureExt, TryStreamExt};
 use magnetar_broker_log::offload::{Attributes, ObjectError, ObjectStore, Upload};
+use magnetar_common::storage::read_into_pages;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{Attribute, Error, MultipartUpload, ObjectMeta, ObjectStoreExt, PutPayload};
+use object_store::{
+    Attribute, Error, GetOptions, GetResultPayload, MultipartUpload, ObjectMeta, ObjectStoreExt, PutPayload,
+};
 use percent_encoding::{CONTROLS, utf8_percent_encode};
 use tokio::runtime::{Builder, Handle, Runtime};
 
@@ -34,6 +37,9 @@ const SMALL_WRITE_BYTES: usize = 64 << 10;
 
 /// The sizes of the reads that get the timeout of a large transfer. A larger range only means a whole, small object.
 const LARGE_READ_BYTES: Range<u64> = 2 << 20..64 << 20;
+
+/// Size from which a read of a file bypasses the allocator.
+const PAGES_BYTES_MIN: usize = 128 << 10;
 
 type Request<'a, T> = BoxFuture<'a, Result<T, ObjectError>>;
 
@@ -146,6 +152,27 @@ fn if_found<T>(outcome: Result<T, Error>) -> Result<Option<T>, Error> {
     }
 }
 
+/// Reads a range of an object, or less if the object ends within the range.
+async fn read_range(
+    client: &dyn object_store::ObjectStore,
+    path: &Path,
+    range: Range<u64>,
+) -> Result<Bytes, Error> {
+    let found = client.get_opts(path, GetOptions::new().with_range(Some(range))).await?;
+    let offset = found.range.start;
+    let length = (found.range.end - offset) as usize;
+    match found.payload {
+        GetResultPayload::File(file, _) if length >= PAGES_BYTES_MIN => {
+            let read = tokio::task::spawn_blocking(move || read_into_pages(&file, offset, length)).await?;
+            read.map_err(|error| Error::Generic {
+                store: "directory",
+                source: format!("could not read {path}: {error}").into(),
+            })
+        }
+        _ => found.bytes().await,
+    }
+}
+
 impl ObjectStore for Adapter {
     fn put<'a>(&'a self, name: &'a str, content: Vec<Bytes>, attributes: Attributes) -> Request<'a, ()> {
         let path = self.path(name);
@@ -176,7 +203,7 @@ impl ObjectStore for Adapter {
             } else {
                 clients.quick
             };
-            match if_found(client.get_range(&path, range.clone()).await) {
+            match if_found(read_range(&*client, &path, range.clone()).await) {
                 // A range that begins beyond the end of a truncated object is an error that no retry can fix.
                 Err(error) if error.to_string().to_lowercase().contains("range") => {
                     if client.head(&path).await?.size <= range.start {
