@@ -82,6 +82,14 @@ async fn restore_locked(job: &Job, id: &str, selection: &Selection) -> Result<Ma
         let warning =
             super::registries::missing_schemas(service, records, from.namespace(), to.namespace()).await?;
         manifest.warnings.extend(warning);
+        if from == to && !service.store.topic_exists(to).await? {
+            for protocol in &service.protocols {
+                if service.serves(protocol.name()) {
+                    let checked = protocol.check_restore(service, to, records).await;
+                    manifest.warnings.extend(checked.map_err(BackupError::Refused)?);
+                }
+            }
+        }
         if from.namespace() == to.namespace()
             && let Some(retention) = contents.definitions.retention_of(from.namespace())
             && inherits_less(service, to, &retention).await?
