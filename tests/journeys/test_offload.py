@@ -177,6 +177,7 @@ class Offloading(unittest.TestCase):
             "last": lambda: on.client.subscribe("last", "late").get_last_message_id(),
             "offsets": lambda: records.read(on, "offsets"),
             "compacted": lambda: on.client.create_reader("compacted", pulsar.MessageId.latest, is_read_compacted=True).seek(1 << 50),
+            "expire": lambda: on.open(f"{TOPICS}/expire/subscription/s/expireMessages/3600", {}),
             "rollback": lambda: read_with_rollback(on, "rollback"),
         }
         on.send("compacted", ["old"])

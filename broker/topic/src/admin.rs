@@ -420,8 +420,13 @@ impl Handle {
     #[magnetar_common::boxed]
     pub async fn expire(&self, subscription: &str, age_seconds: u64) -> Result<(), TopicError> {
         let name = subscription.to_owned();
+        let search = self
+            .run_sync(move |topic| topic.subscriptions.find_expired(&name, age_seconds, &topic.base))
+            .await?;
+        let last = search.await?;
+        let name = subscription.to_owned();
         self.run(move |topic| {
-            async move { topic.subscriptions.expire(&name, age_seconds, &mut topic.base).await }.boxed()
+            async move { topic.subscriptions.expire_to(&name, last, &mut topic.base).await }.boxed()
         })
         .await
     }

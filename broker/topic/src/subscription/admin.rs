@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use magnetar_broker_message::Entry;
 use magnetar_proto_base::ids::Position;
 
@@ -125,21 +127,23 @@ impl Subscriptions {
         Ok(())
     }
 
-    /// Acknowledges the entries published more than `seconds` ago.
-    pub(crate) async fn expire(
-        &mut self,
+    /// Returns a search for the last entry that was published more than `seconds` ago. It runs outside the topic's
+    /// task, because it may read from an object store.
+    pub(crate) fn find_expired(
+        &self,
         name: &str,
         seconds: u64,
-        base: &mut Base,
-    ) -> Result<(), TopicError> {
+        base: &Base,
+    ) -> Result<BoxFuture<'static, Result<Option<Position>, TopicError>>, TopicError> {
         let before = base.now_ms().saturating_sub(seconds.saturating_mul(1_000));
-        let list = base.log.ledgers();
-        let from = list.next_after(self.find(name)?.cursor.mark_delete());
-        let target = match base.age_search()?.first_since(from, before).await? {
-            Some((first, _)) => list.previous(first).min(base.readable_up_to()),
-            None => base.readable_up_to(),
+        let from = base.log.ledgers().next_after(self.find(name)?.cursor.mark_delete());
+        let log = base.age_search()?;
+        let readable = base.readable_up_to();
+        let search = async move {
+            let young = log.first_since(from, before).await;
+            young.map(|young| young.map_or(readable, |(first, _)| log.list.previous(first).min(readable)))
         };
-        self.expire_to(name, target, base).await
+        Ok(search.boxed())
     }
 
     pub(crate) async fn expire_to(
