@@ -442,6 +442,21 @@ class Backups(unittest.TestCase):
         self.assertEqual([backup(on, "create")["newBytes"] > 0 for _ in range(2)], [True, False])
         backup(on, f"verify {first}")
 
+    def test_a_broker_keeps_no_memory_from_verifying_a_backup_in_a_directory(self):
+        on = self.standalone(f"--object-store {self.enterContext(Stage()).folder}?offload=false")
+        for number in range(12):
+            on.send(f"large-{number}", [bytes(500_000)] * 6)
+        backup(on, "create")
+
+        def resident_mib():
+            with open(f"/proc/{on.process.pid}/status") as status:
+                return int(status.read().split("RssAnon:")[1].split()[0]) >> 10
+
+        before = resident_mib()
+        for _ in range(4):
+            backup(on, "verify latest")
+        self.assertLess(resident_mib() - before, 10)
+
     def test_a_new_system_neither_prunes_nor_misses_the_backup_of_the_old_one(self):
         store = f"--object-store {self.enterContext(Stage()).folder}"
         old = self.standalone(store)
