@@ -257,6 +257,7 @@ impl Handle {
                  'pulsar.' or 'magnetar.'"
             )));
         }
+        self.check_metadata_store(|_| true).await?;
         self.run(move |topic| {
             async move {
                 let changed = topic.base.log.stored_mut()?.change_properties(changes).await;
@@ -287,6 +288,8 @@ impl Handle {
         properties: BTreeMap<String, String>,
     ) -> Result<(), TopicError> {
         let name: Name = Arc::from(name);
+        let created = Arc::clone(&name);
+        self.check_metadata_store(move |topic| !topic.subscriptions.contains(&created)).await?;
         self.run(move |topic| {
             async move {
                 if !topic.subscriptions.contains(&name) {
@@ -320,6 +323,8 @@ impl Handle {
     /// Deletes a subscription. Returns `InUse` if consumers are connected and `force` is false.
     #[magnetar_common::boxed]
     pub async fn delete_subscription(&self, name: &str, force: bool) -> Result<(), TopicError> {
+        let deleted = name.to_owned();
+        self.check_metadata_store(move |topic| topic.subscriptions.has_stored_cursor(&deleted)).await?;
         let name = name.to_owned();
         self.run(move |topic| topic.delete_subscription(name, force).boxed()).await
     }
@@ -328,6 +333,10 @@ impl Handle {
     /// `force` is false.
     #[magnetar_common::boxed]
     pub async fn unsubscribe(&self, key: ConsumerKey, force: bool) -> Result<(), TopicError> {
+        let is_durable = move |topic: &Topic| {
+            topic.subscriptions.of(key).is_some_and(|name| topic.subscriptions.has_stored_cursor(name))
+        };
+        self.check_metadata_store(is_durable).await?;
         self.run(move |topic| topic.subscriptions.unsubscribe(key, force, &mut topic.base).boxed()).await
     }
 
@@ -390,10 +399,7 @@ impl Handle {
     #[magnetar_common::boxed]
     pub async fn seek(&self, key: ConsumerKey, target: SeekTarget) -> Result<(), TopicError> {
         let target = match self.run_sync(move |topic| Ok(topic.subscriptions.of(key).cloned())).await? {
-            Some(name) => {
-                self.end_decided_transactions(Arc::clone(&name)).await?;
-                self.resolve_seek(name, target).await?
-            }
+            Some(name) => self.prepare_seek(name, target).await?,
             None => target,
         };
         self.run(move |topic| {
@@ -410,10 +416,17 @@ impl Handle {
     /// Moves the cursor of the named subscription, like [`Self::seek`].
     #[magnetar_common::boxed]
     pub async fn reset_cursor(&self, subscription: &str, target: SeekTarget) -> Result<(), TopicError> {
-        self.end_decided_transactions(subscription.into()).await?;
-        let target = self.resolve_seek(subscription.into(), target).await?;
+        let target = self.prepare_seek(subscription.into(), target).await?;
         let name = subscription.to_owned();
         self.run(move |topic| async move { topic.reset_cursor(&name, target).await }.boxed()).await
+    }
+
+    /// Does the parts of a seek that must not hold up the topic's task.
+    async fn prepare_seek(&self, subscription: Name, target: SeekTarget) -> Result<SeekTarget, TopicError> {
+        let name = Arc::clone(&subscription);
+        self.check_metadata_store(move |topic| topic.subscriptions.needs_cursor_ledger(&name)).await?;
+        self.end_decided_transactions(Arc::clone(&subscription)).await?;
+        self.resolve_seek(subscription, target).await
     }
 
     /// Acknowledges entries published more than `age_seconds` ago.

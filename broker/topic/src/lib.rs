@@ -30,6 +30,7 @@ mod in_process;
 mod index;
 mod log;
 mod mailbox;
+mod metadata_writes;
 pub mod meters;
 mod offloaded_reads;
 mod offloading;

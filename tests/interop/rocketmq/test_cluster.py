@@ -11,6 +11,7 @@ import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
+import pulsar
 from site_of_rocketmq import Client, Refused, Stage, wait_for
 
 KINDS = ("plain", "delayed", "committed", "rolled-back", "asked-committed", "asked-rolled-back")
@@ -144,6 +145,18 @@ class Cluster(unittest.TestCase):
         first.request(11, topic="t", queueId=0, consumerGroup="new", queueOffset=0, commitOffset=1, sysFlag=5)
         wait_for(lambda: (self.on.folder / "log").read_text().count("the broker's lease has expired") >= len(self.brokers))
         use_every_broker()
+
+    def test_a_topic_accepts_messages_while_an_unsubscribe_and_a_seek_wait_for_etcd(self):
+        leaving, seeking = (self.on.client.subscribe("shared", name) for name in ("leaving", "seeking"))
+        producer = self.on.client.create_producer("shared")
+        producer.send(b"before")
+        pool = self.enterContext(ThreadPoolExecutor())
+        self.on.etcd_process.send_signal(signal.SIGSTOP)
+        self.addCleanup(self.on.etcd_process.send_signal, signal.SIGCONT)
+        requests = [pool.submit(leaving.unsubscribe), pool.submit(seeking.seek, pulsar.MessageId.earliest)]
+        for _ in range(20):
+            producer.send(b"meanwhile")
+            self.assertFalse(any(request.done() for request in requests), "the send has waited for etcd")
 
     def test_kills_lose_no_acknowledged_message_and_show_no_rolled_back_one(self):
         acknowledged, stop, numbers = [], threading.Event(), itertools.count()

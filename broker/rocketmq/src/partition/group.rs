@@ -157,11 +157,8 @@ impl Group {
                 return Ok(Answer::Offset(self.reset(rocket, partition, *unix_ms).await?).into());
             }
             GroupWork::Lock { client } => {
-                if partition.locks.holder(&self.name, now).is_none() {
-                    partition.check_metadata_store(rocket).await?;
-                }
                 return Ok(Answer::Flag(
-                    partition.locks.lock(&partition.topic, &self.name, client, rocket.now()).await?,
+                    partition.locks.lock(&partition.topic, &self.name, client, now).await?,
                 )
                 .into());
             }
@@ -271,7 +268,6 @@ impl Group {
             if !is_own_retries && !rocket.service.may_create_subscription(&partition.name).await? {
                 return Err(Kind::NoGroup.because(format_args!("{} has no subscription {:?}, and its namespace does not allow subscription auto-creation", partition.name, self.name)));
             }
-            partition.check_metadata_store(rocket).await?;
             rocket.service.count_outside_consumers(&partition.name, &partition.topic).await;
         }
         let mut reader = partition.take_reader(u64::MAX).await?;

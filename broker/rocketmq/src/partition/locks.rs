@@ -39,6 +39,17 @@ impl Locks {
         self.held.lock().get(group).filter(|(_, until)| now < *until).map(|(client, _)| client.clone())
     }
 
+    /// Extends the lock if the client holds it. Returns whether it does, or `None` if the lock is free.
+    fn renew(&self, group: &str, client: &str, now: Duration) -> Option<bool> {
+        let mut held = self.held.lock();
+        let (holder, until) = held.get_mut(group).filter(|(_, until)| now < *until)?;
+        let is_holder = holder.as_str() == client;
+        if is_holder {
+            *until = (*until).max(now + LOCK_TIME);
+        }
+        Some(is_holder)
+    }
+
     /// Returns whether the client holds the lock now.
     pub(super) async fn lock(
         &self,
@@ -47,19 +58,20 @@ impl Locks {
         client: &str,
         now: Duration,
     ) -> Outcome<bool> {
-        let _turn = self.changing.lock().await;
-        match self.holder(group, now) {
-            Some(holder) if holder != client => return Ok(false),
-            Some(_) => {}
-            None if self.held.lock().len() >= LOCKS_MAX => {
-                return Err(
-                    Kind::Full.because(format_args!("{LOCKS_MAX} groups hold a lock on the queue already"))
-                );
-            }
-            None => {
-                topic.change_properties(vec![(format!("{PROPERTY}{group}"), Some(client.to_owned()))]).await?
-            }
+        // A renewal must not wait for another group's change, which needs the metadata store.
+        if let Some(is_holder) = self.renew(group, client, now) {
+            return Ok(is_holder);
         }
+        let _turn = self.changing.lock().await;
+        if let Some(is_holder) = self.renew(group, client, now) {
+            return Ok(is_holder);
+        }
+        if self.held.lock().len() >= LOCKS_MAX {
+            return Err(
+                Kind::Full.because(format_args!("{LOCKS_MAX} groups hold a lock on the queue already"))
+            );
+        }
+        topic.change_properties(vec![(format!("{PROPERTY}{group}"), Some(client.to_owned()))]).await?;
         self.held.lock().insert(group.to_owned(), (client.to_owned(), now + LOCK_TIME));
         Ok(true)
     }
@@ -71,20 +83,17 @@ impl Locks {
         }
     }
 
-    pub(super) fn has_ended(&self, now: Duration) -> bool {
-        self.held.lock().values().any(|(_, until)| *until <= now)
-    }
-
     /// Removes the locks that have ended. Returns whether any lock is left.
     pub(super) async fn expire(&self, topic: &Handle, now: Duration) -> bool {
         let _turn = self.changing.lock().await;
-        let ended = Vec::from_iter(
-            self.held
-                .lock()
-                .iter()
-                .filter(|(_, (_, until))| *until <= now)
-                .map(|(group, _)| (format!("{PROPERTY}{group}"), None)),
-        );
+        let mut ended = Vec::new();
+        for (group, (_, until)) in self.held.lock().iter_mut() {
+            if *until <= now {
+                // A renewal that read the clock earlier must not revive a lock whose property is being removed.
+                *until = Duration::ZERO;
+                ended.push((format!("{PROPERTY}{group}"), None));
+            }
+        }
         // After a failure, the next call tries again.
         let is_removed = !ended.is_empty() && topic.change_properties(ended).await.is_ok();
         let mut held = self.held.lock();

@@ -246,14 +246,6 @@ impl Partition {
         }
     }
 
-    /// Checks that the metadata store responds. Call it before a request that makes the topic's task write there, because
-    /// the topic serves no client until that write ends.
-    #[magnetar_common::boxed]
-    async fn check_metadata_store(&self, rocket: &Rocket) -> Outcome {
-        rocket.service.store.topic_exists(&self.name).await?;
-        Ok(())
-    }
-
     /// Returns bounds that include every message whose receipt was sent before the call.
     async fn fresh_bounds(&self) -> Outcome<Bounds> {
         self.topic.index().await?;
@@ -338,9 +330,6 @@ impl Partition {
         )
         .await;
         let now = rocket.now();
-        if self.locks.has_ended(now) && self.check_metadata_store(rocket).await.is_err() {
-            return true;
-        }
         let has_locks = self.locks.expire(&self.topic, now).await;
         let mut groups = self.groups.lock();
         groups.retain(|_, group| Arc::strong_count(group) > 1 || !group.is_idle(now));

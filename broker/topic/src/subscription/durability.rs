@@ -139,6 +139,8 @@ pub(crate) struct Durability {
     waiters: VecDeque<(u64, Duration, AckWaiter)>,
     /// The error of the last write, or `None` if it succeeded.
     last_error: Option<String>,
+    /// Whether the last write went to the cursor's ledger.
+    has_ledger: bool,
     /// The last time at which a consumer was connected, in ms since 1970.
     last_active_ms: u64,
     /// When the previous owner last recorded that the cursor was unused, in ms since 1970.
@@ -179,7 +181,12 @@ impl Durability {
             not_before: Duration::ZERO,
             waiters: VecDeque::new(),
             last_error: None,
+            has_ledger: false,
         }
+    }
+
+    pub(crate) fn has_ledger(&self) -> bool {
+        self.has_ledger
     }
 
     pub(crate) fn last_active_ms(&self) -> u64 {
@@ -315,6 +322,7 @@ impl Durability {
             MaybeDone::Gone => unreachable!("only this function takes the outcome of a write"),
         };
         self.store = Some(store);
+        self.has_ledger = matches!(result, Ok(Written::Ledger(_)));
         match result {
             Ok(written) => {
                 self.not_before = now + pause_after(written);
@@ -383,7 +391,9 @@ impl Durability {
         self.version += 1;
         self.begin(cursor);
         let Some(store) = &mut self.store else { return Err(TopicError::closed()) };
-        if let Err(error) = store.persist(cursor.snapshot()).await {
+        let result = store.persist(cursor.snapshot()).await;
+        self.has_ledger = matches!(result, Ok(Written::Ledger(_)));
+        if let Err(error) = result {
             // Schedule a retry, because the cursor has changed in memory although the write failed.
             self.due = Some(self.not_before);
             return Err(TopicError::Persistence(error.to_string()));

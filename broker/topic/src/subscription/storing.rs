@@ -102,6 +102,16 @@ impl Subscriptions {
         self.by_name.values().filter_map(|s| s.durability.as_ref()).all(Durability::is_settled)
     }
 
+    pub(crate) fn has_stored_cursor(&self, name: &str) -> bool {
+        self.by_name.get(name).is_some_and(|subscription| subscription.durability.is_some())
+    }
+
+    /// Returns whether the next write of the subscription's cursor must first create a ledger.
+    pub(crate) fn needs_cursor_ledger(&self, name: &str) -> bool {
+        let durability = self.by_name.get(name).and_then(|subscription| subscription.durability.as_ref());
+        durability.is_some_and(|durability| !durability.has_ledger())
+    }
+
     pub(crate) fn durability_mut(&mut self, name: &str) -> Option<&mut Durability> {
         self.by_name.get_mut(name)?.durability.as_mut()
     }
