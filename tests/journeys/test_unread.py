@@ -107,21 +107,27 @@ class Unread(unittest.TestCase):
         wait_for(lambda: records.watermarks(on, "busy")[0])
         self.assertEqual(on.payloads("rare"), VALUES)
 
-    def test_a_stopped_group_holds_the_partitions_that_are_added(self):
+    def test_a_stopped_group_holds_partitions_that_were_unused_added_or_deleted(self):
         on = self.on
-        on.admin("topics create-partitioned-topic t -p 1")
-        on.admin("topics create-subscription t -s queue")
+        on.admin("topics create-partitioned-topic t -p 2")
+        on.admin("namespaces set-retention public/default --time 1h --size 1G")
         with records.consumer(on, "g") as group:
+            records.watermarks(on, "t")
             group.commit(offsets=[rdkafka.TopicPartition("t", 0, len(VALUES))], asynchronous=False)
         on.admin("topics update-partitioned-topic t -p 4")
+        on.admin("namespaces remove-retention public/default")
+        records.produce(on, "t", ["deleted"], (3,))
+        on.admin("topics delete t-partition-3 --force")
+        on.admin("topics create-subscription t -s queue")
         for number in reversed(range(4)):
             on.send(f"t-partition-{number}", VALUES)
             on.admin(f"topics unload t-partition-{number}")
             on.send(f"t-partition-{number}", ["last"])
             on.admin(f"topics clear-backlog t-partition-{number} -s queue")
         wait_for(lambda: self.stored("t-partition-0") < len(VALUES))
-        for number in range(1, 4):
-            self.assertEqual(on.payloads(f"t-partition-{number}"), [*VALUES, "last"])
+        for number, history in enumerate(("unused", "added", "deleted"), 1):
+            with self.subTest(history):
+                self.assertEqual(on.payloads(f"t-partition-{number}"), [*VALUES, "last"])
 
     def test_a_group_holds_a_topic_while_its_first_commit_is_in_an_open_transaction(self):
         on = self.on

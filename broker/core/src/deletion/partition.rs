@@ -1,11 +1,12 @@
-//! Keeps the subscriptions of a partition that is deleted on its own.
+//! Keeps the subscriptions and the index of a partition that is deleted on its own.
 //!
 //! A partition returns with its next use, and its subscriptions would miss the messages that arrive before their
 //! consumers. The deletion mark therefore lists them, and its removal creates the empty partition with them.
+//! Kafka groups need the index for the same reason.
 
 use std::collections::BTreeMap;
 
-use magnetar_broker_log::managed_ledger::empty_log_writes;
+use magnetar_broker_log::managed_ledger::{StoredLedgers, empty_log_writes};
 use magnetar_broker_topic::is_internal_cursor;
 use magnetar_broker_topic::replication::is_replicator;
 use magnetar_common::metadata::Op;
@@ -20,15 +21,23 @@ impl BrokerService {
     /// deleted for the reason that it cannot be loaded.
     pub(super) async fn new_topic_mark(&self, topic: &TopicName) -> Result<Op, StoreError> {
         let mut kept = BTreeMap::new();
+        let mut is_indexed = false;
         if self.store.live_partition_checks(topic).await?.is_some() {
-            for cursor in TopicRecords::read(&self.metadata, topic).await?.cursors {
+            let records = TopicRecords::read(&self.metadata, topic).await?;
+            if let Some(record) = &records.ledgers {
+                let name = topic.managed_ledger_name();
+                let stored = StoredLedgers::read(&self.metadata, &name, &record.bytes).await.ok();
+                // A record that cannot be read may have had an index.
+                is_indexed = stored.is_none_or(|stored| stored.list().next_index().is_some());
+            }
+            for cursor in records.cursors {
                 if !is_internal_cursor(&cursor.name) && !is_replicator(&cursor.name) {
                     let properties = cursor.properties();
                     kept.insert(cursor.name, properties);
                 }
             }
         }
-        Ok(Target::Topic(topic.clone()).new_mark_keeping(kept))
+        Ok(Target::Topic(topic.clone()).new_mark_keeping(kept, is_indexed))
     }
 
     /// Returns the checks under which the deleted topic is created again, or `None` if it stays deleted.
@@ -37,7 +46,7 @@ impl BrokerService {
         topic: &TopicName,
         mark: &Mark,
     ) -> Result<Option<Vec<Op>>, StoreError> {
-        if mark.subscriptions.is_empty() {
+        if !mark.keeps_partition() {
             return Ok(None);
         }
         self.store.live_partition_checks(topic).await
@@ -49,8 +58,13 @@ impl BrokerService {
             && let Some(checks) = self.recreation_checks(topic, mark).await?
         {
             let name = topic.managed_ledger_name();
-            let writes =
-                empty_log_writes(&name, self.random.next_u64(), &mark.subscriptions, self.clock.unix_ms());
+            let writes = empty_log_writes(
+                &name,
+                self.random.next_u64(),
+                &mark.subscriptions,
+                mark.is_indexed,
+                self.clock.unix_ms(),
+            );
             return self.store.finish_with(mark, &writes, &checks).await;
         }
         self.store.finish(mark).await

@@ -147,7 +147,7 @@ impl BrokerService {
         }
         let outcome = deleting.delete(CloseReason::Delete { force: true }, None).await;
         // A partition is created again while its loads are blocked, because a load under way would miss its cursors.
-        let keeping = marks.iter().flatten().find(|mark| !mark.subscriptions.is_empty());
+        let keeping = marks.iter().flatten().find(|mark| mark.keeps_partition());
         if let Some(mark) = keeping
             && matches!(outcome, Ok(()) | Err(LoadError::NotFound(_)))
         {

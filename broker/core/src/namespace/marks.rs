@@ -10,7 +10,7 @@
 //! - The marks are the list of deletions to finish after a crash.
 //!
 //! The key is `/magnetar/deletions/<encoded name>`, and the value is `{"version": 1, "mode": "forced"}`.
-//! The mark of a single partition can also list `subscriptions`, which earlier releases ignore.
+//! The mark of a single partition can also have `subscriptions` and `indexed`, which earlier releases ignore.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -67,6 +67,8 @@ struct Stored {
     mode: Mode,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     subscriptions: Subscriptions,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    indexed: bool,
 }
 
 /// A deletion mark, with the version at which it was read.
@@ -77,6 +79,8 @@ pub struct Mark {
     pub(crate) version: Version,
     /// The subscriptions with which a deleted partition is created again.
     pub(crate) subscriptions: Subscriptions,
+    /// Whether a deleted partition is created again with an index.
+    pub(crate) is_indexed: bool,
 }
 
 impl Target {
@@ -117,16 +121,19 @@ impl Target {
         self.put_mark(mode, Expect::Missing)
     }
 
-    /// Returns the operation that creates the mark of a forced deletion that keeps these subscriptions.
-    pub(crate) fn new_mark_keeping(&self, subscriptions: Subscriptions) -> Op {
+    /// Returns the operation that creates the mark of a forced deletion that keeps a partition's subscriptions and index.
+    pub(crate) fn new_mark_keeping(&self, subscriptions: Subscriptions, indexed: bool) -> Op {
         self.put_stored(
-            &Stored { version: FORMAT_VERSION, mode: Mode::Forced, subscriptions },
+            &Stored { version: FORMAT_VERSION, mode: Mode::Forced, subscriptions, indexed },
             Expect::Missing,
         )
     }
 
     fn put_mark(&self, mode: Mode, expect: Expect) -> Op {
-        self.put_stored(&Stored { version: FORMAT_VERSION, mode, subscriptions: BTreeMap::new() }, expect)
+        self.put_stored(
+            &Stored { version: FORMAT_VERSION, mode, subscriptions: BTreeMap::new(), indexed: false },
+            expect,
+        )
     }
 
     fn put_stored(&self, stored: &Stored, expect: Expect) -> Op {
@@ -150,6 +157,11 @@ impl fmt::Display for Target {
 }
 
 impl Mark {
+    /// Returns whether the target is a partition that has something to be created again with.
+    pub(crate) fn keeps_partition(&self) -> bool {
+        self.is_indexed || !self.subscriptions.is_empty()
+    }
+
     /// Returns a transaction check that passes only while this deletion is unfinished.
     pub(crate) fn fence(&self) -> Op {
         Op::Check { key: self.target.mark_key(), expect: Expect::Version(self.version) }
@@ -174,6 +186,7 @@ impl NamespaceStore {
             mode: stored.mode,
             version,
             subscriptions: stored.subscriptions,
+            is_indexed: stored.indexed,
         }))
     }
 

@@ -87,18 +87,18 @@ struct Subscription {
 }
 
 /// Increases a topic's number of partitions. Each new partition gets the durable subscriptions of partition
-/// 0, starting at its earliest position, and an index if Kafka groups may hold the topic's messages.
+/// 0, starting at its earliest position, and an index if partition 0 has one.
 #[magnetar_common::boxed]
 pub async fn grow(service: &BrokerService, topic: &TopicName, partitions: u32) -> Result<(), ChangeError> {
     let partitions_max = service.config.max_partitions;
     let had = service.store.check_growth(topic, partitions, partitions_max).await?;
     let first = topic.with_partition(0);
     let copied = subscriptions(service, &first).await?;
-    let is_held = is_indexed(service, &first).await? && !service.policies.of(topic).await?.has_retention;
-    if is_held || !copied.is_empty() {
+    let has_index = is_indexed(service, &first).await?;
+    if has_index || !copied.is_empty() {
         create_all(service, topic, had..partitions, &copied).await?;
     }
-    if is_held {
+    if has_index {
         stream::iter(had..partitions)
             .map(|partition| index_one(service, topic.with_partition(partition)))
             .buffer_unordered(TOPICS_AT_A_TIME)

@@ -1,13 +1,12 @@
 //! Indexes a topic's partitions before a group's first commit in it.
 //!
 //! Only an indexed partition has offsets, reports a lag and keeps its messages for groups. A group can commit before any
-//! Kafka client has used the partition.
+//! Kafka client has used the partition. A topic with a retention is indexed too, because the retention can be removed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use magnetar_broker_core::client::ClientError;
 use magnetar_broker_core::jobs::within;
 use magnetar_broker_core::service::indexing::index_at_owner;
 use magnetar_common::topic_name::TopicName;
@@ -25,8 +24,6 @@ const RETRY: Code = Code::CoordinatorLoadInProgress;
 
 struct Target {
     partition: TopicName,
-    /// Whether groups hold the partition's messages. Otherwise its retention does, and the index only serves the lag.
-    is_held: bool,
     /// Whether the commit fails without this partition's index.
     is_required: bool,
 }
@@ -47,7 +44,7 @@ impl Kafka {
             for number in 0..described.partitions() {
                 let Some(partition) = described.partition(number) else { continue };
                 let is_required = is_held && committed.contains(&(topic.clone(), number));
-                targets.push(Target { partition, is_held, is_required });
+                targets.push(Target { partition, is_required });
             }
         }
         targets.sort_by_key(|target| !target.is_required);
@@ -57,7 +54,7 @@ impl Kafka {
         let index_all = async {
             let mut outcomes = stream::iter(targets)
                 .map(|target: Target| async move {
-                    let outcome = self.index_target(&target).await;
+                    let outcome = index_at_owner(&self.service, &target.partition).await;
                     (target, outcome)
                 })
                 .buffer_unordered(CONCURRENCY);
@@ -75,18 +72,5 @@ impl Kafka {
             tracing::warn!(%reason, "could not index every partition for a Kafka group; the next fetch from each indexes it");
         }
         if required == 0 { Ok(()) } else { Err(RETRY) }
-    }
-
-    async fn index_target(&self, target: &Target) -> Result<(), ClientError> {
-        let service = &self.service;
-        let partition = &target.partition;
-        // Loading a partition that was never used would create it.
-        if !target.is_held
-            && service.topics.get(partition).is_none()
-            && !service.store.topic_exists(partition).await?
-        {
-            return Ok(());
-        }
-        index_at_owner(service, partition).await
     }
 }

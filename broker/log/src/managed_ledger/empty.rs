@@ -14,6 +14,7 @@ pub fn empty_log_writes(
     name: &str,
     incarnation: u64,
     cursors: &BTreeMap<String, BTreeMap<String, String>>,
+    is_indexed: bool,
     now_ms: u64,
 ) -> Vec<Op> {
     let mut writes = Vec::new();
@@ -21,7 +22,11 @@ pub fn empty_log_writes(
         writes.push(CursorStore::put_at_start(name, cursor, properties.clone(), now_ms));
     }
     // Any random number serves as the owner's id.
-    let value = Record { owner: incarnation, incarnation: Some(incarnation), ..Record::default() }.encode();
+    let mut record = Record { owner: incarnation, incarnation: Some(incarnation), ..Record::default() };
+    if is_indexed {
+        record.list.index_from(0);
+    }
+    let value = record.encode();
     writes.push(Op::Put { key: layout::managed_ledger(name), value, expect: Expect::Missing, lease: None });
     writes
 }
