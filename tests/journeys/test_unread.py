@@ -149,6 +149,10 @@ class Unread(unittest.TestCase):
         on = self.on
         group = records.consumer(on, "g")
         self.addCleanup(group.close)
+        on.admin("topics create-partitioned-topic retained -p 1")
+        on.text("/admin/v2/persistent/public/default/retained/retention", {"retentionTimeInMinutes": 0, "retentionSizeInMB": 0})
+        records.produce(on, "retained", ["read"])
+        group.commit(offsets=[rdkafka.TopicPartition("retained", 0, 1)], asynchronous=False)
         for topic, offset in (("lagging", 2), ("read", len(VALUES))):
             on.admin(f"topics create {topic}")
             records.produce(on, topic, VALUES)
@@ -156,6 +160,7 @@ class Unread(unittest.TestCase):
         on.admin("namespaces set-inactive-topic-policies public/default -t 1s -m delete_when_subscriptions_caught_up")
         wait_for(lambda: "default/read" not in on.run("admin topics list public/default"), seconds=3 * SOON)
         self.assertEqual(on.payloads("lagging"), VALUES)
+        self.assertEqual(records.watermarks(on, "retained")[1], 1)
 
     def test_commands_that_would_do_something_else_than_they_say_change_nothing(self):
         on = self.on

@@ -78,7 +78,9 @@ impl Base {
 
     /// Checks that no group keeps the topic from being deleted as inactive. A group counts as a subscription does.
     pub(crate) fn check_groups_allow_deletion(&self) -> BoxFuture<'static, Result<(), TopicError>> {
-        let index = self.index.as_ref().filter(|_| self.holding_groups().is_some());
+        // A group outlives one deleted partition, and needs that partition's index if the retention is removed.
+        let index =
+            self.index.as_ref().filter(|_| self.partition.is_some() || self.holding_groups().is_some());
         let (Some(index), Some(offsets), Some(rule)) =
             (index, &self.env.group_offsets, self.policies.inactive)
         else {
