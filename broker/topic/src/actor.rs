@@ -97,15 +97,14 @@ pub(super) async fn run(
             match message {
                 Message::Close(reason, mark, reply) => {
                     close = Box::pin(topic.may_close(reason, mark, reply)).await;
-                    if close.is_some() {
-                        break;
-                    }
                 }
-                Message::HandOver(reply) => {
-                    close = Some(CloseRequest::HandedOver(reply));
-                    break;
-                }
+                Message::HandOver(reply) => close = Some(CloseRequest::HandedOver(reply)),
                 message => topic.handle(message).await,
+            }
+            if close.is_some() {
+                // The rest of the batch is dropped. A caller that retries must not be given this topic again.
+                mailbox.close();
+                break;
             }
         }
         topic.settle().await;

@@ -4,9 +4,10 @@ The harness restarts the process when this script writes RESTART on its standard
 """
 
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 
 import pulsar
-from common import Case, HTTP_URL, ask_for, drain, send_all, topic
+from common import Case, HTTP_URL, SERVICE_URL, admin, ask_for, drain, send_all, topic
 
 
 class Reconnect(Case):
@@ -24,6 +25,22 @@ class Reconnect(Case):
         while texts[-1] != "after":
             texts += drain(consumer, 1)
         self.assertIn(texts, (["after"], ["before", "after"]))
+
+    def test_a_subscribe_that_meets_an_unload_succeeds(self):
+        name = topic("closing")
+        self.client.subscribe(name, "s").close()
+        with ThreadPoolExecutor(1) as pool:
+            for _ in range(40):
+                # The subscribe must load the topic, which gives the second unload time to meet it.
+                admin("PUT", name, "/unload")
+                client = pulsar.Client(SERVICE_URL, logger=pulsar.ConsoleLogger(pulsar.LoggerLevel.Error))
+                try:
+                    client.get_topic_partitions(name)
+                    unload = pool.submit(admin, "PUT", name, "/unload")
+                    client.subscribe(name, "s", pulsar.ConsumerType.Shared)
+                    unload.result()
+                finally:
+                    client.shutdown()
 
     def test_a_restart_loses_nothing_and_brings_back_what_was_not_acknowledged(self):
         for how in ("RESTART-TERM", "RESTART-KILL"):

@@ -27,7 +27,7 @@ impl Context {
         &self,
         entered: &mut Option<Handle>,
         id: &PendingId,
-        command: api::CommandSubscribe,
+        command: &api::CommandSubscribe,
     ) -> Result<(), PulsarError> {
         let name: TopicName = command.topic.parse()?;
         if command.subscription.is_empty() {
@@ -41,14 +41,14 @@ impl Context {
         let create_missing = self.service.may_create_subscription(&name).await?;
         self.register_consumer_schema(&name, command.schema.as_ref()).await?;
         if create_missing && command.durable() {
-            self.subscribe_to_all_segments(&name, &topic, &command).await?;
+            self.subscribe_to_all_segments(&name, &topic, command).await?;
         }
         self.service.count_outside_consumers(&name, &topic).await;
         *entered = Some(topic.clone());
         let mut probed = false;
         loop {
             let welcome = self.welcome_consumer(command.request_id, id.clone(), topic.clone());
-            let request = Subscribe { welcome, ..self.subscribe(&command, create_missing) };
+            let request = Subscribe { welcome, ..self.subscribe(command, create_missing) };
             match topic.subscribe(request).await {
                 Ok(()) => {
                     // The consumer has its response already. It asks again when it reconnects.

@@ -1,7 +1,7 @@
 //! Creates producers and consumers for PRODUCER and SUBSCRIBE, and undoes a creation that the client cancels.
 
-use magnetar_broker_topic::Handle;
 use magnetar_broker_topic::accounts::{Charge, Purpose};
+use magnetar_broker_topic::{Handle, TopicError};
 use magnetar_proto_pulsar::api;
 
 use super::sessions::{CreateError, Creation, Kind, PendingId};
@@ -102,15 +102,26 @@ impl Context {
         charge.map(Some).map_err(|refused| PulsarError::not_ready(refused.to_string()))
     }
 
+    /// Attaches the producer or consumer. If the topic closes meanwhile, loads it again, once, because the Python
+    /// client does not retry its first SUBSCRIBE. The load fails if this broker no longer owns the topic.
     async fn enter(
         &self,
         entered: &mut Option<Handle>,
         id: &PendingId,
         request: CreateRequest,
     ) -> Result<(), PulsarError> {
-        match request {
-            CreateRequest::Producer(command) => self.attach_producer(entered, id, *command).await,
-            CreateRequest::Consumer(command) => self.attach_consumer(entered, id, *command).await,
+        let mut reloaded = false;
+        loop {
+            let outcome = match &request {
+                CreateRequest::Producer(command) => self.attach_producer(entered, id, command).await,
+                CreateRequest::Consumer(command) => self.attach_consumer(entered, id, command).await,
+            };
+            match outcome {
+                Err(error) if !reloaded && error == PulsarError::from(TopicError::closed()) => {
+                    reloaded = true
+                }
+                outcome => return outcome,
+            }
         }
     }
 }

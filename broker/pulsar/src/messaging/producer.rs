@@ -44,7 +44,7 @@ impl Context {
         &self,
         entered: &mut Option<Handle>,
         id: &PendingId,
-        command: api::CommandProducer,
+        command: &api::CommandProducer,
     ) -> Result<(), PulsarError> {
         let name: TopicName = command.topic.parse()?;
         let subscription = command.initial_subscription_name.as_deref().filter(|name| !name.is_empty());
@@ -59,7 +59,7 @@ impl Context {
         let mut probed = false;
         loop {
             let welcome = self.welcome_producer(command.request_id, id.clone(), topic.clone());
-            let request = AddProducer { welcome, ..self.add_producer(&command, schema_version.clone()) };
+            let request = AddProducer { welcome, ..self.add_producer(command, schema_version.clone()) };
             match topic.add_producer(request).await {
                 Ok(_) => return Ok(()),
                 Err(error) if !probed && self.holder_is_gone(&topic, &error).await => probed = true,
