@@ -125,3 +125,24 @@ impl Table {
         self.held.lock()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use magnetar_common::bundles::Bundles;
+
+    use super::*;
+
+    #[test]
+    fn a_namespace_is_forgotten_with_its_last_bundle() {
+        let namespace: NamespaceName = "a/b".parse().expect("a name");
+        let bundles: Vec<Bundle> = Bundles::even(2).all().map(|range| (namespace.clone(), range)).collect();
+        let table = Table::default();
+        for bundle in &bundles {
+            table.serve(bundle);
+        }
+        table.remove(&bundles[0]);
+        assert_eq!(table.state(&bundles[1]), Some(State::Serving));
+        table.remove(&bundles[1]);
+        assert!(table.held().is_empty());
+    }
+}
