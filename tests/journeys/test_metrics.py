@@ -81,6 +81,18 @@ class Metrics(unittest.TestCase):
             self.assertTrue(series([broker], "/metrics/", "kafka_topic_partition_current_offset"), "each broker must own a partition")
         return brokers, lags
 
+    def test_the_count_of_unread_messages_is_dropped_with_its_namespace(self):
+        on = self.on.broker()
+        on.admin("namespaces create public/gone")
+        for namespace in ("public/default", "public/gone"):
+            on.admin(f"namespaces set-message-ttl {namespace} --messageTTL 1")
+            on.admin(f"topics create-subscription {namespace}/t -s s")
+            on.send(f"{namespace}/t", ["unread"])
+        counted = ([on.process], "magnetar_removed_unread_total", ["namespace"])
+        expect(*counted, [("public/default", 1), ("public/gone", 1)])
+        on.admin("namespaces delete public/gone --force")
+        expect(*counted, [("public/default", 1)])
+
     def test_a_cluster_has_each_lag_once_while_topics_are_unloaded_and_brokers_leave(self):
         brokers, lags = self.cluster(BINARY, BINARY)
         labels = ("consumergroup", "partition")

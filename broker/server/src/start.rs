@@ -270,6 +270,7 @@ impl Broker {
             jobs::spawn(&service, stop, group_lag::ReportOffsets::default());
         }
         jobs::spawn(&service, stop, unloaded::Maintenance::default());
+        jobs::spawn_until(stop, Arc::clone(&service).forget_deleted_namespaces());
         tokio::spawn(delete_unused(Arc::clone(&service), stop.clone(), reported));
         tokio::spawn(transactions::run(Arc::clone(&service), stop.clone()));
         tokio::spawn(controller::run_maintenance(Arc::clone(&service), stop.clone()));

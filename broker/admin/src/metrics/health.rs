@@ -104,7 +104,7 @@ pub(super) fn register(registry: &mut Registry, service: &BrokerService, probe: 
     registry.register("magnetar_errors", "Errors that were sent to clients", errors);
     let unread = Family::<UnreadLabels, Counter>::default();
     for ((namespace, policy), count) in meters.unread() {
-        unread.get_or_create(&UnreadLabels { namespace, policy }).inc_by(count);
+        unread.get_or_create(&UnreadLabels { namespace: namespace.to_string(), policy }).inc_by(count);
     }
     registry.register(
         "magnetar_removed_unread",

@@ -208,6 +208,28 @@ async fn update_topics(
 }
 
 impl BrokerService {
+    /// Drops the measurements of each namespace that is deleted through any broker, until the metadata store shuts down.
+    pub async fn forget_deleted_namespaces(self: Arc<Self>) {
+        let mut watch = self.metadata.watch(layout::POLICIES);
+        while let Some(event) = watch.next().await {
+            let deleted_key = match event {
+                WatchEvent::Changed { .. } => continue,
+                WatchEvent::Deleted { key } => Some(key),
+                WatchEvent::Resync => None,
+            };
+            let counted: Vec<_> = self.meters.unread().into_keys().map(|(namespace, _)| namespace).collect();
+            for namespace in counted {
+                let is_deleted = match &deleted_key {
+                    Some(key) => *key == layout::namespace(&namespace),
+                    None => matches!(self.store.namespace(&namespace).await, Ok(None)),
+                };
+                if is_deleted {
+                    self.meters.forget_namespace(&namespace);
+                }
+            }
+        }
+    }
+
     /// Sends the current policies to this broker's loaded topics in a namespace, or to one topic and its partitions, so
     /// that the caller's next request finds them in force. [`follow_policies`] updates all other topics shortly afterwards.
     pub async fn apply_policies_now(&self, namespace: &NamespaceName, only: Option<&TopicName>) {

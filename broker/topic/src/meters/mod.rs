@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use magnetar_broker_message::Entry;
-use magnetar_common::topic_name::TopicName;
+use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto_base::ids::Position;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -32,7 +32,7 @@ pub struct Meters {
     /// Number of errors that were sent to clients, by protocol and cause.
     errors: Mutex<BTreeMap<(&'static str, String), u64>>,
     /// Number of messages that were removed unread, by namespace and kind of policy.
-    unread: Mutex<BTreeMap<(String, &'static str), u64>>,
+    unread: Mutex<BTreeMap<(NamespaceName, &'static str), u64>>,
     traces: OnceLock<tracing::Queue>,
     /// Number of entries and spans that were not exported, because the collector was slow or unavailable.
     pub dropped_traces: AtomicU64,
@@ -50,12 +50,17 @@ impl Meters {
 
     pub(crate) fn count_unread(&self, topic: &str, policy: &'static str, messages: u64) {
         if let Ok(topic) = topic.parse::<TopicName>() {
-            *self.unread.lock().entry((topic.namespace().to_string(), policy)).or_default() += messages;
+            *self.unread.lock().entry((topic.namespace().clone(), policy)).or_default() += messages;
         }
     }
 
-    pub fn unread(&self) -> BTreeMap<(String, &'static str), u64> {
+    pub fn unread(&self) -> BTreeMap<(NamespaceName, &'static str), u64> {
         self.unread.lock().clone()
+    }
+
+    /// Drops the counts of a deleted namespace.
+    pub fn forget_namespace(&self, deleted: &NamespaceName) {
+        self.unread.lock().retain(|(namespace, _), _| namespace != deleted);
     }
 
     /// Turns tracing on, and returns the steps of all entries from now on. Returns `None` if tracing is on already.
