@@ -86,6 +86,13 @@ groups:
         annotations:
           summary: "Some ledgers cannot be read or recovered"
           description: "Start any bookie that is not running. If the data is lost for good, run: magnetar admin bookies accept-loss"
+      - alert: MagnetarLedgersSkipped
+        # The series starts with the first skip, in which Prometheus sees no increase.
+        expr: increase(magnetar_removed_unread_total{policy="missing_ledger"}[1h]) > 0 or (magnetar_removed_unread_total{policy="missing_ledger"} unless last_over_time(magnetar_removed_unread_total{policy="missing_ledger"}[1h] offset 1h))
+        labels: {severity: critical}
+        annotations:
+          summary: "Topics of {{ $labels.namespace }} have skipped entries that no bookie has"
+          description: "They are lost, unless they had been trimmed before etcd was restored. To see the topics, run: magnetar doctor"
       - alert: MagnetarReplicasUnknown
         expr: max(magnetar_replicas_known) < 1 or (absent(magnetar_replicas_known) and count(magnetar_metadata_up) > 0)
         for: 15m

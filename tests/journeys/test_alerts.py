@@ -197,6 +197,27 @@ class Scenarios:
         self.expect("FewFileDescriptors", meanwhile=leave_few)
         resource.prlimit(pid, resource.RLIMIT_NOFILE, limits)
 
+    @causes("LedgersSkipped")
+    def a_ledger_vanishes(self):
+        with Stage() as on:
+            on.broker().admin("topics create-subscription t -s s")
+            on.process.terminate()
+            on.process.wait()
+            on.broker().send("t", ["lost"] * 3)
+            on.admin("topics unload t")
+            on.process.kill()
+            on.process.wait()
+            max(on.folder.glob("data/bookie-0/journal/journal-*")).unlink()
+            on.broker().send("t", ["kept"])
+            self.assertEqual(on.client.subscribe("t", "s").receive(SOON * 1000).data(), b"kept")
+            on.admin("topics unload t")
+            self.assertIn("3 entries were skipped", on.admin("topics why t")["because"])
+            self.assertIn("default/t has skipped entries", on.attempt("doctor").stdout)
+            bookies = getattr(self, "bookies", ())
+            self.prometheus.watch([self.on.process, on.process], bookies)
+            self.expect("LedgersSkipped", namespace="public/default")
+            self.prometheus.watch([self.on.process], bookies)
+
     @causes("NoBroker")
     def the_brokers_vanish(self):
         self.prometheus.watch([])
@@ -325,6 +346,7 @@ class Cluster(Scenarios, unittest.TestCase):
         a_disk_fails_in_a_new_rack,
         a_disk_fills_up,
         Scenarios.files_run_out,
+        Scenarios.a_ledger_vanishes,
         Scenarios.the_brokers_vanish,
         a_bookie_dies,
         etcd_dies,
@@ -398,6 +420,7 @@ class Standalone(Scenarios, unittest.TestCase):
         Scenarios.files_run_out,
         entries_are_damaged,
         a_disk_fills_up,
+        Scenarios.a_ledger_vanishes,
         Scenarios.the_brokers_vanish,
         the_process_dies,
     )

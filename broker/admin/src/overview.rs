@@ -167,7 +167,8 @@ async fn own(service: &Arc<BrokerService>, query: SummaryQuery) -> Option<Summar
     let census = service.census().await?;
     let time_ms = service.clock.unix_ms();
     let is_cluster_wide = query.tenant.is_none() && query.namespace.is_none();
-    let count = move || Summary::of(&census, &query, time_ms);
+    let skipped = service.meters.skipped(time_ms);
+    let count = move || Summary::of(&census, &query, time_ms).with_skipped(&skipped, &query);
     // A cluster-wide summary bypasses the shared CPU queue, because operators need it most when the CPU is
     // busy.
     let summary = if is_cluster_wide {

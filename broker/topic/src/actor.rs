@@ -204,7 +204,10 @@ impl Topic {
     fn on_ledger(&mut self, event: MlEvent) {
         match event {
             MlEvent::Confirmed { up_to } => self.on_confirmed(up_to),
-            MlEvent::Writable | MlEvent::RolledOver { .. } | MlEvent::Trimmable => self.base.due.trim = true,
+            MlEvent::Writable | MlEvent::RolledOver { .. } | MlEvent::Trimmable => {
+                self.base.note_skipped();
+                self.base.due.trim = true;
+            }
             // Markers are retried when their coordinators repeat the outcomes.
             MlEvent::NotWritable(_) => return self.publishing.drop_deferred(),
             MlEvent::Failed(error) => self.base.fail(&error.to_string()),

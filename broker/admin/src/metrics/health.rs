@@ -108,7 +108,7 @@ pub(super) fn register(registry: &mut Registry, service: &BrokerService, probe: 
     }
     registry.register(
         "magnetar_removed_unread",
-        "Messages that a policy has removed before they were read",
+        "Messages that a policy has removed before they were read, or whose ledger no bookie had",
         unread,
     );
     let dropped = Counter::<u64>::default();

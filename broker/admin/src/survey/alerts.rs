@@ -49,6 +49,7 @@ pub(super) fn of(
         alerts.extend(advice.map(|advice| alert(format!("Broker {} is not responding", broker.id), advice)));
     }
     alerts.extend(summary.damaged.iter().map(String::as_str).map(damage_alert));
+    alerts.extend(summary.skipped.iter().map(String::as_str).map(skip_alert));
     alerts.extend(storage.bookies.iter().filter_map(bookie_alert));
     alerts.extend(object_stores::alerts(stores, summary));
     match replicas {
@@ -73,6 +74,17 @@ fn damage_alert(topic: &str) -> Alert {
             .into(),
         topic: Some(topic.to_owned()),
         is_failure: true,
+    }
+}
+
+fn skip_alert(topic: &str) -> Alert {
+    Alert {
+        what: format!("{topic} has skipped entries that no bookie has"),
+        advice: "`magnetar admin topics why` counts them; unless they had been trimmed before etcd was \
+                 restored, they are lost: publish them again, or restore the topic from a backup"
+            .into(),
+        topic: Some(topic.to_owned()),
+        is_failure: false,
     }
 }
 

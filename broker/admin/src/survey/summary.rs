@@ -32,6 +32,9 @@ pub struct Summary {
     /// Up to ten of the unmeasured topics whose records in the metadata store cannot be decoded.
     #[serde(default)]
     pub damaged: Vec<String>,
+    /// Up to ten topics that have skipped a ledger in the last day because no bookie had it.
+    #[serde(default)]
+    pub skipped: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -235,7 +238,13 @@ impl Summary {
             brokers: Vec::new(),
             unmeasured: census.unmeasured.iter().filter(|topic| query.includes(topic)).count() as u64,
             damaged: damaged.take(TROUBLED_MAX).map(ToString::to_string).collect(),
+            skipped: Vec::new(),
         }
+    }
+
+    pub(crate) fn with_skipped(self, topics: &[TopicName], query: &SummaryQuery) -> Summary {
+        let skipped = topics.iter().filter(|topic| query.includes(topic));
+        Summary { skipped: skipped.take(TROUBLED_MAX).map(ToString::to_string).collect(), ..self }
     }
 
     pub(crate) fn merge(mut self, other: Summary, query: &SummaryQuery) -> Summary {
@@ -244,6 +253,10 @@ impl Summary {
         self.damaged.extend(other.damaged);
         self.damaged.sort();
         self.damaged.truncate(TROUBLED_MAX);
+        self.skipped.extend(other.skipped);
+        self.skipped.sort();
+        self.skipped.dedup();
+        self.skipped.truncate(TROUBLED_MAX);
         self.brokers.extend(other.brokers);
         self.brokers.sort_by(|a, b| a.id.cmp(&b.id));
         Summary {

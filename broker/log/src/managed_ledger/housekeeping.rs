@@ -14,6 +14,10 @@ use super::shell::ManagedLedger;
 use super::tail::{Tail, entries_of};
 use super::trim::{self, LastLedger};
 
+/// The topic property that stores the number of entries that were skipped because no bookie had their ledger, and the
+/// time of the last skip, as `count ms`.
+pub const SKIPPED_PROPERTY: &str = "magnetar.skipped-entries";
+
 /// A snapshot of a managed ledger's statistics.
 #[derive(Clone, Debug)]
 pub struct MlStats {
@@ -148,10 +152,28 @@ impl ManagedLedger {
     }
 
     pub(super) fn drop_missing_ledger(&mut self, ledger: LedgerId) {
+        let entries = self.ledgers().get(ledger).and_then(LedgerInfo::entries).unwrap_or(0);
         if self.start_deleting(vec![ledger]) > 0 {
             tracing::warn!(topic = self.name, %ledger, "no bookie stores this ledger of the topic; removing it from the topic and skipping its \
                  entries");
+            // A lost ledger looks the same as a trimmed one, so the write that removes it also records the skip.
+            let total = self.counted_property(SKIPPED_PROPERTY).map_or(0, |(count, _)| count) + entries;
+            let now_ms = self.env.clock.unix_ms();
+            self.set_property_in_background(SKIPPED_PROPERTY, Some(format!("{total} {now_ms}")));
+            self.skipped_unreported += entries;
+            self.events.push_back(super::MlEvent::Trimmable);
         }
+    }
+
+    /// Returns the number of entries that were skipped since the last call because no bookie had their ledger.
+    pub fn take_skipped(&mut self) -> u64 {
+        std::mem::take(&mut self.skipped_unreported)
+    }
+
+    /// Parses a property of the form `count ms`.
+    pub fn counted_property(&self, key: &str) -> Option<(u64, u64)> {
+        let (count, at_ms) = self.property(key)?.split_once(' ')?;
+        Some((count.parse().ok()?, at_ms.parse().ok()?))
     }
 
     /// Returns the next time at which [`Self::trim`] may have work only because time has passed: the current

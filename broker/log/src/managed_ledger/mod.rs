@@ -51,7 +51,7 @@ pub use config::{MlConfig, MlEnv, Quorums, Retention};
 pub(crate) use deleting::transact_deleting;
 pub use empty::empty_log_writes;
 pub use error::{AppendErrorKind, AppendRefused, MlError};
-pub use housekeeping::{LogHoles, MlStats};
+pub use housekeeping::{LogHoles, MlStats, SKIPPED_PROPERTY};
 pub use image::{BACKUP_LEDGERS, ImageError, StoredState, TopicImage};
 pub use indexing::Indexes;
 pub use info::{Unused, parse_position};

@@ -50,7 +50,7 @@ pub enum MlEvent {
         closed: LedgerId,
     },
     /// The owner should call [`ManagedLedger::trim`] again, because an earlier trim could not delete all
-    /// eligible ledgers or the last ledger was closed.
+    /// eligible ledgers, the last ledger was closed, or a ledger that no bookie stores was removed.
     Trimmable,
     /// The managed ledger has failed. This is reported once. Appends are rejected from then on, and
     /// unconfirmed entries may or may not survive. The owner must notify their producers and then call
@@ -82,6 +82,8 @@ pub struct ManagedLedger {
     /// Whether a trim left eligible ledgers undeleted, so that [`MlEvent::Trimmable`] must follow the pending
     /// deletion.
     pub(super) trim_missed: bool,
+    /// Number of skipped entries that [`Self::take_skipped`] has not returned yet.
+    pub(super) skipped_unreported: u64,
     pub(super) idle: Option<Idle>,
     /// The state of offloading. It is `None` while the topic does not use an object store, and once it closes.
     pub(super) offloader: Option<Box<Offloader>>,
@@ -123,6 +125,7 @@ impl ManagedLedger {
             create_not_before: Duration::ZERO,
             pending_deletion: None,
             trim_missed: false,
+            skipped_unreported: 0,
             idle: None,
             offloader: None,
             captures: Arc::default(),

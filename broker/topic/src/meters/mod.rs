@@ -22,6 +22,10 @@ pub use self::histogram::{BOUNDS_MICROS, Histogram, Latencies};
 pub use self::tracing::{Step, Traced};
 use crate::base::Base;
 
+/// Number of topics whose skipped ledgers are remembered, and the time for which they are reported.
+const SKIPPED_TOPICS_MAX: usize = 100;
+const SKIPPED_REPORT_MS: u64 = 24 * 60 * 60 * 1000;
+
 /// The measurements of one broker.
 #[derive(Default)]
 pub struct Meters {
@@ -33,6 +37,8 @@ pub struct Meters {
     errors: Mutex<BTreeMap<(&'static str, String), u64>>,
     /// Number of messages that were removed unread, by namespace and kind of policy.
     unread: Mutex<BTreeMap<(NamespaceName, &'static str), u64>>,
+    /// The topics that have skipped a ledger, each with the time of its last skip in ms since 1970, newest first.
+    skipped: Mutex<Vec<(TopicName, u64)>>,
     traces: OnceLock<tracing::Queue>,
     /// Number of entries and spans that were not exported, because the collector was slow or unavailable.
     pub dropped_traces: AtomicU64,
@@ -61,6 +67,22 @@ impl Meters {
     /// Drops the counts of a deleted namespace.
     pub fn forget_namespace(&self, deleted: &NamespaceName) {
         self.unread.lock().retain(|(namespace, _), _| namespace != deleted);
+    }
+
+    pub(crate) fn count_skipped(&self, topic: &str, entries: u64, now_ms: u64) {
+        self.count_unread(topic, "missing_ledger", entries);
+        let Ok(topic) = topic.parse::<TopicName>() else { return };
+        let mut skipped = self.skipped.lock();
+        skipped.retain(|(other, _)| *other != topic);
+        skipped.insert(0, (topic, now_ms));
+        skipped.truncate(SKIPPED_TOPICS_MAX);
+    }
+
+    /// Returns the topics that have lately skipped a ledger that no bookie had.
+    pub fn skipped(&self, now_ms: u64) -> Vec<TopicName> {
+        let skipped = self.skipped.lock();
+        let recent = skipped.iter().filter(|(_, at_ms)| now_ms < *at_ms + SKIPPED_REPORT_MS);
+        recent.map(|(topic, _)| topic.clone()).collect()
     }
 
     /// Turns tracing on, and returns the steps of all entries from now on. Returns `None` if tracing is on already.

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use magnetar_broker_log::managed_ledger::{ManagedLedger, Retention, Unused};
+use magnetar_broker_log::managed_ledger::{ManagedLedger, Retention, SKIPPED_PROPERTY, Unused};
 
 use super::age::millis;
 use super::{READER_GRACE_PERIOD, TopicParts, Upkeep};
@@ -77,7 +77,7 @@ pub(crate) fn with_grace_period(unused: Unused, age: Duration, now_ms: u64) -> u
 }
 
 /// The properties that only describe the past of a topic's messages, and are no reason to keep it.
-const NOTES: [&str; 2] = [super::unread::PROPERTY, crate::transactions::ACKS_PROPERTY];
+const NOTES: [&str; 3] = [super::unread::PROPERTY, SKIPPED_PROPERTY, crate::transactions::ACKS_PROPERTY];
 
 impl Upkeep {
     /// Returns the next time at which the topic or one of its subscriptions may have been unused for long

@@ -1,6 +1,8 @@
-//! Counts the messages that a policy removes before anybody has read them, and reports them in a diagnosis.
+//! Counts the messages that a policy removes unread or that vanish with their ledger, and reports them in a diagnosis.
 
 use std::time::Duration;
+
+use magnetar_broker_log::managed_ledger::SKIPPED_PROPERTY;
 
 use super::millis;
 use crate::Why;
@@ -49,7 +51,7 @@ impl Base {
             _ => 0,
         };
         self.count_unread("retention", removed);
-        let total = self.removed_unread().map_or(0, |(count, _)| count) + removed;
+        let total = self.removals(PROPERTY).map_or(0, |(count, _)| count) + removed;
         let now_ms = self.now_ms();
         if let (1.., Ok(ml)) = (removed, self.log.stored_mut()) {
             ml.set_property_in_background(PROPERTY, Some(format!("{total} {now_ms}")));
@@ -63,19 +65,38 @@ impl Base {
         }
     }
 
-    fn removed_unread(&self) -> Option<(u64, u64)> {
-        let (count, at_ms) = self.log.stored().ok()?.property(PROPERTY)?.split_once(' ')?;
-        Some((count.parse().ok()?, at_ms.parse().ok()?))
+    /// Reports the entries that the log has skipped because no bookie had their ledger.
+    pub(crate) fn note_skipped(&mut self) {
+        let Ok(ml) = self.log.stored_mut() else { return };
+        let entries = ml.take_skipped();
+        // A system topic has no meters of its own, but its losses matter too.
+        if let (1.., Some(meters)) = (entries, &self.env.meters) {
+            meters.count_skipped(&self.name, entries, self.now_ms());
+        }
     }
 
-    /// Completes a diagnosis with the messages that retention has lately removed unread.
+    fn removals(&self, property: &str) -> Option<(u64, u64)> {
+        self.log.stored().ok()?.counted_property(property)
+    }
+
+    /// Completes a diagnosis with the messages that were lately removed unread or skipped.
     pub(crate) fn explain_unread(&self, mut why: Why) -> Why {
-        if let Some((count, at_ms)) = self.removed_unread()
+        if let Some((count, at_ms)) = self.removals(PROPERTY)
             && self.now_ms() < at_ms + millis(REPORT_TIME)
         {
             why.evidence["removedUnread"] = count.into();
             why.because += &format!(
                 "; retention has removed {count} messages that no subscription or group had read, the last at {}",
+                iso8601(at_ms)
+            );
+        }
+        if let Some((count, at_ms)) = self.removals(SKIPPED_PROPERTY)
+            && self.now_ms() < at_ms + millis(REPORT_TIME)
+        {
+            why.evidence["skippedEntries"] = count.into();
+            why.because += &format!(
+                "; {count} entries were skipped because no bookie had their ledger, the last at {}; they are \
+                 lost, unless they had been trimmed before etcd was restored",
                 iso8601(at_ms)
             );
         }
