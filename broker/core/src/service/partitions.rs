@@ -99,11 +99,18 @@ pub async fn grow(service: &BrokerService, topic: &TopicName, partitions: u32) -
         create_all(service, topic, had..partitions, &copied).await?;
     }
     if has_index {
-        stream::iter(had..partitions)
+        let outcome = stream::iter(had..partitions)
             .map(|partition| index_one(service, topic.with_partition(partition)))
             .buffer_unordered(TOPICS_AT_A_TIME)
             .try_collect::<()>()
-            .await?;
+            .await;
+        // A broker of an earlier release cannot index on request, and a retention keeps the messages without an index.
+        if let Err(error) = outcome {
+            if !service.policies.of(topic).await?.has_retention {
+                return Err(error.into());
+            }
+            tracing::warn!(%topic, %error, "a new partition has no index until a Kafka client uses it");
+        }
     }
     service.store.grow_partitions(topic, partitions, partitions_max).await?;
     // A subscription that was created meanwhile has only the former partitions.
