@@ -269,6 +269,11 @@ impl<T: DeserializeOwned> JsonBody<T> {
         self.0.json()
     }
 
+    /// Parses the same body as another type.
+    pub(super) fn json_as<U: DeserializeOwned>(&self) -> AdminResult<U> {
+        self.0.json()
+    }
+
     /// Works like [`Self::json`], for a body with a secret. The parser's own error could quote it.
     pub(super) fn secret_json(&self, expected: &str) -> AdminResult<T> {
         let Body(bytes) = &self.0;

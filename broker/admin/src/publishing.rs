@@ -92,13 +92,13 @@ fn bounded_messages<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Me
 
         fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
             let mut messages = Vec::new();
-            while let Some(posted) = list.next_element::<PostedMessage>()? {
+            while let Some(message) = list.next_element()? {
                 if messages.len() == MESSAGES_MAX {
                     return Err(de::Error::custom(format!(
                         "a request may contain at most {MESSAGES_MAX} messages"
                     )));
                 }
-                messages.push(posted.checked::<A::Error>()?);
+                messages.push(message);
             }
             Ok(messages)
         }
@@ -127,35 +127,42 @@ struct Message {
     deliver_after_ms: Option<i64>,
 }
 
-/// The fields of a message in Pulsar's API that have no effect.
-const IGNORED_FIELDS: [&str; 2] = ["replicationClusters", "disableReplication"];
+/// The fields of a message in Pulsar's API, including those that have no effect.
+#[derive(Deserialize, PartialEq, Eq, PartialOrd, Ord)]
+#[serde(field_identifier, rename_all = "camelCase")]
+enum Field {
+    Payload,
+    Key,
+    Properties,
+    EventTime,
+    SequenceId,
+    DeliverAt,
+    DeliverAfterMs,
+    ReplicationClusters,
+    DisableReplication,
+    #[serde(other)]
+    Unknown,
+}
 
-/// A [`Message`] as it was posted, which shows whether it had a payload and which other fields it had.
+/// The fields that each message has. Their values are skipped, because they can take far more memory than their text.
 #[derive(Deserialize)]
-struct PostedMessage {
-    #[serde(default, deserialize_with = "present_string")]
-    payload: Option<String>,
-    #[serde(flatten)]
-    message: Message,
-    #[serde(flatten)]
-    others: BTreeMap<String, IgnoredAny>,
+struct PostedFields {
+    messages: Vec<BTreeMap<Field, IgnoredAny>>,
 }
 
-fn present_string<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
-    String::deserialize(deserializer).map(Some)
-}
-
-impl PostedMessage {
-    /// Refuses a message whose payload seems to be under another name, because it would be stored empty.
-    fn checked<E: de::Error>(self) -> Result<Message, E> {
-        if let Some(payload) = self.payload {
-            return Ok(Message { payload, ..self.message });
-        }
-        match self.others.keys().find(|name| !IGNORED_FIELDS.contains(&name.as_str())) {
-            Some(name) => Err(E::custom(format!("a message has the unknown field {name:?} and no payload"))),
-            None => Ok(self.message),
+/// Parses a request. A message whose payload seems to be under another name is refused, because it would be stored empty.
+fn parse(body: &JsonBody<Messages>) -> AdminResult<Messages> {
+    let batch = body.json()?;
+    if batch.messages.iter().any(|message| message.payload.is_empty()) {
+        for fields in body.json_as::<PostedFields>()?.messages {
+            if fields.contains_key(&Field::Unknown) && !fields.contains_key(&Field::Payload) {
+                return Err(AdminError::bad_request(
+                    "a message has an unknown field, and no field \"payload\"",
+                ));
+            }
         }
     }
+    Ok(batch)
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -201,7 +208,7 @@ async fn to_topic(
     params: Params,
     body: JsonBody<Messages>,
 ) -> AdminResult<Json<Published>> {
-    publish(&service, &caller, &topic, None, params.get("partitioner"), body.json()?).await
+    publish(&service, &caller, &topic, None, params.get("partitioner"), parse(&body)?).await
 }
 
 async fn to_partition(
@@ -211,7 +218,7 @@ async fn to_partition(
     Last(partition): Last<u32>,
     body: JsonBody<Messages>,
 ) -> AdminResult<Json<Published>> {
-    publish(&service, &caller, &topic, Some(partition), None, body.json()?).await
+    publish(&service, &caller, &topic, Some(partition), None, parse(&body)?).await
 }
 
 async fn publish(
