@@ -30,7 +30,7 @@ fn a_seed_gives_the_same_trace_in_another_process_and_with_logging() {
 #[test]
 fn no_guarantee_is_violated_under_fixed_seeds() {
     let seeds = if std::env::var_os("MAGNETAR_TEST_FULL").is_some() { "1000" } else { "50" };
-    let report = simulate(&["search", "--seeds", seeds, "--minutes", "60", "--jobs", "1"]);
+    let report = simulate(&["search", "--seeds", seeds, "--minutes", "600", "--jobs", "1"]);
     assert!(report.starts_with(&format!("0 of {seeds} seeds failed")), "{report}");
 }
 
