@@ -49,15 +49,14 @@ pub mod usage;
 #[doc(hidden)]
 pub mod version;
 
+pub use environment::Environment;
 /// Makes an `async fn` return a boxed future, so that its body is compiled once, in its own crate.
 ///
 /// The body of a plain `async fn` is compiled like generic code: again in every crate that awaits it, together with
 /// everything that it awaits or spawns. Use this attribute on a large function that other crates call. Each call
-/// allocates, so do not use it on the path of a message. A lifetime in `self: &Arc<Self>` or in `Type<'_>` must be named,
-/// and another reference parameter must have the same lifetime.
+/// allocates, so do not use it on the path of a message. Leave the lifetimes of the parameters unnamed.
 ///
 /// The attribute is for this workspace only, and is not part of the released interface.
 #[doc(hidden)]
-pub use async_recursion::async_recursion as boxed;
-pub use environment::Environment;
+pub use magnetar_boxed::boxed;
 pub use magnetar_proto_base::ids;

@@ -208,15 +208,15 @@ impl BrokerService {
     /// Force-deletes a non-partitioned topic on its owner, even if clients are connected. A missing topic is
     /// not an error.
     #[magnetar_common::boxed]
-    pub async fn delete_plain<'a>(self: &'a Arc<Self>, topic: &'a TopicName) -> Result<(), ChangeError> {
+    pub async fn delete_plain(self: &Arc<Self>, topic: &TopicName) -> Result<(), ChangeError> {
         self.inner().delete_plain(topic).await
     }
 
     /// Deletes a partitioned topic. Without `force` nothing is deleted if any partition has a client.
     #[magnetar_common::boxed]
-    pub async fn delete_partitioned<'a>(
-        self: &'a Arc<Self>,
-        topic: &'a TopicName,
+    pub async fn delete_partitioned(
+        self: &Arc<Self>,
+        topic: &TopicName,
         force: bool,
     ) -> Result<(), ChangeError> {
         self.inner().delete_partitioned(topic, force).await
@@ -231,7 +231,7 @@ impl BrokerService {
 
     /// Deletes a tenant or a namespace. Without `force`, fails with `NotEmpty` unless the target is empty.
     #[magnetar_common::boxed]
-    pub async fn delete<'a>(self: &'a Arc<Self>, target: &'a Target, force: bool) -> Result<(), ChangeError> {
+    pub async fn delete(self: &Arc<Self>, target: &Target, force: bool) -> Result<(), ChangeError> {
         self.inner().delete(target, force).await
     }
 

@@ -208,7 +208,7 @@ impl Suspicions {
 
 /// Scans the metadata of all ledgers, and counts the replicas of those that `select` names. Changes nothing.
 #[magnetar_common::boxed]
-pub async fn take<'a>(client: &'a Client, select: Select<'a>) -> Result<Census, MetadataError> {
+pub async fn take(client: &Client, select: Select<'_>) -> Result<Census, MetadataError> {
     let queue = Queue::new(client.metadata_store().clone());
     let counter = Counter {
         client,

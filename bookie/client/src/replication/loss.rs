@@ -71,7 +71,7 @@ impl Loss {
 /// Returns the losses of the ledgers that `select` names, ordered by ledger. Changes nothing. Fails if a registered
 /// bookie does not respond, because it may have the entries.
 #[magnetar_common::boxed]
-pub async fn find<'a>(client: &'a Client, select: Select<'a>) -> Result<Vec<Loss>, LedgerError> {
+pub async fn find(client: &Client, select: Select<'_>) -> Result<Vec<Loss>, LedgerError> {
     let suspicions = Suspicions::read(client).await?;
     let bookies = client.directory().now();
     let mut scan = LedgerScan::new(client.metadata_store().clone(), client.env().clock.clone());
@@ -190,11 +190,7 @@ async fn is_readable(
 ///
 /// If the ledger's end is unknown, `padding` further entries are added and returned. They stand for the unknown ones.
 #[magnetar_common::boxed]
-pub async fn accept<'a>(
-    client: &'a Client,
-    seen: &'a Loss,
-    padding: u64,
-) -> Result<Vec<Range<u64>>, LedgerError> {
+pub async fn accept(client: &Client, seen: &Loss, padding: u64) -> Result<Vec<Range<u64>>, LedgerError> {
     let store = client.metadata_store();
     let ledger = seen.ledger;
     let begin = |record: &LedgerMetadata| Ok(record::begin_recovery(record));

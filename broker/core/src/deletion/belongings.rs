@@ -78,10 +78,7 @@ impl BrokerService {
     /// left behind. Older releases left bundles, policies, schemas and groups, and a request that raced with
     /// a deletion can leave a record too.
     #[magnetar_common::boxed]
-    pub async fn remove_leftovers<'a>(
-        self: &'a Arc<Self>,
-        namespace: &'a NamespaceName,
-    ) -> Result<(), StoreError> {
+    pub async fn remove_leftovers(self: &Arc<Self>, namespace: &NamespaceName) -> Result<(), StoreError> {
         let target = Target::Namespace(namespace.clone());
         if self.store.namespace(namespace).await?.is_some() {
             return Err(StoreError::Exists(target.to_string()));

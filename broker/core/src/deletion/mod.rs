@@ -33,7 +33,7 @@ use crate::service::partitions::ChangeError;
 impl BrokerService {
     /// Deletes a tenant or a namespace. Without `force`, fails with `NotEmpty` unless the target is empty.
     #[magnetar_common::boxed]
-    pub async fn delete<'a>(self: &'a Arc<Self>, target: &'a Target, force: bool) -> Result<(), ChangeError> {
+    pub async fn delete(self: &Arc<Self>, target: &Target, force: bool) -> Result<(), ChangeError> {
         let mode = if force { Mode::Forced } else { Mode::IfEmpty };
         if !force && self.store.mark_of(target).await?.is_none() {
             // Emptiness is checked before the mark is written, because the mark would reject the clients of a

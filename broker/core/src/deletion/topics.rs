@@ -23,11 +23,7 @@ impl BrokerService {
     /// with `InUse` while clients are connected. If the topic does not exist, deletes the policies and
     /// schemas under its name and fails with `NotFound`.
     #[magnetar_common::boxed]
-    pub async fn delete_topic<'a>(
-        self: &'a Arc<Self>,
-        topic: &'a TopicName,
-        force: bool,
-    ) -> Result<(), LoadError> {
+    pub async fn delete_topic(self: &Arc<Self>, topic: &TopicName, force: bool) -> Result<(), LoadError> {
         self.store.check_regular(topic).await?;
         let target = Target::Topic(topic.clone());
         let mut deleting = self.topics.begin_deletion(topic).await?;
@@ -59,15 +55,15 @@ impl BrokerService {
     /// Force-deletes a non-partitioned topic on its owner, even if clients are connected. A missing topic is
     /// not an error.
     #[magnetar_common::boxed]
-    pub async fn delete_plain<'a>(self: &'a Arc<Self>, topic: &'a TopicName) -> Result<(), ChangeError> {
+    pub async fn delete_plain(self: &Arc<Self>, topic: &TopicName) -> Result<(), ChangeError> {
         self.delete_at_owner(topic, "force=true", self.delete_topic(topic, true)).await
     }
 
     /// Deletes a partitioned topic. Without `force` nothing is deleted if any partition has a client.
     #[magnetar_common::boxed]
-    pub async fn delete_partitioned<'a>(
-        self: &'a Arc<Self>,
-        topic: &'a TopicName,
+    pub async fn delete_partitioned(
+        self: &Arc<Self>,
+        topic: &TopicName,
         force: bool,
     ) -> Result<(), ChangeError> {
         let record = self.store.partitions(topic).await?.ok_or_else(|| LoadError::NotFound(topic.clone()))?;
@@ -134,7 +130,7 @@ impl BrokerService {
     /// partitioned topic or its namespace is marked for deletion. Otherwise fails with `NotFound`, because
     /// the request is late and the topic has been recreated.
     #[magnetar_common::boxed]
-    pub async fn delete_marked_log<'a>(self: &'a Arc<Self>, topic: &'a TopicName) -> Result<(), LoadError> {
+    pub async fn delete_marked_log(self: &Arc<Self>, topic: &TopicName) -> Result<(), LoadError> {
         // The topic is opened before the marks are read, so any mark that is found is older than a recreated
         // topic of this name.
         let mut deleting = self.topics.begin_deletion(topic).await?;

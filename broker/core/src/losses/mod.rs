@@ -130,11 +130,11 @@ pub async fn preview(client: &Client, scope: Scope<'_>) -> Result<Preview, LossE
 /// Accepts the loss whose preview has this code, and returns that preview. Every entry that a running bookie has is kept.
 /// If the call fails or is cancelled, a new preview shows the remainder.
 #[magnetar_common::boxed]
-pub async fn accept<'a>(
-    client: &'a Client,
-    tier: Option<&'a Tier>,
-    scope: Scope<'a>,
-    code: &'a str,
+pub async fn accept(
+    client: &Client,
+    tier: Option<&Tier>,
+    scope: Scope<'_>,
+    code: &str,
 ) -> Result<Preview, LossError> {
     let losses = loss::find(client, &|record| scope.owner_name(record)).await?;
     let preview = describe(client, &losses).await?;

@@ -37,11 +37,7 @@ impl BrokerService {
 
     /// Looks up the broker that serves the topic, in this cluster or in a peer cluster.
     #[magnetar_common::boxed]
-    pub async fn locate<'a>(
-        &'a self,
-        topic: &'a TopicName,
-        options: LookupOptions<'a>,
-    ) -> Result<Located, StoreError> {
+    pub async fn locate(&self, topic: &TopicName, options: LookupOptions<'_>) -> Result<Located, StoreError> {
         match self.in_peer(topic).await? {
             Some(broker) => Ok(Located::Ask { broker, authoritative: false }),
             None => self.ownership.locate(topic, options).await,

@@ -128,11 +128,7 @@ impl Cluster {
     }
 
     #[magnetar_common::boxed]
-    async fn find<'a>(
-        &self,
-        topic: &'a TopicName,
-        options: LookupOptions<'a>,
-    ) -> Result<Located, StoreError> {
+    async fn find(&self, topic: &TopicName, options: LookupOptions<'_>) -> Result<Located, StoreError> {
         let end = self.clock.now() + LOOKUP_TIMEOUT;
         loop {
             let mut held = self.table.changes();

@@ -123,7 +123,7 @@ impl TopicRegistry {
     /// Returns this broker's heartbeat topic, and loads it if necessary. Its namespace has no record, so no
     /// policies are checked.
     #[magnetar_common::boxed]
-    pub async fn heartbeat<'a>(self: &'a Arc<Self>, topic: &'a TopicName) -> Result<Handle, LoadError> {
+    pub async fn heartbeat(self: &Arc<Self>, topic: &TopicName) -> Result<Handle, LoadError> {
         match self.get(topic) {
             Some(handle) => Ok(handle),
             None => Ok(self.load(topic, Purpose::Publish, Conditions::NONE)?.await?),
@@ -168,17 +168,14 @@ impl TopicRegistry {
     /// Creates a non-partitioned topic or a partition, regardless of the auto-creation policy. Fails with
     /// `Exists` if it already exists.
     #[magnetar_common::boxed]
-    pub async fn create<'a>(self: &'a Arc<Self>, topic: &'a TopicName) -> Result<Handle, LoadError> {
+    pub async fn create(self: &Arc<Self>, topic: &TopicName) -> Result<Handle, LoadError> {
         self.load_admitted(topic, Purpose::Read, Intent::Create).await
     }
 
     /// Creates a partition like [`Self::create`], but fails with `NotFound` if its partitioned topic has been
     /// deleted. The partition would otherwise remain, and keep the topic from being created again.
     #[magnetar_common::boxed]
-    pub async fn add_partition<'a>(
-        self: &'a Arc<Self>,
-        partition: &'a TopicName,
-    ) -> Result<Handle, LoadError> {
+    pub async fn add_partition(self: &Arc<Self>, partition: &TopicName) -> Result<Handle, LoadError> {
         self.load_admitted(partition, Purpose::Read, Intent::AddPartition).await
     }
 
@@ -373,9 +370,9 @@ impl TopicRegistry {
     /// Checks whether the topic may be loaded, and then loads it on condition that the checked records have
     /// not changed.
     #[magnetar_common::boxed]
-    async fn load_admitted<'a>(
-        self: &'a Arc<Self>,
-        topic: &'a TopicName,
+    async fn load_admitted(
+        self: &Arc<Self>,
+        topic: &TopicName,
         purpose: Purpose,
         intent: Intent,
     ) -> Result<Handle, LoadError> {
