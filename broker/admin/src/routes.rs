@@ -5,9 +5,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use axum::Router;
+use axum::extract::Request;
 use axum::handler::Handler;
 use axum::http::Method;
+use axum::response::Response;
 use axum::routing::{MethodFilter, MethodRouter};
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use magnetar_broker_core::access::rules;
 use magnetar_broker_core::service::BrokerService;
 
@@ -109,6 +113,18 @@ pub(super) fn undescribed<T: 'static>(
     all
 }
 
+/// Gives all handlers one type. Axum otherwise compiles its layers for each of them, which doubles the crate's build time.
+#[derive(Clone)]
+struct BoxedHandler(Arc<dyn Fn(Request, State) -> BoxFuture<'static, Response> + Send + Sync>);
+
+impl Handler<(), State> for BoxedHandler {
+    type Future = BoxFuture<'static, Response>;
+
+    fn call(self, request: Request, state: State) -> Self::Future {
+        (self.0)(request, state)
+    }
+}
+
 impl Methods {
     fn with<T: 'static>(
         mut self,
@@ -120,7 +136,9 @@ impl Methods {
         let filter = MethodFilter::try_from(method.clone()).expect("a route has one of the standard methods");
         let name = std::any::type_name_of_val(&handler);
         self.requirements.push(Operation { method, requirement, handler: name, signature, query: &[] });
-        Self { router: self.router.on(filter, handler), ..self }
+        let boxed =
+            BoxedHandler(Arc::new(move |request, state| handler.clone().call(request, state).boxed()));
+        Self { router: self.router.on(filter, boxed), ..self }
     }
 
     /// Names the query parameters of the handler that was added last.
