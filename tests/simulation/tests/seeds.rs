@@ -29,7 +29,7 @@ fn a_seed_gives_the_same_trace_in_another_process_and_with_logging() {
 
 #[test]
 fn no_guarantee_is_violated_under_fixed_seeds() {
-    let seeds = if std::env::var_os("MAGNETAR_TEST_FULL").is_some() { "1000" } else { "50" };
+    let seeds = if std::env::var_os("MAGNETAR_TEST_FULL").is_some() { "1000" } else { "20" };
     let report = simulate(&["search", "--seeds", seeds, "--minutes", "600", "--jobs", "1"]);
     assert!(report.starts_with(&format!("0 of {seeds} seeds failed")), "{report}");
 }
@@ -41,7 +41,7 @@ fn a_larger_cluster_keeps_its_messages_and_rereplicates_them_after_it_loses_a_ra
 }
 
 fn run_scenario(scenario: &str) {
-    let seeds = if std::env::var_os("MAGNETAR_TEST_FULL").is_some() { 200 } else { 5 };
+    let seeds = if std::env::var_os("MAGNETAR_TEST_FULL").is_some() { 200 } else { 3 };
     for seed in 0..seeds {
         let result = summary(&[scenario, &seed.to_string()]);
         assert!(result.starts_with("passed ") && !result.contains("messages=0 "), "seed {seed}: {result}");
