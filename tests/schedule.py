@@ -125,7 +125,12 @@ def find_jobs(targets, filters):
             for name in re.findall(r"^(\S+): test$", listed, re.MULTILINE):
                 yield Job(name, [executable, "--exact", name], folder)
         else:
-            yield Job(f"unit {os.path.relpath(built['target']['src_path'])}", [executable], folder)
+            command = [executable]
+            # The tests of a procedural macro link Rust's standard library dynamically.
+            if built["target"]["kind"] == ["proc-macro"]:
+                libraries = subprocess.check_output(["rustc", "--print", "target-libdir"], text=True).strip()
+                command = ["env", f"LD_LIBRARY_PATH={libraries}", executable]
+            yield Job(f"unit {os.path.relpath(built['target']['src_path'])}", command, folder)
 
 
 def in_order(jobs):
