@@ -61,7 +61,7 @@ impl FileState {
             }
             self.mark_dirty(length..now);
         }
-        self.bytes.resize(length, 0);
+        resize_with_zeros(&mut self.bytes, length);
         Ok(())
     }
 
@@ -73,7 +73,7 @@ impl FileState {
     }
 
     fn sync(&mut self) {
-        self.synced.resize(self.bytes.len(), 0);
+        resize_with_zeros(&mut self.synced, self.bytes.len());
         for range in std::mem::take(&mut self.dirty) {
             let range = range.start.min(self.bytes.len())..range.end.min(self.bytes.len());
             self.synced[range.clone()].copy_from_slice(&self.bytes[range]);
@@ -207,6 +207,17 @@ impl File for MemoryFile {
     fn truncate(&self, length: u64) -> io::Result<()> {
         let end = range(length, 0)?.end;
         self.lock().resize(&self.disk, end)
+    }
+}
+
+/// Works like `Vec::resize`, which writes one byte at a time at the optimisation level of the tests.
+fn resize_with_zeros(bytes: &mut Vec<u8>, length: usize) {
+    static ZEROS: [u8; 4096] = [0; 4096];
+    bytes.truncate(length);
+    bytes.reserve(length - bytes.len());
+    while bytes.len() < length {
+        let count = ZEROS.len().min(length - bytes.len());
+        bytes.extend_from_slice(&ZEROS[..count]);
     }
 }
 
