@@ -113,7 +113,7 @@ pub(super) fn undescribed<T: 'static>(
     all
 }
 
-/// Gives all handlers one type. Axum otherwise compiles its layers for each of them, which doubles the crate's build time.
+/// Gives all handlers one type. Axum otherwise compiles its layers for each of them, which slows the build.
 #[derive(Clone)]
 struct BoxedHandler(Arc<dyn Fn(Request, State) -> BoxFuture<'static, Response> + Send + Sync>);
 
