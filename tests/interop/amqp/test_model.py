@@ -226,6 +226,22 @@ class Durable(Case):
         self.assertEqual([inbox.bodies(count) for inbox, count in zip(inboxes, (6, 3, 1))], [list("012345"), list("345"), ["5"]])
         self.assertEqual(inboxes[1][0][1].headers["x-stream-offset"], 3)
 
+    def test_the_last_message_of_a_stream_may_be_from_a_transaction(self):
+        stream = self.queue(self.ch, queue_type="stream")
+        self.ch.basic_qos(prefetch_count=100)
+        last = {"x-stream-offset": "last"}
+        early = Inbox(self.ch, stream, arguments=last)
+        self.send(self.ch, stream, [0])
+        tx = self.connect().channel()
+        tx.tx_select()
+        self.send(tx, stream, [1, 1])
+        tx.tx_commit()
+        self.assertEqual(early.bodies(3), list("011"))
+        after_commit = Inbox(self.ch, stream, arguments=last)
+        self.send(self.ch, stream, [2])
+        self.assertEqual(after_commit.bodies(1)[0], "1")
+        self.assertEqual(Inbox(self.ch, stream, arguments=last).bodies(1), ["2"])
+
 
 class InMemory(Durable):
     durable = False

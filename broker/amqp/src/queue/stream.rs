@@ -40,8 +40,8 @@ struct Reading {
 }
 
 impl StreamConsumer {
-    /// Starts a consumer without credit, and returns it with its first offset if that is known. A time is searched in the
-    /// consumer's own task, because a slow read would hold up the queue's other clients.
+    /// Starts a consumer without credit, and returns it with the offset at which it resumes after a move, if that is known. A time
+    /// or the last message is searched in the consumer's own task, because a slow read would hold up the queue's other clients.
     pub(super) async fn start(
         amqp: &Amqp,
         queue: &Arc<Queue>,
@@ -58,7 +58,6 @@ impl StreamConsumer {
             StreamOffset::Next | StreamOffset::Since(_) => bounds.stable,
             StreamOffset::At(offset) => offset.min(bounds.end),
         };
-        let since_ms = if let StreamOffset::Since(unix_ms) = offset { Some(unix_ms) } else { None };
         let (allowed, receiver) = watch::channel(0);
         let mut ended = receiver.clone();
         let mut reading = Reading {
@@ -76,7 +75,7 @@ impl StreamConsumer {
             let failed = tokio::select! {
                 biased;
                 _ = ended.wait_for(|_| false) => return,
-                Err(error) = reading.run(since_ms) => error,
+                Err(error) = reading.run(offset, bounds.stable) => error,
             };
             // The consumer of a topic that has closed is resumed at the topic's next owner.
             if !reading.reader.topic().is_closed() {
@@ -84,7 +83,8 @@ impl StreamConsumer {
                 reading.sink.send(Event::Cancelled { consumer });
             }
         });
-        Ok((StreamConsumer { allowed }, since_ms.is_none().then_some(next)))
+        let is_known = !matches!(offset, StreamOffset::Since(_));
+        Ok((StreamConsumer { allowed }, is_known.then_some(next)))
     }
 
     pub(super) fn set_credit(&self, total: u64) {
@@ -110,9 +110,59 @@ impl Reading {
         }
     }
 
-    async fn run(&mut self, since_ms: Option<u64>) -> Result<Infallible, TopicError> {
-        if let Some(unix_ms) = since_ms {
-            self.rewind_to(unix_ms).await?;
+    /// Moves back to the last message before `end`, if there is one. The markers of transactions and aborted messages have
+    /// offsets too, so the search goes back in steps that double.
+    async fn rewind_to_last(&mut self, mut end: u64) -> Result<(), TopicError> {
+        let mut step: u64 = 1;
+        while end > 0 {
+            let from = end.saturating_sub(step);
+            if let Some(last) = self.last_between(from, end).await? {
+                self.next = last;
+                break;
+            }
+            end = from;
+            step = step.saturating_mul(2);
+        }
+        Ok(())
+    }
+
+    /// Returns the offset of the last committed message in `from..end`.
+    async fn last_between(&mut self, mut from: u64, end: u64) -> Result<Option<u64>, TopicError> {
+        let clock = Arc::clone(&self.amqp.service.clock);
+        let mut last = None;
+        loop {
+            let bounds = self.reader.bounds().ok_or_else(TopicError::closed)?;
+            from = from.max(bounds.start);
+            if from >= end {
+                return Ok(last);
+            }
+            self.account.wait_for_room(Purpose::Responses).await;
+            let reserved = self.account.charge(Purpose::Responses, SCARCE_READ_BYTES);
+            let read = self.reader.peek(from, SCARCE_READ_BYTES).await;
+            drop(reserved);
+            match read {
+                Ok(Read::Entries(entries)) => {
+                    from = entries.last().map_or(end, Entry::end_index);
+                    for entry in entries {
+                        if entry.index < end && entry.summary.marker_type.is_none() {
+                            last = entry.end_index().min(end).checked_sub(1);
+                        }
+                    }
+                }
+                Ok(Read::Gap(next)) => from = next,
+                // The bookies or the object store may come back.
+                Ok(Read::Wait(_)) | Err(TopicError::Persistence(_)) => clock.sleep(RETRY_DELAY).await,
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Delivers messages from `offset` on. `end` is the end of the committed messages when the consumer started.
+    async fn run(&mut self, offset: StreamOffset, end: u64) -> Result<Infallible, TopicError> {
+        match offset {
+            StreamOffset::Since(unix_ms) => self.rewind_to(unix_ms).await?,
+            StreamOffset::Last => self.rewind_to_last(end).await?,
+            StreamOffset::First | StreamOffset::Next | StreamOffset::At(_) => {}
         }
         loop {
             self.wait_for_credit().await?;
