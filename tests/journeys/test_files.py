@@ -1,6 +1,7 @@
 """Files, paths and settings in the forms in which people write them."""
 
 import json
+import os
 import signal
 import subprocess
 import unittest
@@ -55,6 +56,15 @@ class Servers(unittest.TestCase):
         (self.on.folder / "settings.toml").write_text('[standalone]\ndata-dir = "chosen"\n')
         self.on.broker("standalone --config=~/settings.toml")
         self.assertTrue((self.on.folder / "chosen").is_dir())
+
+    def test_new_data_directories_are_closed_to_other_users_and_existing_ones_keep_their_mode(self):
+        on = self.on
+        self.addCleanup(os.umask, os.umask(0o022))
+        (on.folder / "b0/journal").mkdir(parents=True)
+        on.bookie(on.etcd(), "b0")
+        on.broker("standalone --data-dir new")
+        expected = dict.fromkeys(("new", "new/metadata", "new/bookie-0", "b0/ledgers"), "750") | {"b0/journal": "755"}
+        self.assertEqual({name: f"{(on.folder / name).stat().st_mode & 0o777:o}" for name in expected}, expected)
 
     def test_a_tilde_is_the_home_directory_and_data_under_a_literal_one_is_still_found(self):
         on = self.on

@@ -8,7 +8,7 @@ use std::io;
 use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -95,7 +95,8 @@ impl Storage for RealStorage {
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        fs::create_dir_all(dir)
+        // Other users must not read the data. The group keeps what the umask allows, for Kubernetes' fsGroup.
+        fs::DirBuilder::new().recursive(true).mode(0o770).create(dir)
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {

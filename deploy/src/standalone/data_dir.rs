@@ -18,6 +18,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use magnetar_common::format_version::FormatVersion;
+use magnetar_common::storage::{RealStorage, Storage};
 use rustix::fs::FlockOperation;
 
 /// The newest format version that this release reads.
@@ -94,7 +95,7 @@ impl DataDir {
             Err(error) => return Err(io_error(path, error.into())),
         }
         check_version(path)?;
-        fs::create_dir_all(path.join(METADATA_DIR)).map_err(|source| io_error(path, source))?;
+        make(&path.join(METADATA_DIR)).map_err(|source| io_error(path, source))?;
         let found = bookies_in(path).map_err(|source| io_error(path, source))?;
         if bookies.is_some_and(|bookies| found > bookies) {
             return Err(DataDirError::MoreBookies { path: path.to_owned(), found });
@@ -145,7 +146,7 @@ impl DataDir {
 }
 
 fn make(path: &Path) -> io::Result<()> {
-    fs::create_dir_all(path)
+    RealStorage.create_dir_all(path)
 }
 
 fn lock_file(path: &Path) -> io::Result<File> {
