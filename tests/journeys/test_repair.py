@@ -242,6 +242,24 @@ class Repair(unittest.TestCase):
         wait_for(lambda: self.replicas()["ledgersByReplicas"].get("0") == 1, self.replicas)
         self.assertIn("bookie b1 drops its copy", on.run("admin bookies accept-loss"))
 
+    def test_a_moved_ledger_that_is_open_in_its_restored_metadata_is_not_closed_as_empty(self):
+        on = self.start_with_ledgers(0)
+        on.admin("topics create-subscription u -s s")
+        for topic in "ttuu":
+            on.send(topic, [bytes(10_000)])
+        backup = []
+        for first, end in ((b"/ledgers/0", b"/ledgers/1"), (b"/managed-ledgers/", b"/managed-ledgers0")):
+            backup += self.call_etcd("range", key=b64encode(first).decode(), range_end=b64encode(end).decode())["kvs"]
+        for topic in "tu":
+            on.admin(f"topics unload {topic}")
+        self.start_bookie(1)
+        self.assertIn("in 1 ledger replicas", on.run(f"bookie rebalance {self.etcd}"))
+        for record in backup:
+            self.call_etcd("put", key=record["key"], value=record.get("value", ""))
+        for topic in "tu":
+            on.attempt(f"admin topics create-subscription {topic} -s opens-the-topic")
+        self.assertIn("bookie b1 drops its copy", on.run("admin bookies accept-loss"))
+
     def test_the_ledgers_of_a_bookie_that_is_forgotten_by_force_are_copied_at_once(self):
         on = self.start_with_ledgers(1, replicas=2)
         self.stop_bookie(0)

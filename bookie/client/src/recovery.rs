@@ -12,6 +12,7 @@ use crate::protocol::recovery::{Action, Recovered, RecoveryFailure, RecoveryMach
 use crate::protocol::writer::WriterFailure;
 use crate::reader::Reader;
 use crate::replication::queue::Queue;
+use crate::replication::unlisted;
 use crate::reused_ids;
 use crate::sending::EnsembleSender;
 use futures::future::OptionFuture;
@@ -44,7 +45,17 @@ pub(crate) async fn recover(
         return Ok(current.metadata);
     }
     let mut attempt = RecoveryAttempt::new(client, id, &current.metadata);
-    let Recovered { last_entry, length } = attempt.run(&current.metadata).await?;
+    let Recovered { mut last_entry, mut length } = attempt.run(&current.metadata).await?;
+    let (start, ensemble) = current.metadata.last_segment();
+    let mut suspects: BTreeSet<BookieId> = BTreeSet::new();
+    if last_entry < Some(start)
+        && let Some(newest) = unlisted::moved_end(client, id, &current.metadata).await
+    {
+        // The entries stay in the ledger, so their copies are kept until an operator accepts the loss.
+        last_entry = Some(newest.entry_id);
+        length = Some(newest.length);
+        suspects.extend(ensemble.iter().cloned());
+    }
     let length = match (last_entry, length) {
         (None, _) => 0,
         (Some(_), Some(length)) => length,
@@ -66,25 +77,24 @@ pub(crate) async fn recover(
         };
         record::close_recovered(record, state, &attempt.segments).map_err(damaged)
     };
-    let before = current.metadata.last_segment().1.to_vec();
+    let before = ensemble.to_vec();
     let closed = metadata::update(client.metadata_store(), id, current, close).await?.metadata;
-    let mut replacements = BTreeSet::from_iter(attempt.segments.into_values().flatten());
-    replacements.retain(|bookie| !before.contains(bookie));
-    if !replacements.is_empty() {
-        have_checked(client, id, &replacements).await;
+    suspects.extend(attempt.segments.into_values().flatten().filter(|bookie| !before.contains(bookie)));
+    if !suspects.is_empty() {
+        have_checked(client, id, &suspects).await;
     }
     Ok(closed)
 }
 
-/// Asks re-replication to check that the replacements have their entries. A recovery ends with an ack quorum, so a
+/// Asks re-replication to check that the suspects have their entries. A recovery ends with an ack quorum, so a
 /// replacement may have stored nothing, although the metadata no longer shows that a replica was lost.
-async fn have_checked(client: &Client, id: LedgerId, replacements: &BTreeSet<BookieId>) {
+async fn have_checked(client: &Client, id: LedgerId, suspects: &BTreeSet<BookieId>) {
     let queue = Queue::new(client.metadata_store().clone());
-    if let Err(error) = queue.mark(id, replacements, true, client.env().clock.unix_ms()).await {
+    if let Err(error) = queue.mark(id, suspects, true, client.env().clock.unix_ms()).await {
         tracing::warn!(
             ledger = %id,
             %error,
-            "could not ask for a check of a recovered ledger's new bookies; the next integrity check covers them"
+            "could not ask for a check of a recovered ledger's bookies; the next integrity check covers them"
         );
     }
 }

@@ -138,7 +138,7 @@ pub(crate) async fn reserve_id(client: &Client) -> Result<LedgerId, LedgerError>
     }
 }
 
-fn is_large_cluster(client: &Client) -> bool {
+pub(crate) fn is_large_cluster(client: &Client) -> bool {
     client.directory().now().writable().nth(SMALL_CLUSTER_BOOKIES_MAX).is_some()
 }
 
