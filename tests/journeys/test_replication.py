@@ -236,6 +236,27 @@ class Replication(unittest.TestCase):
         wait_for(lambda: b.backlog(TOPIC, "s"), lambda: a.why("b"))
         self.assertEqual(len(consumer.receive(SOON * 1000).data()), 5 << 20)
 
+    def test_the_records_of_a_kafka_batch_that_outgrows_an_entry_arrive_once(self):
+        a, b = self.sites(flags="--kafka-port 0 --kafka-namespace shop/eu")
+        records.create(a, "t", config={"max.message.bytes": str(5 << 20)})
+        sizes = {"message.max.bytes": 6 << 20, "batch.size": 6 << 20, "batch.num.messages": 260, "linger.ms": 60_000}
+        producer = rdkafka.Producer(records.settings(a) | sizes)
+        producer.list_topics("t", SOON)
+        values = [os.urandom(10_000) for _ in range(260)]
+        for value in values:
+            # A binary header grows when it is converted.
+            producer.produce("t", value, partition=0, headers={"h": os.urandom(10_000)})
+        self.assertEqual(producer.flush(SOON), 0)
+        partition = f"{TOPIC}-partition-0"
+        # The second link starts with the oldest entry again.
+        for _ in range(2):
+            self.link(a)
+            wait_for(lambda: a.admin(f"topics subscriptions {partition}") and a.backlog(partition, "pulsar.repl.b") == 0)
+            arrived = [value for _, _, value in records.read(b, "t")]
+            self.assertTrue(arrived == values, f"{len(arrived)} records arrived")
+            self.link(a, names="a")
+            wait_for(lambda: a.admin(f"topics subscriptions {partition}") == [])
+
     def test_the_other_cluster_gets_a_replicated_subscription_at_once_and_a_topics_own_retention(self):
         a, b = self.sites()
         b.admin("namespaces set-retention shop/eu --time 1d --size -1")

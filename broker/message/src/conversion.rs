@@ -18,6 +18,7 @@ use magnetar_proto_kafka::batch::{self, BatchError, Codec, HEADER_BYTES, Header}
 use magnetar_proto_kafka::record::{self, Record};
 use magnetar_proto_pulsar::api::{CompressionType, KeyValue, MessageMetadata, SingleMessageMetadata};
 use magnetar_proto_pulsar::entry::{self, Parts};
+use magnetar_proto_pulsar::frame::MAX_MESSAGE_SIZE;
 use magnetar_proto_pulsar::message::{Summary, decode_base64, summarize_entry};
 use prost::Message;
 
@@ -42,6 +43,11 @@ const NOTE: &str = "magnetar.note";
 
 /// Size above which a converted batch is compressed, because Pulsar clients accept no frame above 5 MiB.
 const PLAIN_BYTES_MAX: usize = 1 << 20;
+
+/// Maximum uncompressed size of a part of a split batch, unless the part has only one record.
+const PART_BYTES_MAX: usize = 4 << 20;
+/// Maximum total size of the parts of a split batch, which stay in memory until they are sent.
+const SPLIT_BYTES_MAX: usize = 4 * MAX_MESSAGE_SIZE;
 
 /// Maximum factor by which keys and headers grow when they become text, through replacement characters,
 /// base64 and JSON escapes.
@@ -229,9 +235,7 @@ fn pulsar_batch(
     for record in read_records(batch, expansion)? {
         let record = record.ok()?;
         let value = record.value.as_deref().unwrap_or_default();
-        expansion.check((record.bytes_max() - value.len()) * TEXT_FACTOR)?;
-        let single = single(&record);
-        expansion.take(record.headers.len() * PROPERTY_BYTES + single.encoded_len() + value.len())?;
+        let single = single_within(&record, expansion)?;
         let messages = (next..record.offset_delta).map(|_| compacted_out()).chain([(single, value)]);
         magnetar_proto_pulsar::batch::encode(messages, &mut plain);
         if is_compacted {
@@ -244,7 +248,46 @@ fn pulsar_batch(
     metadata.uncompressed_size = Some(u32::try_from(plain.len()).ok()?);
     metadata.compression = (plain.len() > PLAIN_BYTES_MAX).then_some(CompressionType::Zstd as i32);
     let payload = deflate(metadata.compression(), plain.freeze())?;
-    (payload.len() <= magnetar_proto_pulsar::frame::MAX_MESSAGE_SIZE).then_some((metadata, payload))
+    (payload.len() <= MAX_MESSAGE_SIZE).then_some((metadata, payload))
+}
+
+/// Returns whether a converted entry's payload is still the Kafka batch, because that is damaged or too large.
+pub fn is_raw_batch(metadata: &MessageMetadata) -> bool {
+    metadata.producer_name == PRODUCER && matches!(&metadata.properties[..], [only] if only.key == NOTE)
+}
+
+/// Converts a [raw batch](is_raw_batch) to several Pulsar entries, each with the offset delta of its last
+/// record. Returns `None` if the batch is damaged or still too large.
+pub fn split_raw_batch(
+    (raw, batch): &(MessageMetadata, Bytes),
+    expansion: &mut Expansion,
+) -> Option<Vec<(u32, Bytes)>> {
+    let close = |messages: &[(SingleMessageMetadata, Bytes)]| {
+        let compression = Some(CompressionType::Zstd as i32);
+        let metadata = MessageMetadata { properties: Vec::new(), compression, ..raw.clone() };
+        contents::closed_batch(metadata, messages).filter(|part| part.len() <= MAX_MESSAGE_SIZE)
+    };
+    let mut parts: Vec<(u32, Bytes)> = Vec::new();
+    let mut messages: Vec<(SingleMessageMetadata, Bytes)> = Vec::new();
+    let mut open_bytes = 0;
+    let mut last_delta = 0;
+    for record in read_records(batch, expansion)? {
+        let record = record.ok()?;
+        let single = single_within(&record, expansion)?;
+        let value = record.value.unwrap_or_default();
+        let bytes = MESSAGE_BYTES + single.encoded_len() + value.len();
+        if open_bytes + bytes > PART_BYTES_MAX && !messages.is_empty() {
+            parts.push((last_delta, close(&messages)?));
+            messages.clear();
+            open_bytes = 0;
+        }
+        messages.push((single, value));
+        open_bytes += bytes;
+        last_delta = record.offset_delta;
+    }
+    parts.push((last_delta, close(&messages)?));
+    let total_bytes: usize = parts.iter().map(|(_, part)| part.len()).sum();
+    (total_bytes <= SPLIT_BYTES_MAX).then_some(parts)
 }
 
 /// Returns the placeholder message for a record that compaction has removed.
@@ -270,6 +313,15 @@ fn records_of_batch(batch: &Bytes, expansion: &mut Expansion) -> Option<Vec<Reco
         record.ok().filter(|record| expansion.take(record.headers.len() * PROPERTY_BYTES).is_some())
     };
     records.map(counted).collect()
+}
+
+/// Returns a record's Pulsar metadata, and charges the converted message to `expansion`.
+fn single_within(record: &Record, expansion: &mut Expansion) -> Option<SingleMessageMetadata> {
+    let value = record.value.as_deref().unwrap_or_default();
+    expansion.check((record.bytes_max() - value.len()) * TEXT_FACTOR)?;
+    let single = single(record);
+    expansion.take(record.headers.len() * PROPERTY_BYTES + single.encoded_len() + value.len())?;
+    Some(single)
 }
 
 fn single(record: &Record) -> SingleMessageMetadata {

@@ -24,6 +24,7 @@ pub const OWN_PROPERTY: &str = "magnetar.replicator";
 /// The property of a subscription whose position is replicated.
 pub(crate) const REPLICATED_PROPERTY: &str = "pulsar.replicated.subscription";
 /// The message property, with the value `ledger:entry`, that a replicator appends to each entry that it sends.
+/// Each part of a split Kafka batch but the last has `ledger:entry:offset delta`, which release 6abd530 never deduplicates.
 pub const SOURCE_POSITION: &str = "__MSG_PROP_REPL_SOURCE_POSITION";
 /// Number of a source's latest ledgers whose entries a topic recognizes as duplicates.
 pub const SOURCE_LEDGERS_KEPT: usize = 2;

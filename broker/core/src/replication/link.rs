@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_message::contents::without_gaps;
+use magnetar_broker_message::conversion::{is_raw_batch, split_raw_batch};
 use magnetar_broker_topic::replication::{self, LinkStatus, PREFIX, SOURCE_LEDGERS_KEPT, SOURCE_POSITION};
 use magnetar_broker_topic::{
     Acked, Acks, Delivery, Handle, InitialPosition, StartPosition, SubscriptionType, Timer, TopicError,
@@ -416,7 +417,54 @@ impl Link {
             }
             metadata.schema_version.clone_from(&outlet.schemas[&local]);
         }
-        let source = position.map_or("0:0".to_owned(), |at| format!("{}:{}", at.ledger_id.0, at.entry_id.0));
+        let producer = &outlet.producer;
+        if let Some(at) = position
+            && is_raw_batch(&metadata)
+            && producer.accepts_parts()
+        {
+            return Box::pin(self.transmit_raw_batch(producer, &session.flight, metadata, payload, at)).await;
+        }
+        self.transmit(producer, &session.flight, metadata, payload, position, None).await
+    }
+
+    /// Sends the records of a Kafka batch that does not fit into one Pulsar entry, or else the batch as it is.
+    async fn transmit_raw_batch(
+        &self,
+        producer: &ForeignProducer,
+        flight: &Flight,
+        metadata: MessageMetadata,
+        payload: &[u8],
+        position: Position,
+    ) -> Result<(), Stall> {
+        let converter = self.topic.converter().await?;
+        let raw = (metadata.clone(), Bytes::copy_from_slice(payload));
+        let Some(parts) = converter.run(raw, split_raw_batch).await? else {
+            return self.transmit(producer, flight, metadata, payload, Some(position), None).await;
+        };
+        let count = parts.len();
+        for (index, (last_delta, part)) in parts.into_iter().enumerate() {
+            let (metadata, payload) = decode(&part, position)?;
+            let part_end = (index + 1 < count).then_some(last_delta);
+            self.transmit(producer, flight, metadata, &payload, Some(position), part_end).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends one entry. If more parts of the source entry follow, `part_end` is the offset delta of this part's last record.
+    async fn transmit(
+        &self,
+        producer: &ForeignProducer,
+        flight: &Flight,
+        mut metadata: MessageMetadata,
+        payload: &[u8],
+        position: Option<Position>,
+        part_end: Option<u32>,
+    ) -> Result<(), Stall> {
+        let mut source =
+            position.map_or("0:0".to_owned(), |at| format!("{}:{}", at.ledger_id.0, at.entry_id.0));
+        if let Some(delta) = part_end {
+            source = format!("{source}:{delta}");
+        }
         metadata.properties.retain(|property| property.key != SOURCE_POSITION);
         metadata.properties.push(KeyValue { key: SOURCE_POSITION.into(), value: source });
         metadata.replicated_from = Some(self.service.config.cluster.clone());
@@ -434,17 +482,18 @@ impl Link {
             ..Default::default()
         };
         let entry = entry::build(&metadata, payload);
-        outlet.producer.check_size(&entry)?;
+        producer.check_size(&entry)?;
         let cost = entry.len() + ENTRY_COST_BYTES;
-        let budget = outlet.producer.budget();
+        let budget = producer.budget();
         let ticket = Arc::new(self.in_time(budget.acquire(cost).map(Ok)).await?);
-        let mut window = session.flight.window.lock();
+        let mut window = flight.window.lock();
         if let Some(reason) = window.failure() {
             return Err(stall(reason));
         }
-        window.push(position, cost, Arc::clone(&ticket));
+        let is_partial = part_end.is_some();
+        window.push(position.filter(|_| !is_partial), cost, is_partial, Arc::clone(&ticket));
         drop(window);
-        outlet.producer.send(command, entry, ticket);
+        producer.send(command, entry, ticket);
         Ok(())
     }
 

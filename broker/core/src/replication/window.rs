@@ -24,14 +24,22 @@ struct Sent {
     /// The last position that the receipt confirms. A marker that the link has made may have none.
     up_to: Option<Position>,
     bytes: usize,
+    /// Whether more parts of the same entry follow. Such a receipt is no progress, because each attempt repeats it.
+    is_partial: bool,
     _ticket: Arc<Ticket>,
 }
 
 impl Window {
-    pub(super) fn push(&mut self, up_to: Option<Position>, bytes: usize, ticket: Arc<Ticket>) {
+    pub(super) fn push(
+        &mut self,
+        up_to: Option<Position>,
+        bytes: usize,
+        is_partial: bool,
+        ticket: Arc<Ticket>,
+    ) {
         if self.failure.is_none() {
             self.bytes += bytes;
-            self.sent.push_back(Sent { up_to, bytes, _ticket: ticket });
+            self.sent.push_back(Sent { up_to, bytes, is_partial, _ticket: ticket });
         }
     }
 
@@ -48,10 +56,10 @@ impl Window {
         let failure = match event {
             _ if self.failure.is_some() => return,
             TopicEvent::Receipt(_) => match self.sent.pop_front() {
-                Some(Sent { up_to, bytes, .. }) => {
+                Some(Sent { up_to, bytes, is_partial, .. }) => {
                     self.confirmed = up_to.or(self.confirmed);
                     self.bytes -= bytes;
-                    self.receipts += 1;
+                    self.receipts += u64::from(!is_partial);
                     return;
                 }
                 None => "the remote broker sent a receipt for nothing".to_owned(),
@@ -111,7 +119,7 @@ mod tests {
             })
         };
         for entry in [0, 2, 4] {
-            window.push(Some(at(entry)), 1, Arc::new(budget.try_acquire(1).unwrap()));
+            window.push(Some(at(entry)), 1, false, Arc::new(budget.try_acquire(1).unwrap()));
             window.pass(at(entry + 1));
         }
         assert_eq!(window.take_confirmed(), None);

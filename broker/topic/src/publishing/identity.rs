@@ -35,6 +35,26 @@ struct Origin {
     cluster: Bytes,
 }
 
+/// The cluster from which an entry was replicated, and its position there.
+struct Source {
+    cluster: Bytes,
+    ledger: u64,
+    entry: u64,
+    /// The offset delta of the last record, if this is a part of a split Kafka batch and more parts follow.
+    part_end: Option<u32>,
+}
+
+impl Source {
+    /// Only the last part of a split batch counts as the source's entry. The other parts have a sequence of their own.
+    fn sender_and_place(self) -> Option<(Bytes, Place)> {
+        let Source { cluster, ledger, entry, part_end } = self;
+        let Some(delta) = part_end else { return Some((cluster, Place::Replicated { ledger, entry })) };
+        let sender = format!("{}/parts", str::from_utf8(&cluster).ok()?);
+        let entry = entry.checked_mul(1 << u32::BITS)? + u64::from(delta);
+        Some((Bytes::from(sender), Place::Replicated { ledger, entry }))
+    }
+}
+
 /// The identity of an entry for deduplication: its sender, and its place in that sender's sequence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Identity {
@@ -73,7 +93,7 @@ impl Identity {
             return None;
         }
         let (sender, place) = if summary.has_replicated_from {
-            replicated(metadata)?
+            replicated(metadata)?.sender_and_place()?
         } else {
             (summary.producer_name.clone(), produced(summary)?)
         };
@@ -118,21 +138,22 @@ fn produced(summary: &Summary) -> Option<Place> {
 
 /// Returns the cluster from which an entry was replicated, and its ledger and entry there.
 pub(crate) fn source_of(stored: &Bytes) -> Option<(Bytes, (u64, u64))> {
-    match replicated(entry::split(stored).ok()?.metadata)? {
-        (cluster, Place::Replicated { ledger, entry }) => Some((cluster, (ledger, entry))),
-        _ => None,
-    }
+    let source = replicated(entry::split(stored).ok()?.metadata)?;
+    Some((source.cluster, (source.ledger, source.entry)))
 }
 
-fn replicated(metadata: Bytes) -> Option<(Bytes, Place)> {
+fn replicated(metadata: Bytes) -> Option<Source> {
     if metadata.len() > METADATA_BYTES_MAX {
         return None;
     }
     let origin = Origin::decode(metadata).ok()?;
     // An application that publishes a received message again passes its old position on. The replicator's own comes last.
     let position = origin.properties.iter().rfind(|property| property.key == SOURCE_POSITION)?;
-    let (ledger, entry) = position.value.split_once(':')?;
-    Some((origin.cluster, Place::Replicated { ledger: ledger.parse().ok()?, entry: entry.parse().ok()? }))
+    let mut numbers = position.value.splitn(3, ':');
+    let ledger = numbers.next()?.parse().ok()?;
+    let entry = numbers.next()?.parse().ok()?;
+    let part_end = numbers.next().map(str::parse::<u32>).transpose().ok()?;
+    Some(Source { cluster: origin.cluster, ledger, entry, part_end })
 }
 
 /// Returns a copy of the entry that [`Identity::of`] ignores.

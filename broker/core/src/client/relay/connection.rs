@@ -50,6 +50,7 @@ struct State {
     members: HashMap<u64, (Attached, Listener)>,
     /// The maximum message size that the owner has announced.
     message_bytes_max: Option<usize>,
+    is_magnetar: bool,
     /// Whether a producer or consumer has joined since the last call of [`Connection::close_if_unused`].
     was_used: bool,
     /// The reason why the connection is closed.
@@ -82,6 +83,10 @@ impl Connection {
 
     pub(super) fn message_bytes_max(&self) -> usize {
         self.state.lock().message_bytes_max.unwrap_or(MAX_MESSAGE_SIZE)
+    }
+
+    pub(super) fn is_magnetar(&self) -> bool {
+        self.state.lock().is_magnetar
     }
 
     pub(super) fn unreachable(&self, reason: impl Display) -> ClientError {
@@ -162,7 +167,9 @@ impl Connection {
     }
 
     pub(super) fn on_connected(&self, connected: &api::CommandConnected) {
-        self.state.lock().message_bytes_max = connected.max_message_size.and_then(|max| max.try_into().ok());
+        let mut state = self.state.lock();
+        state.is_magnetar = connected.server_version.starts_with("Magnetar ");
+        state.message_bytes_max = connected.max_message_size.and_then(|max| max.try_into().ok());
     }
 
     pub(super) fn on_response(&self, request_id: u64, answer: Result<Command, ClientError>) {

@@ -213,6 +213,11 @@ impl ForeignProducer {
         }
     }
 
+    /// Returns whether an entry may be sent in parts. Apache Pulsar's deduplication expects one entry for each position.
+    pub(crate) fn accepts_parts(&self) -> bool {
+        self.member.connection.is_magnetar()
+    }
+
     /// Refuses an entry for which the broker would close the connection of all its producers.
     pub(crate) fn check_size(&self, entry: &Bytes) -> Result<(), ClientError> {
         let bytes_max = self.member.connection.message_bytes_max();
