@@ -59,6 +59,8 @@ LONG = (
 )
 # Long jobs are spread over this first part of the order.
 LONG_SHARE = 0.5
+# This job starts first, because it takes more than an hour in a full run.
+LONGEST = "unit tests/simulation/tests/seeds.rs"
 
 # A job that takes longer is reported while it runs, so that the output names a test that hangs.
 OVERDUE_SECONDS = 300
@@ -145,7 +147,7 @@ def in_order(jobs):
     for (_, share), group in groups.items():
         for number, job in enumerate(group):
             places[job] = share * (number + 0.5) / len(group)
-    return sorted(places, key=places.get)
+    return sorted(places, key=lambda job: (job.name != LONGEST, places[job]))
 
 
 def idle_seconds():

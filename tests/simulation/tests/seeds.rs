@@ -40,8 +40,8 @@ fn a_larger_cluster_keeps_its_messages_and_rereplicates_them_after_it_loses_a_ra
     assert!(last_phase.starts_with("| every topic is written and read |"), "{last_phase}");
 }
 
-fn run_scenario(scenario: &str) {
-    let seeds = if std::env::var_os("MAGNETAR_TEST_FULL").is_some() { 200 } else { 3 };
+fn run_scenario(scenario: &str, full_seeds: u64) {
+    let seeds = if std::env::var_os("MAGNETAR_TEST_FULL").is_some() { full_seeds } else { 3 };
     for seed in 0..seeds {
         let result = summary(&[scenario, &seed.to_string()]);
         assert!(result.starts_with("passed ") && !result.contains("messages=0 "), "seed {seed}: {result}");
@@ -50,15 +50,16 @@ fn run_scenario(scenario: &str) {
 
 #[test]
 fn two_clusters_replicate_each_message_once_under_faults() {
-    run_scenario("replicate");
+    run_scenario("replicate", 200);
 }
 
 #[test]
 fn a_kafka_mirror_keeps_the_offsets_of_records_and_groups_under_faults() {
-    run_scenario("mirror");
+    run_scenario("mirror", 200);
 }
 
 #[test]
 fn a_backup_during_faults_has_whole_transactions_and_loses_no_message_of_a_pipeline() {
-    run_scenario("recover");
+    // A seed takes five times as long as one of the other scenarios.
+    run_scenario("recover", 40);
 }
