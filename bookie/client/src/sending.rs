@@ -103,6 +103,11 @@ impl EnsembleSender {
         }
     }
 
+    /// Marks all later adds as high-priority adds.
+    pub(crate) fn set_high_priority(&mut self) {
+        self.flags.high_priority = true;
+    }
+
     /// Returns the digest that protects the ledger's entries.
     pub(crate) fn digest(&self) -> &Digest {
         &self.digest
@@ -179,7 +184,7 @@ impl EnsembleSender {
                 self.pool.note_failure(&slot.bookie);
             }
             // A recovery needs no check, because it ends with a conditional write of the metadata.
-            let is_unchecked = slot.connection.sockets() != slot.checked_socket && self.flags == Flags::NONE;
+            let is_unchecked = slot.connection.sockets() != slot.checked_socket && !self.flags.recovery_add;
             if done.outcome == AddOutcome::Stored && is_unchecked {
                 slot.unchecked.push_back(done.entry);
                 slot.needs_check = true;

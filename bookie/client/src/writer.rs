@@ -110,6 +110,12 @@ impl Writer {
         self.id
     }
 
+    /// Sends all later entries as high-priority adds, which a bookie still accepts while it is low on disk space.
+    #[doc(hidden)]
+    pub fn set_high_priority(&mut self) {
+        self.sending.set_high_priority();
+    }
+
     /// Returns whether the caller should go on in a new ledger, so that a bookie that has joined the cluster gets a
     /// share of the writes. The ledgers of one client become due one after another, in the order of their first call.
     #[doc(hidden)]

@@ -111,6 +111,8 @@ struct State {
     waiters: Waiters,
     /// Number of bytes that may still be accepted before the next free-space check.
     space_credit: u64,
+    /// The corresponding number of bytes for high-priority adds, which may also use half of the reserve.
+    priority_credit: u64,
 }
 
 /// The storage engine of a bookie. `T` is a completion token, which the engine hands back once the journal

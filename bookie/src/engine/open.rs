@@ -145,6 +145,7 @@ impl State {
             mode: Mode::default(),
             waiters: Waiters::default(),
             space_credit: u64::MAX,
+            priority_credit: u64::MAX,
         }
     }
 

@@ -37,6 +37,12 @@ impl DiskSpace {
         self.free.saturating_sub(self.reserve)
     }
 
+    /// Returns the number of free bytes that high-priority adds may use. They leave half of the reserve to
+    /// compaction and to the recovery of ledgers.
+    fn priority_spare(&self) -> u64 {
+        self.free.saturating_sub(self.reserve / 2)
+    }
+
     fn is_low(&self, was_low: bool) -> bool {
         self.free < if was_low { recovery_threshold(self.reserve) } else { self.reserve }
     }
@@ -79,6 +85,9 @@ impl<T: Send + 'static> Engine<T> {
         let of_ledgers = best.map(|disk_space| (disk_space.spare() / engines).saturating_sub(cached) / 2);
         let credit = of_journal.into_iter().chain(of_ledgers).min();
         self.lock().space_credit = credit.unwrap_or(u64::MAX);
+        let in_journal = journal.map_or(u64::MAX, |disk_space| disk_space.priority_spare() / engines);
+        let in_ledgers = best.map_or(u64::MAX, |disk_space| disk_space.priority_spare() / engines);
+        self.lock().priority_credit = in_journal.min(in_ledgers.saturating_sub(cached)) / 2;
         if journal_low {
             self.journal.files.remove_excess_spares();
         }
@@ -136,6 +145,7 @@ impl<T: Send + 'static> Engine<T> {
     /// read-only when that space is used up.
     pub(super) fn spend_space(&self, state: &mut State, bytes: u64) {
         state.space_credit = state.space_credit.saturating_sub(bytes);
+        state.priority_credit = state.priority_credit.saturating_sub(bytes);
         if state.space_credit == 0 {
             let mode = state.mode.with(ReadOnlyReason::LowSpace, true);
             self.change_mode(state, mode);

@@ -120,6 +120,9 @@ fn low_space_accepts_only_recovery_and_high_priority_adds_and_exhausted_space_ac
         "high-priority adds are rejected while the bookie is draining"
     );
     running.engine.set_read_only(ReadOnlyReason::Draining, false);
+    storage.set_free(RESERVE * 7 / 16);
+    running.engine.check_space();
+    assert_eq!(running.try_add(urgent(1)), Err(WriteRejected::ReadOnly), "half of the reserve is kept");
     storage.set_free(RESERVE / 8);
     running.engine.check_space();
     assert_eq!(running.try_add(recovery(1, 2)), Err(WriteRejected::ReadOnly));

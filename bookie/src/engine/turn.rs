@@ -26,7 +26,7 @@ pub(crate) struct Add {
     /// Whether this is a recovery or re-replication add, which is accepted even on a fenced ledger.
     pub(crate) recovery: bool,
     /// Whether the client needs this add in order to free space. Such adds are accepted below the free-space
-    /// reserve, until space is exhausted.
+    /// reserve, until half of it is used.
     pub(crate) high_priority: bool,
     /// The entry body. It has at least [`ENTRY_BODY_BYTES_MIN`] bytes and starts with the ledger id and the
     /// entry id.
@@ -90,8 +90,9 @@ impl<'a, T: Send + 'static> Turn<'a, T> {
             "the ids of an add must match the ids in its body"
         );
         let mode = self.state.mode;
-        let allowed =
-            !mode.is_read_only() || add.recovery || (add.high_priority && mode.is_only_low_on_space());
+        let may_use_reserve =
+            add.high_priority && mode.is_only_low_on_space() && self.state.priority_credit > 0;
+        let allowed = !mode.is_read_only() || add.recovery || may_use_reserve;
         if !self.has_cache_capacity || mode.is_exhausted() || !allowed {
             return Err(WriteRejected::ReadOnly);
         }

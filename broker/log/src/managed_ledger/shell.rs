@@ -29,6 +29,10 @@ use crate::failure_log::FailureLog;
 /// its limits.
 const CREATE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
+/// Name prefix of the managed ledgers that store Kafka's groups. They may use the bookies' disk reserve, because a
+/// group must commit before its backlog can be deleted. Clients cannot publish to them.
+const KAFKA_GROUPS_PREFIX: &str = "pulsar/kafka/persistent/__consumer_offsets-partition-";
+
 static CREATE_FAILURES: FailureLog = FailureLog::new("create a ledger for a topic");
 
 /// An event that a managed ledger reports to its owner.
@@ -383,7 +387,7 @@ impl ManagedLedger {
         self.advance_offloading();
     }
 
-    pub(super) fn start_using(&mut self, writer: Writer) {
+    pub(super) fn start_using(&mut self, mut writer: Writer) {
         assert!(
             matches!(self.tail, Tail::Idle | Tail::Writing { .. }),
             "a new ledger must not be used while the previous one is still being closed"
@@ -393,6 +397,9 @@ impl ManagedLedger {
             Some(LedgerState::Open),
             "a ledger must be listed as open before its first entry is written"
         );
+        if self.name.starts_with(KAFKA_GROUPS_PREFIX) {
+            writer.set_high_priority();
+        }
         self.last_create_failed = false;
         CREATE_FAILURES.succeeded();
         match self.tail {
