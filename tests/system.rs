@@ -6,6 +6,7 @@ mod documents;
 mod journeys;
 mod kubernetes;
 mod package;
+mod process_logs;
 
 #[test]
 fn the_scheduler_of_tests_reports_every_failure() -> anyhow::Result<()> {

@@ -3,7 +3,7 @@
 use crate::process::binary;
 use crate::site::Site;
 use crate::wait;
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use std::ffi::OsString;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -16,6 +16,12 @@ use std::time::Duration;
 /// measure the startup time itself.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Timeout for an expected log line of a running process.
+const LOG_LINE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Timeout for the end of a killed process's log. A child of that process can keep the pipe open for ever.
+const LOG_END_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// A running process that has printed its ready line. Dropping it kills the process.
 pub struct Role {
     child: Child,
@@ -24,8 +30,8 @@ pub struct Role {
     site: Site,
     ready_line: String,
     log: Arc<Mutex<Vec<String>>>,
-    /// The thread that copies stderr into `log`. It ends when the process has exited and `log` is complete.
-    logging: Option<JoinHandle<()>>,
+    /// The thread that copies stderr into `log`. It ends when every writer has closed the pipe.
+    logging: JoinHandle<()>,
 }
 
 impl Role {
@@ -77,7 +83,6 @@ impl Role {
                 lines.lock().expect("log").push(line);
             }
         });
-        let logging = Some(logging);
         let mut process =
             Self { child, program, args, site: site.clone(), ready_line: String::new(), log, logging };
         match ready.recv_timeout(READY_TIMEOUT) {
@@ -88,6 +93,7 @@ impl Role {
             other => {
                 let _ = process.child.kill();
                 let status = process.child.wait()?;
+                process.log_ends_within(LOG_END_TIMEOUT);
                 bail!("no ready line ({other:?}), {status}; log:\n{}", process.log().join("\n"))
             }
         }
@@ -111,27 +117,39 @@ impl Role {
         self.child.id()
     }
 
-    /// Returns the lines that the process has logged so far.
+    /// Returns the lines that have been collected so far. The latest lines of a running process may be
+    /// missing, so stop it first or use [`wait_for_log`](Self::wait_for_log).
     pub fn log(&self) -> Vec<String> {
         self.log.lock().expect("log").clone()
     }
 
-    /// Kills the process with SIGKILL and waits for it to exit.
+    /// Waits for a log line that contains all `parts`. Panics if none arrives.
+    pub fn wait_for_log(&self, parts: &[&str]) {
+        wait::until(&format!("a log line with {parts:?}"), LOG_LINE_TIMEOUT, || {
+            self.log().into_iter().find(|line| parts.iter().all(|part| line.contains(*part)))
+        });
+    }
+
+    /// Waits up to `limit` for the end of stderr, and returns whether the log is complete.
+    fn log_ends_within(&self, limit: Duration) -> bool {
+        wait::holds_within(limit, || self.logging.is_finished())
+    }
+
+    /// Kills the process with SIGKILL, and waits for its exit and the rest of its log.
     pub fn kill(&mut self) -> Result<()> {
         self.child.kill()?;
         self.child.wait()?;
+        self.log_ends_within(LOG_END_TIMEOUT);
         Ok(())
     }
 
-    /// Sends SIGTERM and waits up to `limit` for the process to exit.
+    /// Sends SIGTERM and waits up to `limit` for the process to exit, and again for the rest of its log.
     pub fn terminate(&mut self, limit: Duration) -> Result<ExitStatus> {
         let pid = rustix::process::Pid::from_child(&self.child);
         rustix::process::kill_process(pid, rustix::process::Signal::TERM)?;
         let child = &mut self.child;
         let status = wait::until("exit after SIGTERM", limit, || child.try_wait().ok().flatten());
-        if let Some(logging) = self.logging.take() {
-            logging.join().ok().context("the thread that reads the log panicked")?;
-        }
+        ensure!(self.log_ends_within(limit), "stderr is still open {limit:?} after the process exited");
         Ok(status)
     }
 }
@@ -141,6 +159,7 @@ impl Drop for Role {
         let _ = self.child.kill();
         let _ = self.child.wait();
         if std::thread::panicking() {
+            self.log_ends_within(LOG_END_TIMEOUT);
             let words: Vec<_> = self.args.iter().map(|word| word.to_string_lossy()).collect();
             eprintln!("--- log of magnetar {}\n{}\n---", words.join(" "), self.log().join("\n"));
         }
