@@ -82,9 +82,7 @@ async fn a_bookie_serves_the_roles_of_each_row_and_no_other() -> Result<()> {
     walk_http(&secrets, address_of("http")?)?;
     walk_grpc(&secrets, address_of("grpc")?).await?;
     assert!(silent.iter_mut().all(Connection::is_closed_by_broker));
-    let is_audit =
-        |line: &String| ["audit", "role=\"superuser\"", "SetReadOnly"].iter().all(|part| line.contains(part));
-    assert!(bookie.log().iter().any(is_audit));
+    bookie.wait_for_log(&["audit", "role=\"superuser\"", "SetReadOnly"]);
     Ok(())
 }
 

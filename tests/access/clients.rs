@@ -15,14 +15,14 @@ use magnetar_tests::process::binary;
 use magnetar_tests::secured::{Secured, TOPIC};
 use pulsar::{Authentication, Pulsar, TokioExecutor};
 
-use super::assert_refused;
+use super::{STEP_TIMEOUT, assert_refused};
 
 fn log_in(client: &str, program: Option<Command>) -> Result<()> {
     let Some(mut program) = program else {
         println!("SKIPPED interop access/{client}: it is not built (run tests/run)");
         return Ok(());
     };
-    let broker = Secured::start()?;
+    let mut broker = Secured::start()?;
     let create = "token create namespace --key secret.key --algorithm HS256 --expires-in 5s";
     fs::write(broker.secrets.path("new-token"), format!("'{}' {create}", binary().display()))?;
     let logins = [
@@ -43,6 +43,7 @@ fn log_in(client: &str, program: Option<Command>) -> Result<()> {
         let is_right = if expected == "ok" { outcome == "ok" } else { outcome.contains(expected) };
         assert!(is_right, "{login}:\n{printed}{errors}");
     }
+    broker.process.terminate(STEP_TIMEOUT)?;
     // No connection may be closed because its credentials expired or their renewal was rejected.
     for text in ["closing a client's session", "renewed credentials were rejected"] {
         assert_eq!(broker.process.log().iter().find(|line| line.contains(text)), None);

@@ -73,7 +73,7 @@ fn a_tenant_cannot_raise_its_count_limits_and_other_tenants_are_unaffected() -> 
 #[test]
 fn unread_topic_lists_do_not_delay_other_tenants() -> Result<()> {
     let broker = Secured::start_with(Secrets::new()?, "standalone --bookies 1 --memory 128MiB")?;
-    assert!(broker.process.log().iter().any(|line| line.contains("only 128 MiB")));
+    broker.process.wait_for_log(&["only 128 MiB"]);
     broker.admin(
         "other",
         &format!("topics create-partitioned-topic rival/shop/{} -p 1000", "long".repeat(50)),

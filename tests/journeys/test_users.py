@@ -418,6 +418,7 @@ class Users(unittest.TestCase):
         old.run("bundle")
         with tarfile.open(old.folder / "magnetar-bundle.tar.gz") as bundle:
             shown += [bundle.extractfile(member).read() for member in bundle]
+        wait_for(lambda: "PUT /admin/v2/users/clerk/access-keys/clerk-key" in (old.folder / "log").read_text())
         everything = str([shown, answers, (old.folder / "log").read_text()])
         self.assertRegex(everything, "audit.*PUT /admin/v2/users/clerk/access-keys/clerk-key")
         self.assertNotRegex(everything, rf"the-password-of|{KEY_SECRET}|a-wrong-password|a-misplaced|[\w+/]{{43}}=")

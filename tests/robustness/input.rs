@@ -25,6 +25,10 @@ impl Fixture {
     fn new() -> Result<Self> {
         let data = tempfile::tempdir()?;
         let process = Standalone::start(data.path())?;
+        // A startup warning that is collected late would count as a reaction to the input.
+        wait::until("the startup log", LOG_TIMEOUT, || {
+            process.log().into_iter().find(|line| line.contains("initialized the metadata of a new cluster"))
+        });
         let mut bystander = Connection::connect(&process.broker_address())?;
         bystander.create_producer(1, TOPIC)?;
         Ok(Self { process, bystander, sequence_id: 0, _data: data })

@@ -9,6 +9,7 @@ use hdrhistogram::Histogram;
 use magnetar_common::clock::Clock;
 use magnetar_tests::cluster::Layout;
 use magnetar_tests::network::{self, NamespaceStatus, Network};
+use magnetar_tests::wait;
 use std::time::Duration;
 
 const NODES: [&str; 6] = ["broker 0", "broker 1", "bookie 0", "bookie 1", "bookie 2", "etcd"];
@@ -152,7 +153,8 @@ async fn partitions() -> Result<()> {
         );
         // A partition between a broker and etcd must cost the lease. This proves that packets were really
         // dropped.
-        ensure!(cut.lease().is_none() || leases_lost(&run) > lost_before, "{} had no effect", cut.name());
+        let had_effect = || cut.lease().is_none() || leases_lost(&run) > lost_before;
+        ensure!(wait::holds_within(RECOVERY_TIMEOUT, had_effect), "{} had no effect", cut.name());
         ensure!(
             after < RECOVERY_TIMEOUT,
             "{}: a topic resumed only {after:?} after the partition healed",

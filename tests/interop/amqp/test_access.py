@@ -4,6 +4,7 @@ import collections
 import itertools
 import json
 import os
+import re
 import unittest
 
 import compare_access
@@ -63,9 +64,9 @@ class Administration(Case):
         for name, _, kind, fields, row in reversed(objects):
             self.tool(f"delete {name}")
             self.assertNotIn(row, self.listed(kind, *fields))
-        log = (self.on.folder / "log").read_text()
+        log = self.on.folder / "log"
         for change in ("PUT users ann", "DELETE permissions sales ann", "PUT policies sales p", "DELETE connections"):
-            self.assertRegex(log, f"audit.*owner.*{change}")
+            wait_for(lambda change=change: re.search(f"audit.*owner.*{change}", log.read_text()), log.read_text)
 
     def test_a_message_from_the_console_is_audited_unlike_one_from_an_application(self):
         on = self.on

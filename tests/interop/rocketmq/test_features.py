@@ -128,7 +128,7 @@ class Features(unittest.TestCase):
         client = self.enterContext(Client(on.process, tls=context))
         client.send("t", "encrypted")
         self.assertEqual(plain.bodies("t"), ["encrypted"])
-        self.assertIn("--tls-cert", (on.folder / "log").read_text())
+        wait_for(lambda: "--tls-cert" in (on.folder / "log").read_text())
 
     def test_offsets_acknowledgements_and_held_messages_survive_a_kill(self):
         on, client = self.start()
