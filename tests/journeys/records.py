@@ -27,7 +27,7 @@ def consumer(on, group="unused"):
     return rdkafka.Consumer(settings(on) | {"group.id": group, "enable.auto.commit": False, "enable.partition.eof": True})
 
 
-def read(on, topic, partitions=(0,)):
+def read(on, topic, partitions=(0,), seconds=SOON):
     """Returns the partition, the offset and the value of every committed record."""
     reader, found, ended = consumer(on), [], set()
     reader.assign([rdkafka.TopicPartition(topic, partition, rdkafka.OFFSET_BEGINNING) for partition in partitions])
@@ -40,7 +40,7 @@ def read(on, topic, partitions=(0,)):
                 ended.add(record.partition())
         return ended == set(partitions)
 
-    wait_for(has_ended, lambda: f"{len(found)} records arrived, and partitions {ended} ended")
+    wait_for(has_ended, lambda: f"{len(found)} records arrived, and partitions {ended} ended", seconds)
     reader.close()
     return sorted(found)
 

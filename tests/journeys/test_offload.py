@@ -411,7 +411,8 @@ class Offloading(unittest.TestCase):
         for topic in topics:
             self.release(topic)
         self.restart()
-        read = {int(value) for topic in topics for _, _, value in records.read(on, topic)}
+        # Each kill adds about ten ledgers to each topic.
+        read = {int(value) for topic in topics for _, _, value in records.read(on, topic, seconds=SOON + 3 * KILLS)}
         self.assertEqual(read, set(range(load.sent)))
         listed = sorted(2 * [ledger["ledgerId"] for topic in topics for ledger in self.ledgers(topic)])
         wait_for(lambda: self.stored_ledgers() == listed, lambda: set(self.stored_ledgers()) ^ set(listed))
