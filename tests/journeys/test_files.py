@@ -6,7 +6,7 @@ import signal
 import subprocess
 import unittest
 
-from stage import BINARY, Case, Stage, receive
+from stage import BINARY, Case, Stage, receive, wait_for
 
 
 class Produce(Case):
@@ -75,7 +75,7 @@ class Servers(unittest.TestCase):
         self.assertFalse((on.folder / "~").exists())
         (on.folder / "home").rename(on.folder / "~")
         self.assertIn("kept", on.broker("standalone --config settings.toml").run("admin topics list public/default"))
-        self.assertIn("using ./~/x", (on.folder / "log").read_text())
+        wait_for(lambda: "using ./~/x" in (on.folder / "log").read_text())
 
     def test_the_bookie_tools_use_the_servers_settings_and_no_role_warns_at_a_clean_stop(self):
         on = self.on
