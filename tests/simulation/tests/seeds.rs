@@ -7,7 +7,7 @@ fn simulate(arguments: &[&str]) -> String {
     let output =
         Command::new(env!("CARGO_BIN_EXE_simulate")).args(arguments).output().expect("the program starts");
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success(), "{printed}{}", String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{arguments:?}: {printed}{}", String::from_utf8_lossy(&output.stderr));
     printed
 }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{join_all, join3};
+use futures::future::{join, join_all};
 use serde_json::{Value, json};
 
 use super::{HEALING_TIME, RECOVERY_TIMEOUT, TURBULENCE_TIME, turbulence};
@@ -50,9 +50,16 @@ pub(crate) async fn run(sites: [Arc<Context>; 2]) -> String {
         }
     };
     let clients = join_all(producers.iter_mut().map(Producer::run));
-    within(TURBULENCE_TIME + RECOVERY_TIMEOUT, join3(turbulence(source, mirror, dice), clients, failover))
-        .await
-        .expect("the topic must accept records after a failover");
+    // The repair of a lost bookie prolongs the turbulence, and the clients run until its end.
+    let faults_and_recovery = async {
+        turbulence(source, mirror, dice).await;
+        sleep(RECOVERY_TIMEOUT).await;
+    };
+    tokio::select! {
+        biased;
+        () = faults_and_recovery => panic!("the topic must accept records after a failover"),
+        _ = join(clients, failover) => {}
+    }
     mirror.demand("DELETE", RATE_PATH, &Value::Null).await;
     sleep(HEALING_TIME).await;
     if !fails_over {
