@@ -75,7 +75,7 @@ impl Source for KafkaSource {
         match promoted["isSourceUnchanged"].as_bool() {
             Some(true) => {}
             Some(false) => bail!(
-                "the mirror has ended, but a producer wrote to the source meanwhile; those records are not here"
+                "the mirror has ended, but the source got records or partitions meanwhile; those are not here"
             ),
             None => report
                 .notes

@@ -212,8 +212,11 @@ async fn promote(kafka: &Kafka, namespace: &NamespaceName) -> Result<Value, Fail
     }
     let different_groups = groups::send(kafka, namespace, offsets).await?;
     let promoted = end(kafka, namespace).await?;
-    // A producer that is still connected to the source may have written meanwhile.
-    let after = source.all_offsets(&layout, LATEST).await;
+    // A producer that is still connected to the source may have written meanwhile, also to a new topic or partition.
+    let after = match source.layout().await {
+        Ok(layout) => source.all_offsets(&layout, LATEST).await,
+        Err(error) => Err(error),
+    };
     let is_unchanged = after.ok().map(|ends| ends == before.source_ends);
     Ok(json!({
         "promotedTopics": promoted,
