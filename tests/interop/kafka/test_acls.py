@@ -55,6 +55,21 @@ class Tools(unittest.TestCase):
         self.tool("configs", f"--alter {user} --delete-config SCRAM-SHA-512")
         self.assertEqual([known["name"] for known in on.admin("users list")], ["admin", "owner"])
 
+    def test_only_a_role_that_may_describe_a_share_group_sees_its_members(self):
+        on = self.on
+        on.add_user("writer")
+        on.admin("topics grant-permission shop/eu/orders --role writer --actions produce")
+        member = self.enterContext(rdkafka.ShareConsumer(on.settings({"group_id": "packers"})))
+        member.subscribe(["orders"])
+
+        def counts(user):
+            member.poll(0.1)
+            readers = on.call(user, "GET", "/admin/v2/persistent/shop/eu/orders/readers")[1]["readers"]
+            return [(reader["memberCount"], len(reader["members"])) for reader in readers if "share" in reader["kind"]]
+
+        wait_for(lambda: counts("owner") == [(1, 1)])
+        self.assertEqual(counts("writer"), [(1, 0)])
+
     def test_a_quota_throttles_its_user_until_it_is_deleted(self):
         on, user = self.on, "--entity-type users --entity-name owner"
 

@@ -210,10 +210,7 @@ async fn add_members(
 ) -> AdminResult<()> {
     let whole = topic.without_partition();
     if let Some(namespace) = &reader.group_namespace {
-        // The group may belong to another tenant.
-        let describing =
-            Object::Group(namespace.parse()?, reader.name.clone()).permission(Operation::Describe);
-        if reader.member_count > 0 && service.access.allows(caller, &describing).await? {
+        if reader.member_count > 0 && may_describe(service, caller, namespace, &reader.name).await? {
             let members = group_members(service, format!("{namespace}/{}", reader.name), &whole).await?;
             reader.set_members(members);
         }
@@ -234,7 +231,14 @@ async fn add_members(
         }
         Some(Clients::ShareGroup(group)) => {
             reader.kind = ReaderKind::ShareGroup;
+            // The subscription's consumers must not be listed in place of the members after a failure.
+            reader.members.clear();
+            let namespace = Vec::from_iter(group.split('/').take(2)).join("/");
+            let is_allowed = may_describe(service, caller, &namespace, &reader.name).await?;
             reader.set_members(group_members(service, group, &whole).await?);
+            if !is_allowed {
+                reader.members.clear();
+            }
         }
         Some(Clients::RocketmqGroup(members)) => {
             reader.kind = ReaderKind::RocketmqGroup;
@@ -243,6 +247,17 @@ async fn add_members(
     }
     reader.state = None;
     Ok(())
+}
+
+/// Returns whether the caller may see the members of a Kafka group, which can belong to another tenant than its topic.
+async fn may_describe(
+    service: &BrokerService,
+    caller: &Caller,
+    namespace: &str,
+    group: &str,
+) -> AdminResult<bool> {
+    let describing = Object::Group(namespace.parse()?, group.to_owned()).permission(Operation::Describe);
+    Ok(service.access.allows(caller, &describing).await?)
 }
 
 async fn group_members(
