@@ -53,6 +53,14 @@ class Tools(Case):
             self.assertEqual(post(message), 200, message)
         self.assertEqual(self.on.payloads("posted"), ["b", "", "", ""])
 
+    def test_single_messages_without_a_key_reach_all_partitions_over_http(self):
+        self.on.admin("topics create-partitioned-topic keyless -p 2")
+        partitions = set()
+        for _ in range(40):
+            response = json.loads(self.on.text("/topics/persistent/public/default/keyless", {"messages": [{"payload": "a"}]}))
+            partitions.add(response["messagePublishResults"][0]["messageId"].split(":")[-1])
+        self.assertEqual(partitions, {"0", "1"})
+
     def test_stats_of_a_partitioned_topic_are_those_of_all_partitions(self):
         self.on.admin("topics create-partitioned-topic split -p 3")
         self.on.send("split", "abcdef")

@@ -254,9 +254,11 @@ async fn publish(
     }
     let (version, of) = schema(service, caller, topic, &batch).await?;
     let messages = std::mem::take(&mut batch.messages);
+    // Messages without a key take turns from a random partition, so that small requests are spread too.
+    let first = service.random.below(u64::from(partitions)) as u32;
     // All messages are encoded before the first is stored.
     let mut entries = Vec::with_capacity(messages.len());
-    for (number, message) in (0_u32..).zip(messages) {
+    for (number, message) in (first..).zip(messages) {
         let payload = encode(of, &message.payload)?;
         let target = match (partition, partitions) {
             (_, 0) => topic.clone(),
