@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
+use axum::extract::DefaultBodyLimit;
 use axum::http::{Method, StatusCode};
 use futures::future::BoxFuture;
 use futures::{FutureExt, stream};
@@ -27,8 +28,15 @@ use super::{Routes, Service, offload};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
+pub(super) const DEFINITIONS_PATH: &str = "/admin/v2/definitions";
+
+/// Maximum size of an import's body, which has a namespace's whole schema registry.
+pub(super) const DEFINITIONS_BYTES_MAX: usize = 16 << 20;
+
 pub(super) fn routes() -> Routes {
     Routes::new()
+        .route(DEFINITIONS_PATH, get(Superuser, export).query(&["namespace"]).post(Superuser, import))
+        .wrapped(|router| router.layer(DefaultBodyLimit::max(DEFINITIONS_BYTES_MAX)))
         .route(
             "/admin/v2/backups",
             get(Superuser, list).query(&["store"]).post(Superuser, create).query(&["store", "namespace"]),
@@ -53,7 +61,6 @@ pub(super) fn routes() -> Routes {
             post(Superuser, prune).query(&["store", "keep", "keepSeconds", "force", "dryRun"]),
         )
         .route(backup::PEER_PATH, for_brokers(Method::POST, step))
-        .route("/admin/v2/definitions", get(Superuser, export).query(&["namespace"]).post(Superuser, import))
 }
 
 impl From<BackupError> for AdminError {

@@ -221,10 +221,11 @@ impl<S: Send + Sync> FromRequest<S> for Body {
     type Rejection = AdminError;
 
     async fn from_request(request: Request, state: &S) -> AdminResult<Self> {
+        let bytes_max = super::body_bytes_max(request.uri().path());
         match Bytes::from_request(request, state).await {
             Ok(bytes) => Ok(Self(bytes)),
             Err(rejection) if rejection.status() == StatusCode::PAYLOAD_TOO_LARGE => {
-                let reason = format!("the body is larger than {} bytes", super::BODY_BYTES_MAX);
+                let reason = format!("the body is larger than {bytes_max} bytes");
                 Err(AdminError::new(StatusCode::PAYLOAD_TOO_LARGE, reason))
             }
             Err(rejection) => Err(AdminError::bad_request(rejection.body_text())),

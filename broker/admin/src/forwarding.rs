@@ -72,8 +72,9 @@ pub(super) async fn forward(
         return keep_tls(next.run(request).await, is_encrypted);
     }
     let (head, body) = request.into_parts();
-    let Ok(body) = to_bytes(body, super::BODY_BYTES_MAX).await else {
-        let reason = format!("the body is larger than {} bytes", super::BODY_BYTES_MAX);
+    let bytes_max = super::body_bytes_max(head.uri.path());
+    let Ok(body) = to_bytes(body, bytes_max).await else {
+        let reason = format!("the body is larger than {bytes_max} bytes");
         return AdminError::new(StatusCode::PAYLOAD_TOO_LARGE, reason).into_response();
     };
     let kept = head.clone();

@@ -106,6 +106,10 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 
 type Service = axum::extract::State<Arc<BrokerService>>;
 
+fn body_bytes_max(path: &str) -> usize {
+    if path == backups::DEFINITIONS_PATH { backups::DEFINITIONS_BYTES_MAX } else { BODY_BYTES_MAX }
+}
+
 /// Builds the router for the whole REST API, including authentication and authorization.
 pub fn router(service: Arc<BrokerService>) -> Router {
     let (router, requirements) = all_routes(&service).into_parts();

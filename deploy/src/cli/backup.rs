@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use magnetar_broker_topic::timestamp::iso8601;
+use magnetar_common::layout;
 use magnetar_common::text::{printable, size};
 use serde_json::{Map, Value, json};
 
@@ -19,7 +20,7 @@ use crate::output::{self, Status};
 const BACKUPS: &str = "/admin/v2/backups";
 const DEFINITIONS: &str = "/admin/v2/definitions";
 
-/// Maximum size of the definitions in one request, which stays below the limit of the admin API.
+/// Size of the definitions at which a request ends, unless that would split a unit; see [`unit_of`].
 const REQUEST_BYTES_MAX: usize = 512 << 10;
 
 /// Number of progress reports for each one that is written to a file or a pipe.
@@ -335,6 +336,20 @@ fn pruned(result: &Value, verb: &str) -> String {
     lines.join("\n")
 }
 
+/// Returns the key of the record that must be in the same request as this one, or else its own key. A broker compares a
+/// schema registry as a whole, and withholds a namespace's grants only for the rules that arrive with them.
+fn unit_of(key: &str) -> String {
+    let segments: Vec<&str> = key.split('/').collect();
+    match segments[..] {
+        ["", "magnetar", "routing", tenant, namespace, kind, ..]
+            if matches!(kind, "rules" | "pattern-grants") || kind.starts_with("registry-") =>
+        {
+            format!("{}/{tenant}/{namespace}", layout::POLICIES)
+        }
+        _ => key.to_owned(),
+    }
+}
+
 /// Imports a file in several requests, with every record after those that it belongs to.
 fn import(rest: &Rest, file: &Path) -> Result<Value> {
     let read = || anyhow::Ok(serde_json::from_str::<Map<String, Value>>(&crate::text_file::read(file)?)?);
@@ -352,14 +367,18 @@ fn import(rest: &Rest, file: &Path) -> Result<Value> {
     let creates_topic = |key: &str| {
         key.starts_with("/admin/partitioned-topics/") || key.starts_with("/magnetar/scalable-topics/")
     };
-    items.sort_by_cached_key(|(part, name, _)| (*part, creates_topic(name), name.clone()));
+    items.sort_by_cached_key(|(part, name, _)| (*part, creates_topic(name), unit_of(name)));
     let mut items = items.into_iter().peekable();
     let mut created = 0;
     let mut existing = 0;
     loop {
         let mut request = Value::Object(head.clone());
         let mut bytes = 0;
-        while let Some((part, name, value)) = items.next_if(|_| bytes < REQUEST_BYTES_MAX) {
+        let mut unit = String::new();
+        while let Some((part, name, value)) =
+            items.next_if(|(_, name, _)| bytes < REQUEST_BYTES_MAX || unit_of(name) == unit)
+        {
+            unit = unit_of(&name);
             bytes += name.len() + value.to_string().len();
             request[part][name] = value;
         }

@@ -17,7 +17,7 @@ from confluent_kafka.schema_registry.protobuf import (
 )
 from confluent_kafka.serialization import MessageField, SerializationContext
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
-from site_of_kafka import Case, Site, password_of
+from site_of_kafka import Case, Site, password_of, wait_for
 
 Field = descriptor_pb2.FieldDescriptorProto
 
@@ -154,6 +154,18 @@ class Serializers(Case):
         self.assertEqual(registry_of(on, "public/target").get_compatibility("frozen"), "NONE")
         self.assertEqual(on.open(f"{modes}/interrupted").status, 404)
         self.assertEqual(json.load(on.open(f"{modes}/frozen")), {"mode": "READONLY"})
+
+    def test_definitions_with_a_large_registry_are_imported(self):
+        on, schemas = self.on, "/schema-registry/public/large/schemas"
+        on.admin("namespaces create public/large")
+        registry = registry_of(on, "public/large")
+        for number in range(8):
+            registry.register_schema(f"s{number}", Schema(record(f"R{number}", text={"type": "string", "default": "x" * 150_000}), "AVRO"))
+        saved = on.text(schemas)
+        (on.folder / "large.json").write_text(on.run("backup export --namespace public/large"))
+        on.admin("namespaces delete public/large")
+        on.run("backup import large.json")
+        wait_for(lambda: on.text(schemas) == saved)
 
     def test_definitions_are_never_mixed_with_another_registry(self):
         on = self.on
