@@ -66,7 +66,7 @@ pub(crate) fn copy(source: &Rest, target: &Rest, namespace: &NamespaceName) -> R
         }
     }
     let problems = imported?;
-    copy_level(source, target, &base, "/config")?;
+    copy_registry_level(source, target, &base)?;
     ensure!(
         problems.is_empty(),
         "{} of {} versions were not copied:\n{}",
@@ -118,6 +118,19 @@ fn copy_subjects(
         copy_level(source, target, base, &format!("/config/{subject}"))?;
     }
     Ok(problems)
+}
+
+/// Copies the level of the whole registry. A read-only one is in import mode meanwhile, which keeps applications out too.
+fn copy_registry_level(source: &Rest, target: &Rest, base: &str) -> Result<()> {
+    let path = format!("{base}/mode");
+    let own: Value = target.get(&path)?;
+    if own["mode"] != "READONLY" {
+        return copy_level(source, target, base, "/config");
+    }
+    target.put(format!("{path}?force=true"), json!({ "mode": "IMPORT" }))?;
+    let copied = copy_level(source, target, base, "/config");
+    target.put(path, own).with_context(|| format!("cannot restore mode READONLY of {base}"))?;
+    copied
 }
 
 fn copy_level(source: &Rest, target: &Rest, base: &str, path: &str) -> Result<()> {

@@ -155,6 +155,18 @@ class Serializers(Case):
         self.assertEqual(on.open(f"{modes}/interrupted").status, 404)
         self.assertEqual(json.load(on.open(f"{modes}/frozen")), {"mode": "READONLY"})
 
+    def test_a_read_only_registry_gets_an_import_and_stays_read_only(self):
+        on, mode = self.on, "/schema-registry/public/standby/mode"
+        on.admin("namespaces create public/active")
+        on.admin("namespaces create public/standby")
+        active, standby = registry_of(on, "public/active"), registry_of(on, "public/standby")
+        active.register_schema("orders", Schema('"int"', "AVRO"))
+        active.set_compatibility(level="FULL")
+        self.assertEqual(on.call("anyone", "PUT", mode, {"mode": "READONLY"})[0], 200)
+        on.run(f"migrate schemas --from {on.http}/schema-registry/public/active --namespace public/standby")
+        self.assertEqual((standby.get_subjects(), standby.get_compatibility()), (["orders"], "FULL"))
+        self.assertEqual(json.loads(on.text(mode)), {"mode": "READONLY"})
+
     def test_definitions_with_a_large_registry_are_imported(self):
         on, schemas = self.on, "/schema-registry/public/large/schemas"
         on.admin("namespaces create public/large")
