@@ -73,18 +73,27 @@ impl Refused {
 pub(crate) struct Rest {
     base: String,
     login: Login,
+    /// The prefix of the login flags that an error recommends.
+    flag_prefix: &'static str,
 }
 
 impl Rest {
     pub(crate) fn new(url: &str, login: Login) -> Result<Rest> {
         match url.split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase()).as_deref() {
-            Some("http" | "https") => Ok(Rest { base: url.trim_end_matches('/').to_owned(), login }),
+            Some("http" | "https") => {
+                Ok(Rest { base: url.trim_end_matches('/').to_owned(), login, flag_prefix: "--" })
+            }
             None => bail!("--admin-url {url} has no scheme; use http://{url}"),
             Some(_) => bail!(
                 "--admin-url {url} is not an HTTP URL; use the broker's HTTP port, as in \
                  http://127.0.0.1:8080"
             ),
         }
+    }
+
+    /// Returns a client for the source of a migration, which has login flags of its own.
+    pub(crate) fn of_source(url: &str, login: Login) -> Result<Rest> {
+        Ok(Rest { flag_prefix: "--source-", ..Rest::new(url, login)? })
     }
 
     pub(crate) fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
@@ -165,7 +174,8 @@ impl Rest {
                     url = location.to_owned();
                 }
                 (status, _) => {
-                    bail!(Refused { status, message: error_message(status, &read(response.into_body())?) })
+                    let message = error_message(status, &read(response.into_body())?, self.flag_prefix);
+                    bail!(Refused { status, message })
                 }
             }
         }
@@ -235,13 +245,13 @@ fn agent(url: &str, login: &Login, overall_timeout: Option<Duration>) -> Result<
 
 /// Formats an HTTP error response as one line. Uses the `reason` field if the body is JSON, as it is from
 /// Pulsar brokers.
-fn error_message(status: u16, text: &str) -> String {
+fn error_message(status: u16, text: &str, prefix: &str) -> String {
     let reason = serde_json::from_str::<Value>(text).ok();
     let reason = reason.as_ref().and_then(|reason| reason.get("reason")).and_then(Value::as_str);
     match reason.unwrap_or(text.trim()) {
         "" => format!("the request failed with HTTP {status}"),
         reason if status == 401 => {
-            format!("{reason} (HTTP 401); log in with --token-file, --user or --tls-cert")
+            format!("{reason} (HTTP 401); log in with {prefix}token-file, {prefix}user or {prefix}tls-cert")
         }
         reason => format!("{reason} (HTTP {status})"),
     }
@@ -261,8 +271,8 @@ mod tests {
 
     #[test]
     fn an_error_message_includes_the_reason_from_json_or_text() {
-        assert_eq!(error_message(404, r#"{"reason":"no such topic"}"#), "no such topic (HTTP 404)");
-        assert_eq!(error_message(500, "oh\n"), "oh (HTTP 500)");
-        assert_eq!(error_message(503, ""), "the request failed with HTTP 503");
+        assert_eq!(error_message(404, r#"{"reason":"no such topic"}"#, "--"), "no such topic (HTTP 404)");
+        assert_eq!(error_message(500, "oh\n", "--"), "oh (HTTP 500)");
+        assert_eq!(error_message(503, "", "--"), "the request failed with HTTP 503");
     }
 }

@@ -127,7 +127,7 @@ fn perform(target: Rest, args: Args) -> Result<String> {
     };
     if matches!(verb, Verb::Schemas) {
         let url = from.filter(|url| url.starts_with("http://") || url.starts_with("https://"));
-        let source = Rest::new(
+        let source = Rest::of_source(
             &url.context("give the registry's URL with --from, as in --from http://host:8081")?,
             login.for_http(),
         )?;
@@ -143,7 +143,7 @@ fn perform(target: Rest, args: Args) -> Result<String> {
                 ensure!(topics.is_none(), "--topics is for Kafka; Pulsar's namespaces move as a whole");
                 ensure!(exclude.is_none(), "--exclude is for Kafka; Pulsar's namespaces move as a whole");
                 ensure!(login.source_sasl_mechanism.is_none(), "--source-sasl-mechanism is only for Kafka");
-                let source = Rest::new(&from.unwrap_or_default(), login.for_http())?;
+                let source = Rest::of_source(&from.unwrap_or_default(), login.for_http())?;
                 Box::new(PulsarSource::connect(source, target, namespace, redirects, compares)?)
             }
             from @ (None | Some(("kafka" | "kafka+ssl", _))) => {

@@ -201,6 +201,11 @@ class Serializers(Case):
 
 
 class Permissions(unittest.TestCase):
+    def test_a_source_that_needs_a_login_is_reported_with_its_own_flags(self):
+        on = self.enterContext(Site()).with_users()
+        for line in (f"schemas --from {on.http}/schema-registry/shop/eu", f"plan --from {on.http}"):
+            self.assertIn("log in with --source-token-file", on.attempt(f"migrate {line}").stderr)
+
     def test_a_subject_is_guarded_like_its_topic(self):
         on = self.enterContext(Site()).with_users()
         for user, actions in (("writer", "produce"), ("reader", "consume")):
