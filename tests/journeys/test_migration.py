@@ -69,6 +69,19 @@ class Migration(unittest.TestCase):
         source.text(f"{namespace}/backlogQuota", {"limitSize": 1 << 20, "policy": "producer_exception"})
         moving.start(self, source, on)
 
+    def test_a_migration_does_not_start_while_the_target_would_drop_copies(self):
+        source, on = (self.enterContext(Stage()).broker(f"standalone --cluster {name}") for name in ("old", "new"))
+        source.admin("topics create-subscription t -s s")
+        start = f"migrate start --from {source.http}"
+        namespace = "/admin/v2/namespaces/public/default"
+        on.text(f"{namespace}/messageTTL", 3600)
+        self.assertIn("the message TTL of", on.attempt(start).stderr)
+        on.text(f"{namespace}/messageTTL", 0)
+        on.text(f"{namespace}/backlogQuota", {"limitSize": 1 << 20, "policy": "consumer_backlog_eviction"})
+        self.assertIn("the backlog quota of", on.attempt(start).stderr)
+        on.text(f"{namespace}/backlogQuota", {"limitSize": 1 << 20, "policy": "producer_exception"})
+        on.run(start)
+
     def test_a_message_that_expires_before_it_is_copied_keeps_the_migration_from_finishing(self):
         source, on = (self.enterContext(Stage()).broker(f"standalone --cluster {name}") for name in ("old", "new"))
         moving.prepare(source, "old")

@@ -240,6 +240,21 @@ impl PulsarSource {
         Ok(())
     }
 
+    /// Fails if this cluster would remove copies from a backlog, which unlimited retention does not prevent.
+    fn check_backlog_limits(&self, survey: &Survey) -> Result<()> {
+        let target = &self.target.rest;
+        let of_namespace: Value = target.get(&self.namespace_path(""))?;
+        for name in survey.topics.keys() {
+            if let Some(policy) = policies::backlog_limit(target, &topic_path(name)?, &of_namespace, -1)? {
+                bail!(
+                    "the {policy} of {name} in this cluster would remove copies from its backlogs; \
+                     turn that policy off here until the migration has finished"
+                );
+            }
+        }
+        Ok(())
+    }
+
     /// Creates a partition's subscriptions. Returns the source position of its last message here.
     fn follow(&self, partition: &Partition, positions: Positions) -> Result<Option<SourcePosition>> {
         let mut subscriptions = partition.positions.clone();
@@ -366,6 +381,9 @@ impl Source for PulsarSource {
         )?;
         target
             .ensure(self.namespace_path(""), Some(policies::initial(&policies, &self.source.name, name)))?;
+        // A topic must exist to report the policies that it inherits.
+        self.create_topics(&survey)?;
+        self.check_backlog_limits(&survey)?;
         target.set(self.namespace_path("/retention"), unlimited_retention())?;
         self.follow_all(&survey, Positions::Leave)?;
 

@@ -106,23 +106,36 @@ pub(super) fn copy_of_topic(source: &Rest, target: &Rest, path: &str) -> Result<
     Ok(())
 }
 
+/// Reads the policy that applies to a topic, or else returns that of its namespace.
+fn applied(cluster: &Rest, path: &str, suffix: &str, of_namespace: &Value) -> Result<Value> {
+    let value = read_of_topic(cluster, &format!("{path}/{suffix}?applied=true"))?;
+    Ok(if value.is_null() { of_namespace.clone() } else { value })
+}
+
 /// Returns the name of a policy with which the source would drop retained messages from the backlog of a new replicator.
 /// `namespace` has the policies of the topic's namespace.
 pub(super) fn dropping_policy(source: &Rest, path: &str, namespace: &Value) -> Result<Option<&'static str>> {
-    let applied = |suffix: &str, name: &str| -> Result<Value> {
-        let value = read_of_topic(source, &format!("{path}/{suffix}?applied=true"))?;
-        Ok(if value.is_null() { namespace[name].clone() } else { value })
-    };
-    let retention = applied("retention", "retention_policies")?;
+    let retention = applied(source, path, "retention", &namespace["retention_policies"])?;
     let retained_seconds = retention["retentionTimeInMinutes"].as_i64().unwrap_or(0).saturating_mul(60);
     if retained_seconds == 0 {
         return Ok(None);
     }
-    let ttl = applied("messageTTL", "message_ttl_in_seconds")?.as_i64().unwrap_or(0);
+    backlog_limit(source, path, namespace, retained_seconds)
+}
+
+/// Returns the name of a policy that removes messages from a backlog within `retained_seconds`, or ever if that is negative.
+pub(super) fn backlog_limit(
+    cluster: &Rest,
+    path: &str,
+    namespace: &Value,
+    retained_seconds: i64,
+) -> Result<Option<&'static str>> {
+    let ttl =
+        applied(cluster, path, "messageTTL", &namespace["message_ttl_in_seconds"])?.as_i64().unwrap_or(0);
     if ttl > 0 && (retained_seconds < 0 || retained_seconds > ttl) {
         return Ok(Some("message TTL"));
     }
-    let quotas = applied("backlogQuotaMap", "backlog_quota_map")?;
+    let quotas = applied(cluster, path, "backlogQuotaMap", &namespace["backlog_quota_map"])?;
     let evicts = |kind: &str, limit: &str| {
         quotas[kind]["policy"] == "consumer_backlog_eviction" && quotas[kind][limit].as_i64() > Some(0)
     };
