@@ -18,6 +18,7 @@ import org.apache.rocketmq.filter.expression.*;
  * <li>The right side of = and &lt;&gt; is never missing, because both engines then depart from the specification.
  * <li>NOT is followed by parentheses or a boolean, because both engines bind it too tightly.
  * <li>Arithmetic neither overflows nor divides by zero.
+ * <li>Arithmetic ends with "+ 0", which turns -0.0 into 0.0. ActiveMQ tells them apart, unlike Java's operators.
  * <li>The text dialect has no arithmetic or LIKE, and compares a number only with text that RocketMQ can convert.
  * </ul>
  *
@@ -106,7 +107,7 @@ public class Selectors {
 
     String number(boolean whole) {
         String name = pick(whole ? List.of("n", "n", "m", "N") : List.of("f", "g"));
-        return jms && chance(40) ? arithmetic(2) : name;
+        return jms && chance(40) ? arithmetic(2) + " + 0" : name;
     }
 
     String arithmetic(int depth) {
