@@ -153,6 +153,11 @@ impl Rocket {
                 "the half message was truncated, and is not delivered unless it was committed before";
             return Err(Kind::Invalid.because(reason));
         }
+        if releases && decision == Decision::Unknown {
+            let reason = "the half message is no longer held, and its outcome is unknown; \
+                          it is delivered only if it was committed before";
+            return Err(Kind::Invalid.because(reason));
+        }
         if decision == Decision::Contradicting {
             let first = if releases { "rolled back or given up" } else { "committed" };
             tracing::warn!(

@@ -151,7 +151,7 @@ class Features(unittest.TestCase):
         client.decide(rolled_back, False)
         for commits in (True, True, False):
             client.decide(committed, commits)
-        client.decide(rolled_back, True)
+        self.refusal(lambda: client.decide(rolled_back, True))
         ((body, fields), *_) = wait_for(client.check_backs)
         client.decide(fields, True)
         self.assertEqual((body, client.bodies("t", offset=3)), ("asked about", ["delayed", "committed", "asked about"]))
@@ -377,13 +377,13 @@ class Features(unittest.TestCase):
         client.create("t")
         dropped = client.send_half("t", "dropped")
         on.admin("topics truncate __rocketmq_half")
-        later = client.send_half("t", "later")
-        for _ in range(2):
+        for later in [client.send_half("t", "later") for _ in range(2)]:
+            client.decide(later, True)
             client.decide(later, True)
             client.decide(dropped, False)
             self.assertIn("truncated", self.refusal(lambda: client.decide(dropped, True)).remark)
             on.admin("topics unload __rocketmq_half")
-        self.assertEqual(client.bodies("t"), ["later"])
+        self.assertEqual(client.bodies("t"), ["later"] * 2)
 
     def test_a_group_that_has_changed_from_pops_to_pulls_follows_a_reset(self):
         on, client = self.start()
@@ -411,6 +411,16 @@ class Features(unittest.TestCase):
         ((_, fields), *_) = wait_for(client.check_backs)
         client.decide(fields, False)
         self.assertIn("rolled back", self.refusal(lambda: client.decide(half, True)).remark)
+
+    def test_a_commit_fails_after_a_rollback_even_if_the_log_has_moved(self):
+        on, client = self.start()
+        client.create("t")
+        half = client.send_half("t", "half")
+        for reason in ("rolled back", "outcome is unknown"):
+            client.decide(half, False)
+            self.assertIn(reason, self.refusal(lambda: client.decide(half, True)).remark)
+            on.admin("topics unload __rocketmq_half")
+        self.assertEqual(client.bodies("t"), [])
 
     def test_bad_input_is_refused_and_the_connection_stays_usable(self):
         _, client = self.start()

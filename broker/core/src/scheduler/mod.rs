@@ -13,7 +13,7 @@ mod held;
 mod logs;
 mod releasing;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -48,6 +48,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 const CLOCK_SKEW_MS: u64 = 10_000;
 /// Maximum number of half messages whose outcome is remembered after a check-back.
 const CHECKED_MAX: usize = 1_000;
+/// Maximum number of other messages whose outcome is remembered.
+const DECIDED_MAX: usize = 1_000;
 
 static FAILURES: FailureLog = FailureLog::new("release held messages");
 
@@ -94,9 +96,12 @@ pub enum CheckBack {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
     First,
+    /// The message was decided the same way before.
     Late,
-    /// The message was checked back, and then decided the other way.
+    /// The message was decided the other way before.
     Contradicting,
+    /// The message is not held, and this owner does not remember its outcome.
+    Unknown,
     /// An operator has truncated the log since the message was held. It is unknown whether it was decided before that.
     Truncated,
 }
@@ -110,6 +115,9 @@ pub struct Schedule {
     turns: KeyedLocks<Position, ()>,
     /// The messages that were checked back, each with whether it was released once it is decided.
     checked: Mutex<BTreeMap<Position, Option<bool>>>,
+    /// The latest outcomes of the other messages, oldest first. They are kept apart from `checked`, because they are many
+    /// and would displace those of slow transactions.
+    decided: Mutex<VecDeque<(Position, bool)>>,
     /// A message that could be released before this time may be in its target already. The time is in ms since 1970.
     doubtful_until_ms: AtomicU64,
 }
@@ -135,6 +143,7 @@ impl Schedule {
             topic,
             turns: KeyedLocks::default(),
             checked: Mutex::default(),
+            decided: Mutex::default(),
             doubtful_until_ms,
         })
     }
@@ -175,8 +184,11 @@ impl Schedule {
             if self.topic.has_skipped(SUBSCRIPTION, position).await.map_err(ClientError::from)? {
                 return Ok(Decision::Truncated);
             }
-            let is_contradicted = self.checked.lock().get(&position) == Some(&Some(!releases));
-            return Ok(if is_contradicted { Decision::Contradicting } else { Decision::Late });
+            return Ok(match self.outcome(position) {
+                Some(was_released) if was_released == releases => Decision::Late,
+                Some(_) => Decision::Contradicting,
+                None => Decision::Unknown,
+            });
         };
         check(&message)?;
         // A commit must last although the target is full, because its producer does not wait for a response.
@@ -221,7 +233,20 @@ impl Schedule {
     fn note_outcome(&self, position: Position, releases: bool) {
         if let Some(outcome) = self.checked.lock().get_mut(&position) {
             *outcome = Some(releases);
+            return;
         }
+        let mut decided = self.decided.lock();
+        if decided.len() >= DECIDED_MAX {
+            decided.pop_front();
+        }
+        decided.push_back((position, releases));
+    }
+
+    /// Returns whether a decided message was released, if that is remembered.
+    fn outcome(&self, position: Position) -> Option<bool> {
+        let checked = self.checked.lock().get(&position).copied().flatten();
+        let decided = self.decided.lock();
+        checked.or_else(|| decided.iter().rfind(|(at, _)| *at == position).map(|(_, released)| *released))
     }
 
     fn note_doubt(&self, host: &impl Host) {
