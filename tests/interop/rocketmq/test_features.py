@@ -304,6 +304,14 @@ class Features(unittest.TestCase):
             client.request(36, group="g", offset=0, originTopic="t", delayLevel=level)
             self.assertEqual(receive(watcher, 1)[0].data(), b"failed")
 
+    def test_retry_and_dead_letter_topics_cannot_be_created_with_partitions(self):
+        on, client = self.start()
+        for topic in ("%DLQ%g", "%RETRY%g"):
+            self.assertIn("without partitions", on.attempt(f"admin topics create-partitioned-topic {topic} -p 2").stderr)
+            client.create(topic, 2)
+            client.send(topic, "failed")
+            self.assertEqual(client.bodies(topic), ["failed"])
+
     def test_a_message_that_would_not_fit_a_pulsar_consumers_frame_is_refused(self):
         _, client = self.start()
         client.create("t")

@@ -24,6 +24,11 @@ const INCARNATIONS: &str = "/counters/partitioned-topic";
 /// with those of the partitions.
 const PAGE_SIZE: usize = 256;
 
+/// Returns whether the topic holds a RocketMQ group's dead letters or retries, which do not work with partitions.
+pub(super) fn is_of_rocketmq_group(topic: &TopicName) -> bool {
+    ["%DLQ%", "%RETRY%"].iter().any(|prefix| topic.local().starts_with(prefix))
+}
+
 pub(super) fn describe(topic: &TopicName) -> String {
     format!("partitioned topic {topic}")
 }
@@ -140,6 +145,11 @@ impl NamespaceStore {
         if topic.partition().is_some() {
             return Err(StoreError::Invalid(format!(
                 "{topic} is a partition and cannot be partitioned itself"
+            )));
+        }
+        if is_of_rocketmq_group(topic) {
+            return Err(StoreError::Invalid(format!(
+                "{topic} is a RocketMQ group's retry or dead-letter topic; create it without partitions"
             )));
         }
         if self.topic_exists(topic).await? {

@@ -14,13 +14,12 @@ use super::TopicRegistry;
 use crate::namespace::SYSTEM_TENANT;
 use crate::namespace::error::{LoadError, StoreError};
 use crate::namespace::marks::Target;
+use crate::namespace::partitions::is_of_rocketmq_group;
 use crate::namespace::policies::{PartitionedTopicMetadata, Policies};
 
 /// The name suffixes of clients' dead-letter and retry topics, which are always auto-created without
 /// partitions.
 const UNPARTITIONED_SUFFIXES: [&str; 2] = ["-DLQ", "-RETRY"];
-/// The name prefixes of the same topics of RocketMQ's groups, which do not work with partitions.
-const UNPARTITIONED_PREFIXES: [&str; 2] = ["%DLQ%", "%RETRY%"];
 
 /// The reason for a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,7 +73,7 @@ impl TopicRegistry {
             return Err(LoadError::NotFound(topic.clone()));
         }
         let is_always_plain = UNPARTITIONED_SUFFIXES.iter().any(|suffix| topic.local().ends_with(suffix))
-            || UNPARTITIONED_PREFIXES.iter().any(|prefix| topic.local().starts_with(prefix));
+            || is_of_rocketmq_group(topic);
         match partitions_at_creation(&policies) {
             partitions if partitions > 0 && !is_always_plain => {
                 self.create_partitions(topic, partitions).await
