@@ -390,6 +390,24 @@ class Replication(unittest.TestCase):
             b.expect(expected := [*expected, "local"])
             a.admin(f"topics delete {TOPIC} --force")
 
+    def test_many_producers_do_not_make_a_target_forget_what_it_has_received(self):
+        a, b = self.sites()
+        b.text("/admin/v2/namespaces/shop/eu/deduplication", True)
+        self.link(a)
+        a.send(TOPIC, ["first"])
+        b.expect(["first"])
+        self.link(a, names="a")
+        wait_for(lambda: a.admin(f"topics subscriptions {TOPIC}") == [])
+        # Long names fill the deduplication snapshot as thousands of short ones do.
+        for name in numbered("p" * 1_000, 270):
+            b.send(TOPIC, ["local"], batch=2, producer_name=name)
+        b.admin(f"topics unload {TOPIC}")
+        a.send(TOPIC, ["last"])
+        # The second link starts with the oldest entry again.
+        self.link(a)
+        wait_for(lambda: "last" in b.stored())
+        self.assertEqual([value for value in b.stored() if value != "local"], ["first", "last"])
+
     def test_a_replicator_needs_a_permission_of_its_own(self):
         a = self.enterContext(Site("a")).start()
         b = self.enterContext(Site("b", "--auth-token-secret secret.key --superusers root"))

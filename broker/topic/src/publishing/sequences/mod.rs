@@ -21,6 +21,7 @@ use crate::request::Name;
 
 /// Maximum number of producers remembered (`brokerDeduplicationMaxNumberOfProducers`). The longest idle
 /// producer is forgotten first. If it returns and resends messages, they are stored twice.
+/// Source clusters are counted separately, so that no number of producers displaces one.
 const PRODUCERS_MAX: usize = 10_000;
 
 /// Time without a connection after which a producer is forgotten
@@ -32,8 +33,8 @@ const FORGET_AFTER_MS: u64 = 6 * 60 * 60 * 1_000;
 /// producer, with its highest sequence id.
 const DETAILS_PREFIX: &str = "magnetar.v1:";
 
-/// Maximum size of the details in a snapshot, enough for several thousand senders. The most recently active
-/// senders are kept.
+/// Maximum size of the details in a snapshot, enough for several thousand senders. Source clusters are kept
+/// first, and then the most recently active producers.
 const DETAILS_BYTES_MAX: usize = 256 << 10;
 
 /// The part of a deduplication snapshot that Pulsar's format cannot represent.
@@ -166,7 +167,7 @@ impl Sequences {
                 detailed.push((Reverse(sender.active_ms), name, rest));
             }
         }
-        detailed.sort_by_key(|(recency, name, _)| (*recency, *name));
+        detailed.sort_by_key(|(recency, name, rest)| (!rest.is_cluster(), *recency, *name));
         let mut bytes = 0;
         for (_, name, rest) in detailed {
             bytes += name.len() + rest.encoded_len();
@@ -241,15 +242,20 @@ impl Sequences {
             // A link can be down for days, and then resends the entries whose receipts it has missed.
             now_ms.saturating_sub(idle_since_ms) < FORGET_AFTER_MS || sender.pushed.is_cluster()
         });
-        let Some(excess) = self.senders.len().checked_sub(PRODUCERS_MAX).filter(|excess| *excess > 0) else {
+        if self.senders.len() <= PRODUCERS_MAX {
             return;
-        };
-        let silent = self.senders.iter().filter(|(name, sender)| is_idle(name, sender));
-        let mut silent: Vec<_> =
-            silent.map(|(name, sender)| (sender.idle_since_ms, sender.active_ms, name.clone())).collect();
-        silent.sort();
-        for (_, _, name) in silent.into_iter().take(excess) {
-            self.senders.remove(&name);
+        }
+        for is_cluster in [false, true] {
+            let is_counted = |sender: &Sender| sender.pushed.is_cluster() == is_cluster;
+            let count = self.senders.values().filter(|sender| is_counted(sender)).count();
+            let silent =
+                self.senders.iter().filter(|(name, sender)| is_counted(sender) && is_idle(name, sender));
+            let mut silent: Vec<_> =
+                silent.map(|(name, sender)| (sender.idle_since_ms, sender.active_ms, name.clone())).collect();
+            silent.sort();
+            for (_, _, name) in silent.into_iter().take(count.saturating_sub(PRODUCERS_MAX)) {
+                self.senders.remove(&name);
+            }
         }
     }
 }

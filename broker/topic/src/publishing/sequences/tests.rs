@@ -413,6 +413,20 @@ fn silent_producers_are_forgotten_but_not_those_that_are_connected() {
 }
 
 #[test]
+fn no_number_of_producers_displaces_a_source_cluster() {
+    let mut topic = Topic::default();
+    let copy = replicated(metadata("p", 1, 1), &["3:4"]);
+    assert!(topic.store(&copy));
+    for n in 0..=PRODUCERS_MAX {
+        assert!(topic.store(&single(&format!("p{n}"), 1, 1)));
+    }
+    topic.table.evict_idle(1, |name| **name != *"a");
+    topic.table.evict_idle(2, |_| false);
+    assert_eq!(topic.table.senders.len(), PRODUCERS_MAX + 1);
+    assert!(!topic.store(&copy));
+}
+
+#[test]
 fn a_quiet_producer_is_remembered_while_it_reconnects() {
     let mut table = Sequences::default();
     let entry = single("p", 1, 1).entry;
