@@ -124,6 +124,22 @@ class Migration(unittest.TestCase):
         on.run(f"migrate finish {moving.start(self, source, on)}")
         moving.check_definitions_and_backlog(self, on)
 
+    def test_a_finished_migration_starts_again_only_after_its_replication_has_ended(self):
+        source, on = (self.enterContext(Stage()).broker(f"standalone --cluster {name}") for name in ("old", "new"))
+        source.admin("namespaces set-retention public/default --time 3h --size 1G")
+        start, finish = (f"migrate {verb} --from {source.http}" for verb in ("start", "finish"))
+        minutes = lambda: on.admin("namespaces get-retention public/default")["retentionTimeInMinutes"]
+        on.run(start)
+        on.run(finish)
+        refusal = on.attempt(start).stderr
+        self.assertEqual(minutes(), 180)
+        self.assertIn("has finished", refusal)
+        on.run(finish)
+        source.admin("namespaces set-clusters public/default --clusters old")
+        for _ in range(2):
+            on.run(start)
+        self.assertEqual(minutes(), -1)
+
     def test_a_message_that_was_not_replicated_keeps_the_migration_from_finishing(self):
         source, on = (self.enterContext(Stage()).broker(f"standalone --cluster {name}") for name in ("old", "new"))
         self.assertIn("both clusters are named", on.attempt(f"migrate plan --from {on.http}").stderr)

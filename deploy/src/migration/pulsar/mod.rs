@@ -150,6 +150,27 @@ impl PulsarSource {
         )
     }
 
+    /// Returns the path of the namespace property with which `finish` records here that this migration has ended.
+    fn finished_path(&self) -> String {
+        self.namespace_path(&format!("/property/magnetar.migratedFrom.{}", encode(&self.source.name)))
+    }
+
+    /// Fails if this migration has finished. Once the source has stopped replicating here, a new one may start.
+    fn begin_unless_finished(&self, source_policies: &Value) -> Result<()> {
+        if Refused::tolerate(404, self.target.rest.text(&self.finished_path()))?.is_none() {
+            return Ok(());
+        }
+        let name = &self.target.name;
+        let clusters = source_policies["replication_clusters"].as_array();
+        ensure!(
+            clusters.is_none_or(|names| !names.contains(&json!(name))),
+            "the migration of {} has finished, and the source still replicates it here; repeat `finish` to copy \
+             later positions, or remove {name} from the namespace's clusters in the source to start anew",
+            self.namespace
+        );
+        self.target.rest.remove(self.finished_path())
+    }
+
     /// Returns the namespace's policies in the source, with the default retention if it has none of its own.
     fn source_policies(&self) -> Result<Value> {
         let mut policies: Value = self
@@ -381,6 +402,7 @@ impl Source for PulsarSource {
         )?;
         target
             .ensure(self.namespace_path(""), Some(policies::initial(&policies, &self.source.name, name)))?;
+        self.begin_unless_finished(&policies)?;
         // A topic must exist to report the policies that it inherits.
         self.create_topics(&survey)?;
         self.check_backlog_limits(&survey)?;
@@ -463,6 +485,7 @@ impl Source for PulsarSource {
                 .with_context(|| format!("cannot copy the policies of {name}"))?;
         }
         policies::apply_deferred(&self.source_policies()?, &self.target.rest, &self.namespace_path(""))?;
+        self.target.rest.put(format!("{}/true", self.finished_path()), Value::Null)?;
         report.groups =
             survey.partitions().flat_map(|partition| partition.positions.keys().cloned()).collect();
         let clients = if self.redirects { "its clients were redirected here" } else { "clients can move" };
