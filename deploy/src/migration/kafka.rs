@@ -77,9 +77,10 @@ impl Source for KafkaSource {
             Some(false) => bail!(
                 "the mirror has ended, but the source got records or partitions meanwhile; those are not here"
             ),
-            None => report
-                .notes
-                .push("the source could not be checked for writes after the mirror had ended".into()),
+            None => bail!(
+                "the mirror has ended and its topics accept messages, but the source could not be checked for \
+                 later records; compare the end offsets on both sides before clients move"
+            ),
         }
         let different =
             promoted["differentGroups"].as_array().into_iter().flatten().filter_map(Value::as_str);

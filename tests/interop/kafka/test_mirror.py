@@ -1,9 +1,11 @@
 """Mirrors Apache Kafka, and Magnetar's own Kafka topics, with `magnetar migrate`. MAGNETAR_CHAOS_ROUNDS asks for more kills."""
 
+import contextlib
 import itertools
 import json
 import os
 import shutil
+import socketserver
 import threading
 import unittest
 
@@ -13,8 +15,10 @@ from apache import Apache
 from confluent_kafka.admin import ConfigResource, NewPartitions
 from site_of_kafka import SOON, Site, receive, take, values, wait_for
 from stage import metric
+from wire import Peer
 
 ROUNDS = int(os.environ.get("MAGNETAR_CHAOS_ROUNDS", "3"))
+METADATA = 3
 
 
 def content(site, topic, partition=0):
@@ -47,6 +51,35 @@ def is_copying(site):
 
 def catch_up(site):
     wait_for(lambda: "has caught up" in site.attempt("migrate status").stdout, lambda: site.attempt("migrate status"))
+
+
+def finish_disturbed(source, on, disturb):
+    """Mirrors through a proxy that calls `disturb` between the mirror's end and its last check. Returns the outcome of `finish`."""
+    lock, pending = threading.Lock(), []
+
+    class Proxy(socketserver.StreamRequestHandler):
+        def handle(self):
+            with contextlib.suppress(OSError):
+                peer, keys = Peer(source), []
+                while length := self.rfile.read(4):
+                    request = self.rfile.read(int.from_bytes(length))
+                    keys.append(int.from_bytes(request[:2]))
+                    # The status below passes through here too, but asks for metadata only once.
+                    if keys[-1] == METADATA and keys.count(METADATA) > 1:
+                        with lock:
+                            if pending and on.open("/admin/v2/mirrors/public/default/status").status == 404:
+                                pending.pop()()
+                    if not (response := peer.ask(length + request)):
+                        return
+                    self.wfile.write(len(response).to_bytes(4) + response)
+
+    proxy = on.enter_context(socketserver.ThreadingTCPServer(("127.0.0.1", 0), Proxy))
+    proxy.daemon_threads = True
+    threading.Thread(target=proxy.serve_forever, daemon=True).start()
+    on.callback(proxy.shutdown)
+    migrate(on, f"start --from kafka://127.0.0.1:{proxy.server_address[1]}")
+    pending.append(disturb)
+    return on.attempt(f"migrate finish --timeout {SOON}s")
 
 
 class Writer:
@@ -277,6 +310,19 @@ class FromMagnetar(unittest.TestCase):
         finished = on.run("migrate finish")
         self.assertIn("topic t was promoted earlier", finished)
         self.assertIn("may lack records", finished)
+
+    def test_finish_fails_if_its_last_check_finds_a_new_partition_or_no_source(self):
+        source, on = (self.enterContext(Site()).broker() for _ in range(2))
+        source.create("grown")
+        finished = finish_disturbed(source, on, lambda: source.kafka_admin().create_partitions([NewPartitions("grown", 2)])["grown"].result(SOON))
+        self.assertIn("got records or partitions", finished.stderr, finished)
+        source.admin("topics delete-partitioned-topic grown --force")
+        source.create("t")
+        source.produce("t", ["copied"])
+        finished = finish_disturbed(source, on, lambda: (source.process.kill(), source.process.wait()))
+        wait_for(lambda: on.produce("t", ["local"]) == [1])
+        self.assertIn("could not be checked", finished.stderr, finished)
+        self.assertNotEqual(finished.returncode, 0)
 
     def test_only_a_superuser_mirrors_and_a_deleted_namespace_ends_its_mirror(self):
         source, on = self.enterContext(Site()).broker(), self.enterContext(Site()).secured()
