@@ -38,6 +38,15 @@ class Delivery(Case):
             letters = f"{queue}-amqp-DLQ"
             wait_for(lambda letters=letters: letters in self.on.run("admin topics list public/default") and self.on.backlog(letters, "dead-letters") == 2)
 
+    def test_the_topic_of_a_queue_cannot_become_scalable(self):
+        channel = self.channel()
+        queue = self.queue(channel)
+        self.on.admin(f"topics unload {queue}")
+        for flags in ("", "--force"):
+            self.assertIn("holds an AMQP queue", self.on.attempt(f"admin scalable-topics migrate {queue} {flags}").stderr)
+            self.send(channel, queue, ["kept"])
+            self.assertEqual(self.drain(channel, queue), ["kept"])
+
     def test_a_dead_letter_is_replayed_to_its_queue(self):
         channel = self.channel()
         letters = self.queue(channel)

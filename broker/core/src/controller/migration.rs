@@ -14,6 +14,7 @@ use serde_json::Value;
 use super::control::Control;
 use super::orders::{Order, Start, order_all};
 use crate::namespace::{LoadError, StoreError};
+use crate::records::topic_routing_key;
 use crate::scalable::{Layout, Properties, Record, Subscriptions};
 use crate::service::BrokerService;
 use crate::service::partitions::ChangeError;
@@ -56,6 +57,16 @@ pub(super) async fn migrate(
     let partitioned = store.partitions(&regular).await?.filter(|record| !record.deleted);
     if partitioned.is_none() && !store.topic_exists(&regular).await? {
         return Err(LoadError::NotFound(regular).into());
+    }
+    // A record on a lease describes a queue in memory, which does not use the topic of its name.
+    let queue_key = topic_routing_key(&regular);
+    let queue = service.metadata.get(&queue_key).await.map_err(StoreError::from)?;
+    if queue.is_some_and(|record| record.lease.is_none()) {
+        let reason = format!(
+            "cannot migrate {regular}: it holds an AMQP queue or stream, and AMQP clients do not support \
+             scalable topics"
+        );
+        return Err(StoreError::Invalid(reason).into());
     }
     let partitioned = partitioned.unwrap_or_default();
     let layout = Layout::of_regular(partitioned.partitions, now_ms);
