@@ -177,7 +177,7 @@ class Cluster(Case):
 
     def test_a_move_neither_expires_nor_drops_the_messages_of_a_waiting_consumer(self):
         channel = self.channel(url_of(self.brokers[0]))
-        for arguments in ({"message_ttl": 0}, {"max_length": 1}):
+        for arguments, expiration in (({"message_ttl": 0}, None), ({"max_length": 1}, None), ({}, "0")):
             with self.subTest(arguments):
                 dead = self.queue(channel)
                 queue = self.queue(channel, dead_letter_exchange="", dead_letter_routing_key=dead, **arguments)
@@ -188,7 +188,7 @@ class Cluster(Case):
                 front.send_signal(signal.SIGSTOP)
                 threading.Timer(1, front.send_signal, [signal.SIGCONT]).start()
                 self.on.admin(f"topics unload {queue}")
-                self.send(publisher, queue, range(3))
+                self.send(publisher, queue, range(3), expiration=expiration)
                 wait_for(lambda inbox=inbox, dead=dead: len(inbox.poll()) + self.count(channel, dead) >= 3)
                 self.assertEqual(self.drain(channel, dead), [])
 

@@ -195,6 +195,27 @@ class Features(Case):
             publisher.tx_commit()
             self.assertEqual(len(inbox.bodies(16)), 16)
 
+    def test_a_ttl_of_zero_outlasts_a_delay_in_the_broker_only_if_a_consumer_is_waiting(self):
+        on, ch = self.start("--kafka-port 0")
+        dead, timer = self.queue(ch), self.queue(ch, message_ttl=500)
+        served, unserved = (self.queue(ch, dead_letter_exchange="", dead_letter_routing_key=dead) for _ in range(2))
+        inbox = Inbox(ch, served, auto_ack=True)
+        # An open transaction keeps the queue from reading the messages behind it.
+        producer = rdkafka.Producer({"bootstrap.servers": on.process.told["kafka"], "transactional.id": "slow"})
+        producer.init_transactions(SOON)
+        producer.begin_transaction()
+        producer.produce(served, "first")
+        self.assertEqual(producer.flush(SOON), 0)
+        self.send(ch, served, ["awaited"], expiration="0")
+        self.send(ch, unserved, ["first"])
+        self.send(ch, unserved, ["unwanted"], expiration="0")
+        self.send(ch, timer, ["tick"])
+        wait_for(lambda: self.count(ch, timer) == 0)
+        producer.commit_transaction(SOON)
+        late = Inbox(ch, unserved, auto_ack=True)
+        wait_for(lambda: len(inbox.poll()) + len(late) + self.count(ch, dead) == 4)
+        self.assertEqual(self.drain(ch, dead), ["unwanted"])
+
     def test_a_consumer_that_is_busy_during_a_burst_gets_what_fits_into_its_prefetch(self):
         _, ch = self.start()
         # The test's own wait for this queue's message keeps the consumers from reading.

@@ -28,6 +28,8 @@ pub(super) struct QueueHistory {
     pub(super) doubtful_through: Option<Position>,
     /// The names of the clients that may come back for their messages or their role.
     pub(super) holders: Vec<u64>,
+    /// Whether the last queue ended with consumers, which may return even if `holders` does not name them.
+    pub(super) had_consumers: bool,
     /// The ends of the leases that have a deadline. They are in force whenever the queue is attached.
     pub(super) deadlines: Deadlines,
 }
@@ -48,6 +50,8 @@ struct Stored {
     is_incomplete: bool,
     #[prost(fixed64, repeated, tag = "6")]
     holders: Vec<u64>,
+    #[prost(bool, tag = "7")]
+    had_consumers: bool,
 }
 
 /// Consecutive entries with the same count and deadline. If `batch_size` is not 0, they are consecutive messages of one entry instead.
@@ -108,6 +112,7 @@ impl Subscription {
             doubtful_entry: history.doubtful_through.map_or(0, |last| last.entry_id.0),
             is_incomplete: false,
             holders: history.holders.clone(),
+            had_consumers: history.had_consumers,
         };
         if let Some(queue) = &self.queue {
             stored.is_incomplete = queue.has_opened();
@@ -164,6 +169,7 @@ impl Subscription {
                 generation: stored.generation,
                 doubtful_through,
                 holders: stored.holders,
+                had_consumers: stored.had_consumers,
                 deadlines,
             }));
         }

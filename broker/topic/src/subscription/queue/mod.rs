@@ -56,8 +56,10 @@ pub(super) struct Queue {
     is_resuming: bool,
     /// The time at which they began again, in ms since 1970, or 0.
     resumed_ms: u64,
-    /// Whether a message has had a time to live of 0.
-    has_seen_zero_ttl: bool,
+    /// The time until which a message with a time to live of 0 waits for the earlier owner's consumers, in ms since 1970, or 0.
+    consumers_expected_until_ms: u64,
+    /// The last time at which no consumer had room for the first message or was expected, in ms since 1970, or 0.
+    unserved_ms: u64,
     opening: Opening,
     /// The only consumer that is served, if the queue has a single active consumer.
     active: Option<ConsumerId>,
@@ -127,8 +129,7 @@ impl Queue {
 
     /// Returns whether the next owner could discard a message because a consumer has not returned yet.
     fn discards_without_consumer(&self) -> bool {
-        self.has_seen_zero_ttl
-            || self.options.is_deleted_when_unused
+        self.options.is_deleted_when_unused
             || self.options.message_ttl_ms == Some(0)
             || (self.options.drops_head && self.options.limit.is_set())
     }
@@ -271,6 +272,8 @@ impl Subscriptions {
             doubtful_through: history.doubtful_through,
             awaited_holders: history.holders.len(),
         };
+        let now_ms = base.now_ms();
+        let had_consumers = std::mem::take(&mut history.had_consumers);
         subscription.queue = Some(Box::new(Queue {
             key,
             id,
@@ -279,7 +282,12 @@ impl Subscriptions {
             holders: BTreeMap::new(),
             is_resuming: !history.holders.is_empty(),
             resumed_ms: 0,
-            has_seen_zero_ttl: false,
+            consumers_expected_until_ms: if had_consumers {
+                now_ms + RESUME_TIMEOUT.as_millis() as u64
+            } else {
+                0
+            },
+            unserved_ms: if had_consumers || !history.holders.is_empty() { 0 } else { now_ms },
             awaited: std::mem::take(&mut history.holders).into_iter().collect(),
             awaited_until: base.now() + RESUME_TIMEOUT,
             opening: Opening::Unneeded,
@@ -352,6 +360,8 @@ impl Subscription {
             || queue.options.has_single_active_consumer
             || queue.discards_without_consumer();
         if let Some(history) = &mut self.history {
+            history.had_consumers = cx.now_ms < queue.consumers_expected_until_ms
+                || queue.holders.values().any(|holder| !holder.consumers.is_empty());
             history.holders = if is_expected {
                 queue.holder_names()
             } else {

@@ -235,7 +235,10 @@ impl Subscription {
         if !has_consumer {
             self.review_reservation(cx);
         }
-        self.queue_mut().has_seen_zero_ttl |= traits.ttl_ms == Some(0);
+        let is_served = has_consumer || self.queue().reservation.is_some();
+        if !is_served && cx.now_ms >= self.queue().consumers_expected_until_ms {
+            self.queue_mut().unserved_ms = cx.now_ms;
+        }
         let queue = self.queue();
         let due_ms = entry.time_ms().max(entry.summary.deliver_at_time.unwrap_or(0).max(0).unsigned_abs());
         let ttl_ms = traits.ttl_ms.into_iter().chain(queue.options.message_ttl_ms).min();
@@ -251,15 +254,20 @@ impl Subscription {
         }
         let has_room = !has_consumer && (overflows || ttl_ms == Some(0)) && self.room_in_prefetches() > 0;
         let is_awaited = (taker.is_some() || has_room) && is_new;
-        // Neither a move nor the read after it counts against a message for which a consumer was waiting.
-        let offered_ms =
-            if has_consumer && due_ms <= queue.resumed_ms { cx.now_ms } else { queue.resumed_ms };
-        let offered_ms = offered_ms.clamp(due_ms, due_ms.saturating_add(OVERTIME_MS));
+        let offered_ms = queue.resumed_ms.clamp(due_ms, due_ms.saturating_add(OVERTIME_MS));
         let awaited_until_ms = if is_awaited { offered_ms.min(cx.now_ms) + IMMEDIATE_MS } else { 0 };
+        // A delay in the broker or a move does not expire a message for which consumers have had room all along.
+        let kept_until_ms = if ttl_ms != Some(0) || !is_new || due_ms <= queue.unserved_ms {
+            0
+        } else if is_served {
+            due_ms.saturating_add(OVERTIME_MS)
+        } else {
+            queue.consumers_expected_until_ms
+        };
         let expires_ms = ttl_ms.map(|ttl_ms| {
             let at_ms =
                 if ttl_ms == 0 { due_ms.max(awaited_until_ms) } else { due_ms.saturating_add(ttl_ms) };
-            reservation.map_or(at_ms, |reserved| reserved.extend(at_ms))
+            reservation.map_or(at_ms, |reserved| reserved.extend(at_ms)).max(kept_until_ms)
         });
         let dropped_ms =
             overflows.then_some(if has_room && due_ms <= cx.now_ms { awaited_until_ms } else { 0 });
