@@ -37,6 +37,16 @@ class Produce(Case):
             (on.folder / "schema").write_text(json.dumps({"type": "STRING", "schema": "", "properties": {}}), encoding)
             on.run(f"admin schemas upload schema-{encoding} -f schema")
 
+    def test_a_json_schema_that_is_too_large_to_compare_is_not_compatible(self):
+        on = self.on
+        for name, count in (("small", 1), ("large", 20_001)):
+            record = {"type": "record", "name": "R", "fields": [{"name": f"f{n}", "type": "int"} for n in range(count)]}
+            (on.folder / name).write_text(json.dumps({"type": "JSON", "schema": json.dumps(record), "properties": {}}))
+        for first, second in (("small", "large"), ("large", "small")):
+            for _ in range(2):
+                on.run(f"admin schemas upload {first} -f {first}")
+            self.assertIn("more than 20000 types", on.attempt(f"admin schemas upload {first} -f {second}").stderr)
+
     def test_why_does_not_call_a_sending_producer_idle(self):
         producer = self.on.client.create_producer("sending")
         self.assertIn("idle", self.on.run("admin topics why sending"))

@@ -140,6 +140,9 @@ fn json(reader: &api::Schema, writer: &api::Schema) -> Result<(), Mismatch> {
         |schema: &api::Schema| serde_json::from_slice::<serde_json::Value>(&schema.schema_data).is_ok();
     match (avro::Schema::parse(&reader.schema_data), avro::Schema::parse(&writer.schema_data)) {
         (Ok(reader), Ok(writer)) => avro::can_read(&reader, &writer),
+        // A schema that is too large to compare is in Avro's syntax, and must not pass as a JSON Schema.
+        (Err(error @ DefinitionError::TooManyTypes { .. }), _)
+        | (_, Err(error @ DefinitionError::TooManyTypes { .. })) => Err(error.into()),
         (Err(_), Err(_)) if is_json(reader) && is_json(writer) => Ok(()),
         // A change between the old and the new syntax means that a client was upgraded or downgraded, and is
         // accepted.
