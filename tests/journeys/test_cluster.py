@@ -288,6 +288,17 @@ class Cluster(unittest.TestCase):
         on.admin("topics delete t --force")
         wait_for(lambda: not overview()["alerts"], overview)
 
+    def test_a_namespace_with_a_damaged_record_is_deleted_only_by_force(self):
+        on = self.on
+        on.admin("namespaces create public/bad")
+        on.send("public/bad/t", ["old"])
+        for name in ("bad", "empty"):
+            self.put(f"/admin/policies/public/{name}", b"{")
+            self.assertNotEqual(on.attempt(f"admin namespaces delete public/{name}").returncode, 0)
+            on.admin(f"namespaces delete public/{name} --force")
+            on.admin(f"namespaces create public/{name}")
+            self.assertEqual(on.admin(f"topics list public/{name}"), [])
+
     def test_a_missing_bookie_and_a_silent_broker_are_named(self):
         self.on.admin("topics create-subscription t -s s")
         self.assertIn("a read takes", self.on.run(f"doctor {self.etcd}"))

@@ -214,7 +214,15 @@ impl NamespaceStore {
                 Some(mark) => return Ok(mark),
             };
             let ops: Vec<Op> = [target.put_mark(mode, expect)].into_iter().chain(fence.clone()).collect();
-            match self.set_deleted(target, true, &ops).await {
+            let marked = match self.set_deleted(target, true, &ops).await {
+                Err(StoreError::Corrupt { .. })
+                    if mode == Mode::Forced && matches!(target, Target::Namespace(_)) =>
+                {
+                    self.replace_corrupt_namespace(target, ops).await
+                }
+                other => other,
+            };
+            match marked {
                 Ok(()) => return self.written_mark(target).await,
                 Err(StoreError::Contended(_)) => {}
                 Err(error) => return Err(error),
@@ -338,6 +346,18 @@ impl NamespaceStore {
                 self.records.update_with(&key, &what, ops, set).await.map(drop)
             }
         }
+    }
+
+    /// Replaces a namespace's unreadable record with default policies and the `deleted` flag, in one transaction
+    /// with `ops`. Only a forced deletion may do this, because it is never withdrawn.
+    async fn replace_corrupt_namespace(&self, target: &Target, mut ops: Vec<Op>) -> Result<(), StoreError> {
+        let key = target.record_key();
+        let Some(found) = self.records.metadata.get(&key).await? else {
+            return Err(StoreError::NotFound(target.to_string()));
+        };
+        let policies = Policies { deleted: true, ..Policies::default() };
+        ops.push(put(&key, &policies, Expect::Version(found.version))?);
+        self.write_for(target, ops).await
     }
 
     async fn write_for(&self, target: &Target, ops: Vec<Op>) -> Result<(), StoreError> {
