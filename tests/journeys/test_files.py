@@ -76,6 +76,15 @@ class Servers(unittest.TestCase):
         expected = dict.fromkeys(("new", "new/metadata", "new/bookie-0", "b0/ledgers"), "750") | {"b0/journal": "755"}
         self.assertEqual({name: f"{(on.folder / name).stat().st_mode & 0o777:o}" for name in expected}, expected)
 
+    def test_doctor_reports_an_unavailable_object_store_that_nothing_has_used(self):
+        on = self.on
+        line = "standalone --object-store store"
+        self.stop(on.broker(line).process)
+        (on.folder / "store/magnetar-store").unlink()
+        on.broker(line)
+        wait_for(lambda: "mount the store" in (on.folder / "log").read_text())
+        self.assertRegex(on.attempt(f"doctor --ports {on.closed_port()}").stdout, "FAIL +cluster +An object store is failing")
+
     def test_a_tilde_is_the_home_directory_and_data_under_a_literal_one_is_still_found(self):
         on = self.on
         on.variables["HOME"] = str(on.folder / "home")

@@ -12,7 +12,7 @@ mod secrets;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
-use magnetar_broker_log::offload::{Store, Tier, TierSettings};
+use magnetar_broker_log::offload::{ObjectError, Store, Tier, TierSettings};
 use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::SharedMetadata;
 
@@ -62,11 +62,25 @@ pub(crate) struct Connected {
 }
 
 impl Connected {
-    /// Registers the directories. Returns the broker's stores, or `None` if it has none.
+    /// Registers the directories, and probes each store in the background.
+    /// Returns the broker's stores, or `None` if it has none.
     pub(crate) async fn register(self, metadata: &SharedMetadata) -> anyhow::Result<Option<Arc<Tier>>> {
         for directory in &self.directories {
             directory.register(metadata).await.context("cannot read the record of a directory store")?;
         }
+        if let Some(tier) = &self.tier {
+            for store in tier.stores() {
+                tokio::spawn(probe(Arc::clone(store)));
+            }
+        }
         Ok(self.tier)
+    }
+}
+
+/// Sends a store its first request, so that its health is known before anything needs it. The broker's sweep
+/// repeats the request for as long as it fails.
+async fn probe(store: Arc<Store>) {
+    if let Err(error @ ObjectError::Unavailable(_)) = store.get("magnetar-probe", 0..1).await {
+        tracing::warn!(%error, "could not read from the object store; the broker keeps retrying");
     }
 }
