@@ -12,7 +12,7 @@ mod secrets;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
-use magnetar_broker_log::offload::{ObjectError, Store, Tier, TierSettings};
+use magnetar_broker_log::offload::{Store, Tier, TierSettings};
 use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::SharedMetadata;
 
@@ -80,7 +80,7 @@ impl Connected {
 /// Sends a store its first request, so that its health is known before anything needs it. The broker's sweep
 /// repeats the request for as long as it fails.
 async fn probe(store: Arc<Store>) {
-    if let Err(error @ ObjectError::Unavailable(_)) = store.get("magnetar-probe", 0..1).await {
+    if let Err(error) = store.probe().await {
         tracing::warn!(%error, "could not read from the object store; the broker keeps retrying");
     }
 }

@@ -136,11 +136,11 @@ impl Store {
         self.counted(self.objects.list(prefix).await, 0)
     }
 
-    /// Repeats a request to a failing store, so that its health recovers even if no topic uses it any more.
-    pub(super) async fn probe(&self) {
-        if self.health.lock().is_failing {
-            // Only the effect on the health matters.
-            _ = self.get("magnetar-probe", 0..1).await;
+    /// Sends a request only to update the store's health. Fails if the store is unavailable.
+    pub async fn probe(&self) -> Result<(), ObjectError> {
+        match self.get("magnetar-probe", 0..1).await {
+            Err(error @ ObjectError::Unavailable(_)) => Err(error),
+            _ => Ok(()),
         }
     }
 

@@ -71,7 +71,10 @@ pub(crate) fn tombstone(
 /// sweep retries. Every broker probes its failing stores.
 pub async fn sweep(tier: &Tier, metadata: &SharedMetadata, is_leader: bool) {
     for store in tier.stores() {
-        store.probe().await;
+        if store.health().is_failing {
+            // The health records the outcome, and so recovers even if no topic uses the store any more.
+            _ = store.probe().await;
+        }
     }
     let due_ms = tier.clock.unix_ms().saturating_sub(tier.deletion_grace.as_millis() as u64);
     let prefix = format!("{TOMBSTONES}/");
