@@ -163,7 +163,9 @@ class Cluster(unittest.TestCase):
 
         def answer_check_backs(client):
             for body, fields in client.check_backs():
-                client.decide(fields, is_committed(body))
+                # A new owner refuses a repeated commit, because it does not know the outcome.
+                with contextlib.suppress(Refused):
+                    client.decide(fields, is_committed(body))
 
         def send(client):
             kind = random.choice(KINDS)
