@@ -21,7 +21,7 @@ use super::index::LedgerIndexes;
 use super::mailbox::{Mailbox, Message};
 use super::publishing::{DEDUPLICATION_CURSOR, Publishing};
 use super::request::{AddProducer, Name, Origin, ProducerReady, SeekTarget, Subscribe};
-use super::subscription::{Context, CursorWriteReady, Subscriptions};
+use super::subscription::{BacklogTtl, Context, CursorWriteReady, Subscriptions};
 use super::timer::Timer;
 use super::upkeep::{TopicParts, Upkeep};
 use crate::replication::is_replicator;
@@ -374,9 +374,14 @@ impl Topic {
         self.subscriptions.subscribe(request, &mut self.base, compacted.as_ref()).await
     }
 
-    pub(super) async fn reset_cursor(&mut self, name: &str, target: SeekTarget) -> Result<(), TopicError> {
+    pub(super) async fn reset_cursor(
+        &mut self,
+        name: &str,
+        target: SeekTarget,
+        ttl: BacklogTtl,
+    ) -> Result<(), TopicError> {
         let compacted = self.compacted();
-        self.subscriptions.reset_cursor(name, target, &mut self.base, compacted.as_ref()).await
+        self.subscriptions.reset_cursor(name, target, ttl, &mut self.base, compacted.as_ref()).await
     }
 
     /// Returns the compacted ledger, which readers may read instead of the log.

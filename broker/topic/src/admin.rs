@@ -19,7 +19,7 @@ use super::offloaded_reads::has_released;
 use super::request::Name;
 use super::request::{Acked, ConsumerKey, LastMessageId, PeekedEntry, SeekTarget, StartPosition};
 use super::stats::{ConsumerStats, InternalStats, TopicStats};
-use super::subscription::{Depth, check_subscription_name};
+use super::subscription::{BacklogTtl, Depth, check_subscription_name};
 use super::upkeep::{AtRest, measure};
 use super::why::Why;
 
@@ -406,7 +406,7 @@ impl Handle {
             async move {
                 let name = topic.subscriptions.of(key).cloned();
                 let name = name.ok_or_else(|| TopicError::Invalid("Consumer not found".into()))?;
-                topic.reset_cursor(&name, target).await
+                topic.reset_cursor(&name, target, BacklogTtl::Renewed).await
             }
             .boxed()
         })
@@ -416,9 +416,18 @@ impl Handle {
     /// Moves the cursor of the named subscription, like [`Self::seek`].
     #[magnetar_common::boxed]
     pub async fn reset_cursor(&self, subscription: &str, target: SeekTarget) -> Result<(), TopicError> {
+        self.move_cursor(subscription, target, BacklogTtl::Renewed).await
+    }
+
+    pub(crate) async fn move_cursor(
+        &self,
+        subscription: &str,
+        target: SeekTarget,
+        ttl: BacklogTtl,
+    ) -> Result<(), TopicError> {
         let target = self.prepare_seek(subscription.into(), target).await?;
         let name = subscription.to_owned();
-        self.run(move |topic| async move { topic.reset_cursor(&name, target).await }.boxed()).await
+        self.run(move |topic| async move { topic.reset_cursor(&name, target, ttl).await }.boxed()).await
     }
 
     /// Does the parts of a seek that must not hold up the topic's task.

@@ -420,6 +420,21 @@ class Features(unittest.TestCase):
         client.decide(fields, False)
         self.assertIn("rolled back", self.refusal(lambda: client.decide(half, True)).remark)
 
+    def test_the_commit_of_an_old_offset_does_not_bring_expired_messages_back(self):
+        on, client = self.start()
+        client.create("t")
+        on.admin("namespaces set-retention public/default --time 1h --size 1G")
+        client.commit("t", 0)
+        for body in ("read", "expired"):
+            client.send("t", body)
+        on.admin("namespaces set-message-ttl public/default --messageTTL 2s")
+        wait_for(lambda: client.offset("t") == 2)
+        # The next owner does not know that the TTL has moved the group.
+        on.admin("topics unload t-partition-0")
+        client.commit("t", 1)
+        _, body = client.request(11, accepted=(0, 19, 20, 21), topic="t", queueId=0, consumerGroup="g", queueOffset=1, maxMsgNums=1, sysFlag=4)
+        self.assertNotIn(b"expired", body)
+
     def test_a_commit_fails_after_a_rollback_even_if_the_log_has_moved(self):
         on, client = self.start()
         client.create("t")

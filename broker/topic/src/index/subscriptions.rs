@@ -14,7 +14,7 @@ use super::{EntryIndex, IndexReader, Locator, Read};
 use crate::delivery::after;
 use crate::dispatch::MessageId;
 use crate::request::{Acked, Acks, SeekTarget, StartPosition};
-use crate::subscription::{Subscriptions, Way};
+use crate::subscription::{BacklogTtl, Subscriptions, Way};
 use crate::{AckError, AckWaiter, Handle, TopicError};
 
 /// The reasons to keep entries from a consumer that reads by index.
@@ -264,7 +264,8 @@ impl IndexReader {
         };
         match start {
             _ if goes_back && may_go_back => {
-                topic.reset_cursor(subscription, SeekTarget::Id(start)).await?;
+                // The TTL may have moved the subscription past a consumer that is merely slow.
+                topic.move_cursor(subscription, SeekTarget::Id(start), BacklogTtl::Kept).await?;
                 // The consumer has asked for this move itself.
                 topic.clear_pending_reset(subscription).await
             }

@@ -48,6 +48,7 @@ pub use queue::{
     DeadLetterTarget, Exit, LengthLimit, NO_HOLDER, PullTerms, Pulled, PulledMessage, QueueCommand,
     QueueOpened, QueueOptions, QueueStatus, Settlement, Traits,
 };
+pub(crate) use seek::BacklogTtl;
 use state::Subscription;
 pub(super) use stats::BacklogStart;
 pub use stats::Depth;

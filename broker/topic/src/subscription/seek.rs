@@ -33,6 +33,15 @@ pub(super) fn mark_skip(cursor: &mut Cursor, last: Position) {
     ]);
 }
 
+/// What a move of a cursor does to the TTL of the subscription's backlog.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BacklogTtl {
+    /// The backlog gets a full TTL, so that it can be replayed.
+    Renewed,
+    /// Expired messages stay expired.
+    Kept,
+}
+
 impl Subscriptions {
     pub(crate) fn has_pending_reset(&self, name: &str) -> bool {
         self.by_name.get(name).is_some_and(|subscription| {
@@ -70,6 +79,7 @@ impl Subscriptions {
         &mut self,
         name: &str,
         target: SeekTarget,
+        ttl: BacklogTtl,
         base: &mut Base,
         compacted: Option<&Compacted>,
     ) -> Result<(), TopicError> {
@@ -108,7 +118,9 @@ impl Subscriptions {
         subscription.dispatcher = dispatcher(subscription.kind, &subscription.key_shared, base);
         subscription.dead_letters.clear();
         subscription.history = None;
-        subscription.set_at_ms = base.now_ms();
+        if ttl == BacklogTtl::Renewed {
+            subscription.set_at_ms = base.now_ms();
+        }
         subscription.rewind(base.log.ledgers());
         if let Some(durability) = &mut subscription.durability {
             durability.persist_now(&subscription.cursor).await?;
