@@ -33,7 +33,7 @@ pub(super) fn mark_skip(cursor: &mut Cursor, last: Position) {
     ]);
 }
 
-/// What a move of a cursor does to the TTL of the subscription's backlog.
+/// A move of a cursor either renews or keeps the TTL of the subscription's backlog.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BacklogTtl {
     /// The backlog gets a full TTL, so that it can be replayed.
