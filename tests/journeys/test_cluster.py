@@ -286,7 +286,8 @@ class Cluster(unittest.TestCase):
         self.assertIn("public/default/t has a damaged record", on.run("admin top"))
         self.assertEqual(overview()["summary"]["unmeasured"], 1)
         on.admin("topics delete t --force")
-        wait_for(lambda: not overview()["alerts"], overview)
+        # The bookies share this machine's disk, which can raise its alert at any time.
+        wait_for(lambda: all(alert["what"].endswith("% full") for alert in overview()["alerts"]), overview)
 
     def test_a_namespace_with_a_damaged_record_is_deleted_only_by_force(self):
         on = self.on
