@@ -97,7 +97,8 @@ fn state_at_start() -> Bytes {
 
 /// The facts that a backup reads from the metadata records of a topic, without loading the topic.
 pub struct StoredState {
-    /// A number that changes with the topic's messages and positions. It is `None` while the records do not show those.
+    /// A number that changes with the topic's messages, its positions and its termination. It is `None` while the records
+    /// do not show those.
     pub digest: Option<u64>,
     pub properties: BTreeMap<String, String>,
     /// Whether the topic reads a ledger from a backup.
@@ -111,10 +112,12 @@ impl StoredState {
         record: &[u8],
         cursors: &[StoredCursor],
     ) -> Result<Self, ImageError> {
-        let (Record { list, properties, incarnation, .. }, _) = Pages::read(metadata, name, record).await?;
+        let (record, _) = Pages::read(metadata, name, record).await?;
+        let Record { list, properties, incarnation, terminated, .. } = record;
         let mut hasher = DefaultHasher::new();
         let mut is_complete = true;
         incarnation.hash(&mut hasher);
+        terminated.is_some().hash(&mut hasher);
         for (id, info) in list.iter() {
             is_complete &= matches!(info.state, LedgerState::Closed { .. });
             (id.0, info.entries()).hash(&mut hasher);

@@ -229,6 +229,29 @@ async fn a_terminated_topic_rejects_appends_and_keeps_its_properties() {
 }
 
 #[tokio::test]
+async fn a_backup_notices_an_append_and_a_termination_but_not_a_reload() {
+    let cluster = Cluster::start().await;
+    let metadata = &cluster.env.metadata;
+    let digest_after = async |ml: ManagedLedger| {
+        ml.close().await.unwrap();
+        let record = metadata.get(&layout::managed_ledger(NAME)).await.unwrap().unwrap();
+        StoredState::read(metadata, NAME, &record.bytes, &[]).await.unwrap().digest.unwrap()
+    };
+    let empty = digest_after(cluster.open(MlConfig::default()).await).await;
+
+    let mut ml = cluster.open(MlConfig::default()).await;
+    append(&mut ml, 0..3).await;
+    let written = digest_after(ml).await;
+    assert_ne!(written, empty);
+    assert_eq!(digest_after(cluster.open(MlConfig::default()).await).await, written);
+
+    let mut ml = cluster.open(MlConfig::default()).await;
+    ml.terminate().await.unwrap();
+    assert_ne!(digest_after(ml).await, written, "a backup must copy a topic again after its termination");
+    cluster.stop().await;
+}
+
+#[tokio::test]
 async fn a_deleted_topic_leaves_neither_record_nor_ledgers() {
     let cluster = Cluster::start().await;
     let mut ml = cluster.open(small_ledgers()).await;
