@@ -94,6 +94,9 @@ pub struct Plan {
 /// Runs a soak test with the given etcd and Python programs, and prints its progress. The error lists every check
 /// that failed.
 pub fn run(etcd: PathBuf, python: &Path, plan: &Plan) -> Result<()> {
+    if let Some(logs) = &plan.logs {
+        std::fs::create_dir_all(logs)?;
+    }
     let backups = tempfile::tempdir()?;
     let layout = Layout {
         brokers: (0..plan.brokers).map(|_| broker_site(backups.path())).collect::<Result<_>>()?,
@@ -119,7 +122,7 @@ pub fn run(etcd: PathBuf, python: &Path, plan: &Plan) -> Result<()> {
         let mut report = Report::default();
         let mut due = REPORT_INTERVAL;
         while world.clock.now() < plan.span && !workloads.is_finished() && !interrupted.is_finished() {
-            if others.have_failed() {
+            if others.have_failed() || faults.is_finished() {
                 break;
             }
             wait::pause(SAMPLE_INTERVAL.min(plan.span.saturating_sub(world.clock.now())));
