@@ -171,7 +171,11 @@ pub fn run(etcd: PathBuf, python: &Path, plan: &Plan) -> Result<()> {
     if !failures.is_empty() {
         bail!("{} checks failed:\n{}", failures.len(), failures.join("\n"));
     }
-    println!("\nno message was lost, and no resource usage is growing");
+    if span.end >= SLOPES_FROM {
+        println!("\nno message was lost, and no resource usage is growing");
+    } else {
+        println!("\nno message was lost; the run was too short to tell whether resource usage is growing");
+    }
     Ok(())
 }
 
