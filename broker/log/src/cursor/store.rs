@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use magnetar_common::crash_points::{self, CrashPoint};
-use magnetar_common::metadata::{Expect, MetadataError, Op, Value, Version};
+use magnetar_common::metadata::{Expect, MetadataError, Op, Value, Version, version_of_put};
 use magnetar_common::{layout, topic_name};
 use magnetar_ledger::{Draft, Event, LedgerError, Reader, Writer};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
@@ -21,7 +21,9 @@ use super::parts::{self, Piece};
 use super::snapshot::Snapshot;
 use super::state::Cursor;
 use crate::failure_log::FailureLog;
-use crate::managed_ledger::{CheckedPut, LedgerList, MarkDelete, MlConfig, MlEnv, transact_deleting};
+use crate::managed_ledger::{
+    CheckedPut, LedgerList, ManagedLedger, MarkDelete, MlConfig, MlEnv, transact_deleting,
+};
 
 /// Number of entries after which a cursor ledger is rolled over. Recovery reads only the last record, but
 /// bookies store all of them.
@@ -122,7 +124,7 @@ pub struct CursorStore {
 
 impl CursorStore {
     /// Creates a cursor, which is durable when this returns. No cursor ledger is created before the first
-    /// [`Self::persist`].
+    /// [`Self::persist`]. The owner of a loaded topic must use [`Self::create_as_owner`].
     #[magnetar_common::boxed]
     pub async fn create(
         env: &MlEnv,
@@ -132,16 +134,46 @@ impl CursorStore {
         snapshot: Snapshot,
         properties: BTreeMap<String, String>,
     ) -> Result<Self, CursorError> {
-        let mut store = Self::at(env, config, managed_ledger, name);
-        store.properties = properties;
-        let head = store.head(None, snapshot);
-        store.version = env.metadata.put(&store.key, head.encode(), Expect::Missing).await.map_err(
-            |error| match error {
-                MetadataError::Conflict { .. } => CursorError::Exists(name.to_owned()),
-                error => error.into(),
-            },
-        )?;
-        Ok(store)
+        Self::at(env, config, managed_ledger, name).write_first_head(None, snapshot, properties).await
+    }
+
+    /// Creates a cursor like [`Self::create`], but returns [`CursorError::Fenced`] if another broker has taken `log`
+    /// over. A former owner could otherwise add a cursor to a deleted topic, and a new topic would inherit it.
+    #[magnetar_common::boxed]
+    pub async fn create_as_owner(
+        env: &MlEnv,
+        config: &MlConfig,
+        log: &mut ManagedLedger,
+        name: &str,
+        snapshot: Snapshot,
+        properties: BTreeMap<String, String>,
+    ) -> Result<Self, CursorError> {
+        let condition = log.owner_condition().await?;
+        let store = Self::at(env, config, log.name(), name);
+        store.write_first_head(Some(condition), snapshot, properties).await
+    }
+
+    async fn write_first_head(
+        mut self,
+        owner_condition: Option<Op>,
+        snapshot: Snapshot,
+        properties: BTreeMap<String, String>,
+    ) -> Result<Self, CursorError> {
+        self.properties = properties;
+        let value = self.head(None, snapshot).encode();
+        let mut ops = Vec::from_iter(owner_condition);
+        ops.push(Op::Put { key: self.key.clone(), value, expect: Expect::Missing, lease: None });
+        match self.env.metadata.transact(ops).await {
+            Ok(versions) => {
+                self.version = version_of_put(versions.last())?;
+                Ok(self)
+            }
+            Err(MetadataError::Conflict { key }) if key == self.key => Err(CursorError::Exists(self.name)),
+            Err(MetadataError::Conflict { .. } | MetadataError::NotFound { .. }) => {
+                Err(CursorError::Fenced(self.name))
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Returns the write that stores a cursor before the first entry of a managed ledger that does not exist yet.

@@ -276,18 +276,6 @@ impl ManagedLedger {
         Ok(end)
     }
 
-    /// Checks in the metadata store that this broker still owns the managed ledger.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`MlError::Fenced`] if another broker has taken the topic over. The caller must then stop and
-    /// change nothing more.
-    #[magnetar_common::boxed]
-    pub async fn check_owner(&mut self) -> Result<(), MlError> {
-        self.settle().await?;
-        self.info.check_owner().await
-    }
-
     /// Returns a snapshot of the managed ledger's statistics.
     pub fn stats(&self) -> MlStats {
         let ledgers = self.ledgers().iter().map(|(id, info)| match info.state {

@@ -25,6 +25,7 @@ mod ledger_list;
 mod mark_delete;
 mod offloading;
 mod open;
+mod ownership;
 mod pages;
 mod reader;
 mod restore;
@@ -38,6 +39,8 @@ mod trim;
 mod handover_tests;
 #[cfg(test)]
 mod offload_tests;
+#[cfg(test)]
+mod ownership_tests;
 #[cfg(any(test, feature = "testing"))]
 pub mod test_cluster;
 #[cfg(any(test, feature = "testing"))]

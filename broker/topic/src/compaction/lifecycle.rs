@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use magnetar_broker_log::cursor::{Cursor, CursorError, CursorStore};
+use magnetar_broker_log::cursor::{Cursor, CursorStore};
 use magnetar_broker_log::managed_ledger::{MarkDelete, parse_position};
 use magnetar_common::topic_name::{SYSTEM_TENANT, TopicName};
 use magnetar_ledger::{Client, LedgerOptions};
@@ -23,7 +23,7 @@ use crate::error::TopicError;
 use crate::index::Locator;
 use crate::request::Name;
 use crate::stats::CompactionStats;
-use crate::subscription::{Durability, take_up_cursor};
+use crate::subscription::{Durability, create_cursor, take_up_cursor};
 
 /// The topic property that stores the position of the last expired entry of the compacted ledger.
 const EXPIRED_PROPERTY: &str = "magnetar.compacted-expired";
@@ -161,23 +161,16 @@ impl Topic {
     /// Creates the compaction cursor if it is missing, so that no entry is trimmed before it is compacted.
     async fn ensure_compaction(&mut self) -> Result<(), TopicError> {
         if self.compaction.is_none() {
-            let failed = |error: CursorError| TopicError::Metadata(error.to_string());
-            let ml = self.base.log.stored()?;
-            let cursor = Cursor::new(ml.ledgers().earliest());
-            let env = &self.base.env.managed_ledgers;
-            let config = &self.base.env.config;
-            let name = ml.name();
-            let snapshot = cursor.snapshot();
-            match CursorStore::create(env, config, name, CURSOR, snapshot, Default::default()).await {
-                Ok(store) => {
+            let cursor = Cursor::new(self.base.log.stored()?.ledgers().earliest());
+            match create_cursor(&mut self.base, CURSOR, &cursor, Default::default()).await? {
+                Some(store) => {
                     let durability = Durability::new(store, cursor.mark_delete());
                     self.compaction = Some(Box::new(Compaction::new(cursor, durability)));
                 }
-                Err(CursorError::Exists(_)) => {
+                None => {
                     let (store, cursor, _) = take_up_cursor(&mut self.base, CURSOR).await?;
                     self.recover_compaction(store, cursor);
                 }
-                Err(error) => return Err(failed(error)),
             }
         }
         Ok(())

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use magnetar_broker_log::cursor::{Cursor, CursorError, CursorStore};
+use magnetar_broker_log::cursor::{Cursor, CursorStore};
 use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete, MlReader};
 use magnetar_broker_message::entry::parse;
 use magnetar_proto_base::ids::Position;
@@ -20,7 +20,7 @@ use crate::base::Base;
 use crate::error::TopicError;
 use crate::replication::is_replicator;
 use crate::request::Name;
-use crate::subscription::{Durability, take_up_cursor};
+use crate::subscription::{Durability, create_cursor, take_up_cursor};
 
 /// Name of the deduplication cursor, the same as in Pulsar.
 pub(crate) const CURSOR: &str = "pulsar.dedup";
@@ -214,23 +214,13 @@ impl Publishing {
             (true, Some(running)) => self.deduplication = Some(running),
             (true, None) => {
                 let cursor = Cursor::new(base.log.ledgers().latest());
-                let env = &base.env.managed_ledgers;
-                let config = &base.env.config;
-                let snapshot = cursor.snapshot();
                 let mark = cursor.mark_delete();
-                let failed = |error: CursorError| TopicError::Metadata(error.to_string());
-                let name = base.log.stored()?.name();
-                let store = CursorStore::create(env, config, name, CURSOR, snapshot, Default::default());
-                let store = match store.await {
-                    Err(CursorError::Exists(_)) => {
-                        let (store, cursor, _) = take_up_cursor(base, CURSOR).await?;
-                        self.recover_deduplication(store, cursor, base).await?;
-                        // A table that nothing needed was deleted, but the replicator needs one.
-                        let retry =
-                            || TopicError::NotReady("deduplication has not started yet; retry".into());
-                        return self.deduplication.as_ref().map(drop).ok_or_else(retry);
-                    }
-                    created => created.map_err(failed)?,
+                let Some(store) = create_cursor(base, CURSOR, &cursor, Default::default()).await? else {
+                    let (store, cursor, _) = take_up_cursor(base, CURSOR).await?;
+                    self.recover_deduplication(store, cursor, base).await?;
+                    // A table that nothing needed was deleted, but the replicator needs one.
+                    let retry = || TopicError::NotReady("deduplication has not started yet; retry".into());
+                    return self.deduplication.as_ref().map(drop).ok_or_else(retry);
                 };
                 self.deduplication = Some(Deduplication {
                     sequences: Sequences::default(),

@@ -52,7 +52,7 @@ pub(crate) use seek::BacklogTtl;
 use state::Subscription;
 pub(super) use stats::BacklogStart;
 pub use stats::Depth;
-pub(super) use storing::{take_over_cursors, take_up_cursor};
+pub(super) use storing::{create_cursor, take_over_cursors, take_up_cursor};
 pub(crate) use unattended::Way;
 pub use usage::ConsumerUsage;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use magnetar_broker_log::cursor::{Cursor, CursorHoles, CursorStore, StoredCursor, TakenOver};
+use magnetar_broker_log::cursor::{Cursor, CursorError, CursorHoles, CursorStore, StoredCursor, TakenOver};
 use magnetar_broker_log::managed_ledger::Capture;
 use magnetar_broker_log::managed_ledger::{Conditions, LedgerList, MlConfig, MlEnv};
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
@@ -173,6 +173,28 @@ pub(crate) fn take_over_cursors(
     };
     let taking: Vec<_> = cursors.into_iter().map(take_over).collect();
     stream::iter(taking).buffered(CURSOR_RECOVERY_CONCURRENCY).try_collect().boxed()
+}
+
+/// Stores a new cursor of the topic. Returns `None` if the cursor exists; the caller then uses [`take_up_cursor`].
+/// If another broker has taken the topic over, nothing is stored and the topic is marked as failed.
+pub(crate) async fn create_cursor(
+    base: &mut Base,
+    name: &str,
+    cursor: &Cursor,
+    properties: BTreeMap<String, String>,
+) -> Result<Option<CursorStore>, TopicError> {
+    let env = &base.env.managed_ledgers;
+    let config = &base.env.config;
+    let log = base.log.stored_mut()?;
+    match CursorStore::create_as_owner(env, config, log, name, cursor.snapshot(), properties).await {
+        Ok(store) => Ok(Some(store)),
+        Err(CursorError::Exists(_)) => Ok(None),
+        Err(error @ CursorError::Metadata(_)) => Err(TopicError::Metadata(error.to_string())),
+        Err(error) => {
+            base.fail(&error.to_string());
+            Err(TopicError::NotReady(error.to_string()))
+        }
+    }
 }
 
 /// Takes over a cursor that did not exist when the topic was opened. Either this owner created it and never

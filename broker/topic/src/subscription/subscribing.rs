@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_log::cursor::{Cursor, CursorError, CursorStore};
+use magnetar_broker_log::cursor::Cursor;
 use magnetar_broker_log::managed_ledger::MarkDelete;
 use magnetar_proto_base::ids::{LedgerId, Position};
 
@@ -17,7 +17,7 @@ use super::filter::Wish;
 use super::name::check_subscription_name;
 use super::selecting::KnownFilters;
 use super::state::{Counters, Subscription, dispatcher};
-use super::storing::take_up_cursor;
+use super::storing::{create_cursor, take_up_cursor};
 use super::{Context, Subscriptions};
 use crate::accounts::Purpose;
 use crate::base::Base;
@@ -214,14 +214,10 @@ impl Subscriptions {
         }
         self.check_hard_limit()?;
         let cursor = Cursor::new(mark);
-        let env = &base.env.managed_ledgers;
-        let config = &base.env.config;
-        let ml = base.log.stored()?.name();
-        let created = CursorStore::create(env, config, ml, name, cursor.snapshot(), properties.clone());
-        let (store, cursor, properties) = match created.await {
-            Ok(store) => (store, cursor, properties),
-            Err(CursorError::Exists(_)) => take_up_cursor(base, name).await?,
-            Err(error) => return Err(TopicError::Metadata(error.to_string())),
+        let created = create_cursor(base, name, &cursor, properties.clone()).await?;
+        let (store, cursor, properties) = match created {
+            Some(store) => (store, cursor, properties),
+            None => take_up_cursor(base, name).await?,
         };
         let durability = Durability::new(store, cursor.mark_delete());
         self.insert(name, cursor, Some(durability), properties, kind, base)

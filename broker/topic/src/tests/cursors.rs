@@ -349,6 +349,17 @@ async fn a_fenced_owner_does_not_take_over_a_cursor_of_the_next_owner() {
     assert_eq!(heir.stats().await.unwrap().subscriptions["s"].msg_backlog, 0);
 }
 
+#[tokio::test]
+async fn a_recreated_topic_inherits_no_subscription_from_a_fenced_owner() {
+    let world = World::start().await;
+    let old = world.topic().await;
+    world.topic().await.close(CloseReason::Delete { force: false }).await.unwrap();
+    let refused = old.create_subscription("s", StartPosition::Earliest, Default::default()).await;
+    assert!(matches!(refused, Err(TopicError::NotReady(_))), "{refused:?}");
+    old.closed().await;
+    assert!(world.topic().await.subscriptions().await.unwrap().is_empty());
+}
+
 /// Regression test: the Go client blocks until its acknowledgement gets a response, so it did not even
 /// reconnect.
 #[tokio::test]

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use magnetar_broker_log::cursor::{Cursor, CursorError, CursorStore, MarkDelete};
+use magnetar_broker_log::cursor::{Cursor, CursorStore, MarkDelete};
 use magnetar_broker_message::Format;
 use magnetar_broker_message::entry::parse;
 use magnetar_proto_base::ids::Position;
@@ -20,7 +20,7 @@ use crate::base::Base;
 use crate::error::TopicError;
 use crate::index::Locator;
 use crate::request::Name;
-use crate::subscription::{Durability, take_up_cursor};
+use crate::subscription::{Durability, create_cursor, take_up_cursor};
 
 pub(crate) const CURSOR: &str = "__magnetar_transactions";
 
@@ -168,15 +168,9 @@ impl Base {
     async fn create_transactions_cursor(&mut self) -> Result<(CursorStore, Cursor), TopicError> {
         let ml = self.log.stored()?;
         let cursor = Cursor::new(self.trusted_since()?.max(ml.ledgers().earliest()));
-        let env = &self.env.managed_ledgers;
-        let config = &self.env.config;
-        match CursorStore::create(env, config, ml.name(), CURSOR, cursor.snapshot(), Default::default()).await
-        {
-            Ok(store) => Ok((store, cursor)),
-            Err(CursorError::Exists(_)) => {
-                take_up_cursor(self, CURSOR).await.map(|(store, cursor, _)| (store, cursor))
-            }
-            Err(error) => Err(TopicError::Metadata(error.to_string())),
+        match create_cursor(self, CURSOR, &cursor, Default::default()).await? {
+            Some(store) => Ok((store, cursor)),
+            None => take_up_cursor(self, CURSOR).await.map(|(store, cursor, _)| (store, cursor)),
         }
     }
 
