@@ -31,7 +31,7 @@ const APPEND_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for closing the cursors and the ledger. The next load recovers anything that was not written by
 /// then.
-const STORAGE_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const STORAGE_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum number of cursors that are closed concurrently. Each writes its final state, a few KiB or less.
 const CURSOR_CLOSE_CONCURRENCY: usize = 16;
@@ -105,6 +105,7 @@ impl Topic {
 
     /// Closes the topic. `ending` is `None` if the topic failed or its last handle was dropped.
     pub(super) async fn close(mut self, ending: Option<CloseRequest>) {
+        let closing_since = self.base.env.managed_ledgers.clock.now();
         if self.base.failed.is_none() {
             self.finish_appends().await;
         }
@@ -120,7 +121,7 @@ impl Topic {
         // again.
         match ending {
             Some(CloseRequest::HandedOver(reply)) => {
-                self.close_storage().await;
+                self.close_storage(closing_since).await;
                 let _ = reply.send(Ok(departed));
             }
             Some(CloseRequest::Deleted(mark, reply)) => {
@@ -128,7 +129,7 @@ impl Topic {
                 if let Some(mark) = mark
                     && let Err(error) = self.write_mark(*mark).await
                 {
-                    self.close_storage().await;
+                    self.close_storage(closing_since).await;
                     let _ = reply.send(Err(error));
                     return;
                 }
@@ -138,12 +139,12 @@ impl Topic {
             // earlier would have to wait anyway. Some clients also miss a command that immediately follows
             // the response to SUBSCRIBE.
             Some(CloseRequest::Closed(reply)) => {
-                self.close_storage().await;
+                self.close_storage(closing_since).await;
                 drop(departed);
                 let _ = reply.send(Ok(()));
             }
             None => {
-                self.close_storage().await;
+                self.close_storage(closing_since).await;
                 drop(departed);
             }
         }
@@ -178,7 +179,7 @@ impl Topic {
 
     /// Closes the cursors and the ledger. Failures are only logged: the next load recovers the ledger, and
     /// clients repeat unconfirmed acknowledgements.
-    async fn close_storage(mut self) {
+    async fn close_storage(mut self, closing_since: Duration) {
         let (upkeep, parts) = self.upkeep_parts();
         let read_by_all = parts
             .slowest_durable()
@@ -197,19 +198,21 @@ impl Topic {
         let clock = base.env.environment.clock;
         let name = base.name;
         let has_failed = base.failed.is_some();
-        let cursors = stream::iter(subscriptions.close()).buffer_unordered(CURSOR_CLOSE_CONCURRENCY);
+        let cursors =
+            stream::iter(subscriptions.close(closing_since)).buffer_unordered(CURSOR_CLOSE_CONCURRENCY);
         let cursors = cursors.for_each(|(subscription, closed)| {
             log_close_result(&clock, &name, &subscription, closed);
             std::future::ready(())
         });
-        let deduplication = publishing.close_deduplication(ml.ledgers());
+        let deduplication = publishing.close_deduplication(ml.ledgers(), closing_since);
         let compaction = async {
             match compaction {
-                Some(compaction) => compaction.close().await,
+                Some(compaction) => compaction.close(closing_since).await,
                 None => Ok(()),
             }
         };
-        let transactions = OptionFuture::from(base.transactions.map(|transactions| transactions.close()));
+        let transactions =
+            OptionFuture::from(base.transactions.map(|transactions| transactions.close(closing_since)));
         let ledgers = async { if has_failed { Ok(()) } else { ml.close_read(read_by_all).await } };
         let rest = async {
             let (deduplication, compaction, transactions, ledgers) =

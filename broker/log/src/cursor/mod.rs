@@ -5,6 +5,7 @@
 //! positions and bit sets, and computes a mark-delete position.
 
 mod batches;
+mod bookie_timeout;
 mod codec;
 mod error;
 mod extension;

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::{BoxFuture, pending, ready};
 use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_common::metadata::{Expect, MetadataError, Op, Value, Version, version_of_put};
 use magnetar_common::{layout, topic_name};
@@ -14,6 +16,7 @@ use magnetar_ledger::{Draft, Event, LedgerError, Reader, Writer};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use parking_lot::Mutex;
 
+use super::bookie_timeout::BookieTimeout;
 use super::codec;
 use super::error::{CursorError, DecodeError};
 use super::head::Head;
@@ -241,46 +244,66 @@ impl CursorStore {
     /// the caller may retry.
     #[magnetar_common::boxed]
     pub async fn persist(&mut self, snapshot: Snapshot) -> Result<Written, CursorError> {
+        self.persist_until_closing(snapshot, pending().boxed()).await
+    }
+
+    /// Persists a snapshot like [`Self::persist`]. `closing_since` yields the time at which the topic began to close.
+    /// From then on, a small snapshot waits only briefly for slow bookies before it is written to the metadata store,
+    /// so that the close does not time out and lose it.
+    #[magnetar_common::boxed]
+    pub async fn persist_until_closing(
+        &mut self,
+        snapshot: Snapshot,
+        closing_since: BoxFuture<'static, Duration>,
+    ) -> Result<Written, CursorError> {
         let record = codec::encode(&snapshot);
         let bytes = record.len();
         if record.len() > MAX_RECORD_BYTES {
             return Err(CursorError::TooLarge { name: self.name.clone(), bytes: record.len() });
         }
+        let mut timeout = if bytes <= MAX_INLINE_BYTES {
+            BookieTimeout::after(closing_since, self.env.clock.clone())
+        } else {
+            BookieTimeout::never()
+        };
         if let Some(writer) = self.writer.get_mut().as_mut().filter(|writer| !is_full(writer)) {
             assert_eq!(
                 Some(writer.id()),
                 self.ledger,
                 "a cursor's state must be written to the ledger that recovery reads"
             );
-            match append(writer, record.clone()).await {
-                Ok(()) => {
+            match timeout.limit(append(writer, record.clone())).await {
+                Some(Ok(())) => {
                     WRITE_FAILURES.succeeded();
                     return Ok(Written::Ledger(bytes));
                 }
                 // If a new owner fenced the ledger, it also changed the head, so the next write of the head
                 // detects the fencing.
-                Err(error) => {
-                    WRITE_FAILURES.failed(self.env.clock.now(), &self.key, &error);
-                    *self.writer.get_mut() = None;
-                }
+                Some(Err(error)) => WRITE_FAILURES.failed(self.env.clock.now(), &self.key, &error),
+                None => self.create_not_before = self.env.clock.now() + LEDGER_RETRY_DELAY,
             }
+            *self.writer.get_mut() = None;
         }
         let fits = self.is_small(&snapshot);
         if fits && self.env.clock.now() < self.create_not_before {
             return self.write_head(snapshot).await;
         }
-        match self.switch_to_new_ledger(snapshot.clone(), record, !fits).await {
-            Ok(()) => {
+        if !fits {
+            timeout = BookieTimeout::never();
+        }
+        match self.switch_to_new_ledger(snapshot.clone(), record, !fits, timeout).await {
+            Ok(true) => {
                 CREATE_FAILURES.succeeded();
-                Ok(Written::Ledger(bytes))
+                return Ok(Written::Ledger(bytes));
             }
+            Ok(false) => {}
             Err(CursorError::Ledger(error)) if fits && is_bookie_shortage(&error) => {
                 CREATE_FAILURES.failed(self.env.clock.now(), &self.key, &error);
-                self.create_not_before = self.env.clock.now() + LEDGER_RETRY_DELAY;
-                self.write_head(snapshot).await
             }
-            Err(error) => Err(error),
+            Err(error) => return Err(error),
         }
+        self.create_not_before = self.env.clock.now() + LEDGER_RETRY_DELAY;
+        self.write_head(snapshot).await
     }
 
     /// Prepares a ledger for this cursor. Without `wait_for_bookies` it fails at once if too few bookies are
@@ -296,6 +319,8 @@ impl CursorStore {
     }
 
     async fn write_head(&mut self, snapshot: Snapshot) -> Result<Written, CursorError> {
+        // The write deletes the cursor ledger. A full one still has its writer.
+        *self.writer.get_mut() = None;
         self.put_head(None, snapshot).await?;
         Ok(Written::Head)
     }
@@ -304,13 +329,26 @@ impl CursorStore {
     /// where the next owner reads it fastest. `unused_since_ms` is the time since which the cursor has had no
     /// consumer.
     #[magnetar_common::boxed]
-    pub async fn close(mut self, snapshot: Snapshot, unused_since_ms: u64) -> Result<(), CursorError> {
+    pub async fn close(self, snapshot: Snapshot, unused_since_ms: u64) -> Result<(), CursorError> {
+        let now = self.env.clock.now();
+        self.close_with_topic(snapshot, unused_since_ms, now).await
+    }
+
+    /// Closes the cursor like [`Self::close`]. `closing_since` is the time at which the topic began to close, so that
+    /// all its cursors share one deadline for slow bookies.
+    #[magnetar_common::boxed]
+    pub async fn close_with_topic(
+        mut self,
+        snapshot: Snapshot,
+        unused_since_ms: u64,
+        closing_since: Duration,
+    ) -> Result<(), CursorError> {
         self.unused_since_ms = Some(unused_since_ms);
         if self.fits_head(&snapshot) {
             return self.write_final_head(snapshot).await;
         }
         let version = self.version;
-        self.persist(snapshot.clone()).await?;
+        self.persist_until_closing(snapshot.clone(), ready(closing_since).boxed()).await?;
         if self.version == version {
             // `unused_since_ms` is stored only in the head, which `persist` did not rewrite.
             self.put_head(self.ledger, snapshot).await?;
@@ -499,20 +537,22 @@ impl CursorStore {
     }
 
     /// Rolls over to a new cursor ledger. Writes the record to the new ledger before pointing the head to it,
-    /// so that a valid state exists at all times.
+    /// so that a valid state exists at all times. Returns false if `timeout` expired before the switch.
     async fn switch_to_new_ledger(
         &mut self,
         snapshot: Snapshot,
         record: Bytes,
         wait_for_bookies: bool,
-    ) -> Result<(), CursorError> {
-        let draft = self.draft_ledger(wait_for_bookies).await?;
-        let mut writer = self.create_next_ledger(draft, &snapshot).await?;
-        append(&mut writer, record).await?;
+        mut timeout: BookieTimeout,
+    ) -> Result<bool, CursorError> {
+        let Some(draft) = timeout.limit(self.draft_ledger(wait_for_bookies)).await else { return Ok(false) };
+        let mut writer = self.create_next_ledger(draft?, &snapshot).await?;
+        let Some(appended) = timeout.limit(append(&mut writer, record)).await else { return Ok(false) };
+        appended?;
         crash_points::reached(CrashPoint::CursorLedgerWritten).await;
         self.put_head(Some(writer.id()), snapshot).await?;
         *self.writer.get_mut() = Some(Box::new(writer));
-        Ok(())
+        Ok(true)
     }
 
     /// Creates a ledger in the transaction that records it in the head, so that the next write of the head

@@ -77,9 +77,9 @@ impl Compaction {
 
     /// Persists the cursor for the last time. This also publishes a compaction that was only waiting for the
     /// cursor write.
-    pub(crate) async fn close(mut self) -> Result<(), TopicError> {
+    pub(crate) async fn close(mut self, closing_since: Duration) -> Result<(), TopicError> {
         self.stop();
-        self.durability.close(&self.cursor).await
+        self.durability.close(&self.cursor, closing_since).await
     }
 
     /// Deletes the compacted ledgers and the cursor. After an error some of them may remain, and the call can

@@ -271,10 +271,14 @@ impl Publishing {
     }
 
     /// Takes a final snapshot, so that the next load has nothing to replay. The returned future writes it.
-    pub(crate) fn close_deduplication(self, list: &LedgerList) -> BoxFuture<'static, Result<(), TopicError>> {
+    pub(crate) fn close_deduplication(
+        self,
+        list: &LedgerList,
+        closing_since: Duration,
+    ) -> BoxFuture<'static, Result<(), TopicError>> {
         let Some(mut deduplication) = self.deduplication else { return std::future::ready(Ok(())).boxed() };
         deduplication.take_snapshot(list);
-        async move { deduplication.durability.close(&deduplication.cursor).await }.boxed()
+        async move { deduplication.durability.close(&deduplication.cursor, closing_since).await }.boxed()
     }
 }
 

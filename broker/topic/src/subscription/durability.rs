@@ -20,6 +20,7 @@ use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_log::managed_ledger::{MarkDelete, Unused};
 use magnetar_proto_base::ids::LedgerId;
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
 
 use crate::client::{AckError, Client};
 use crate::error::TopicError;
@@ -101,6 +102,8 @@ struct Write {
     /// The mutex is never locked. It only lets other threads refer to the subscription.
     future: Mutex<MaybeDone<BoxFuture<'static, WriteOutcome>>>,
     waker: Waker,
+    /// The channel that tells the write when the topic began to close.
+    closing: Option<oneshot::Sender<Duration>>,
 }
 
 /// The waker of a write, which tells the topic's task which cursor to poll.
@@ -289,12 +292,20 @@ impl Durability {
         self.due = None;
         self.begin(cursor);
         let snapshot = cursor.snapshot();
+        let (closing, close_signal) = oneshot::channel();
+        let closing_since = async move {
+            match close_signal.await {
+                Ok(since) => since,
+                Err(_) => std::future::pending().await,
+            }
+        };
         let future = async move {
-            let result = store.persist(snapshot).await;
+            let result = store.persist_until_closing(snapshot, closing_since.boxed()).await;
             (store, result)
         };
         let waker = Waker::from(Arc::new(WriteWaker { name: name.clone(), events: events.clone() }));
-        self.write = Some(Box::new(Write { future: Mutex::new(maybe_done(future.boxed())), waker }));
+        let future = Mutex::new(maybe_done(future.boxed()));
+        self.write = Some(Box::new(Write { future, waker, closing: Some(closing) }));
         if self.advance_write() {
             events.send(CursorWriteReady(name.clone()));
         }
@@ -417,11 +428,15 @@ impl Durability {
     }
 
     /// Writes the cursor's final state and closes its store, so that the next owner can load it quickly.
-    pub(crate) async fn close(mut self, cursor: &Cursor) -> Result<(), TopicError> {
+    pub(crate) async fn close(mut self, cursor: &Cursor, closing_since: Duration) -> Result<(), TopicError> {
+        if let Some(closing) = self.write.as_mut().and_then(|write| write.closing.take()) {
+            // The send fails if the write has ended or has no timeout.
+            _ = closing.send(closing_since);
+        }
         self.on_stored(Duration::ZERO).await?;
         self.begin(cursor);
         let Some(store) = self.store.take() else { return Err(TopicError::closed()) };
-        let result = store.close(cursor.snapshot(), self.last_active_ms).await;
+        let result = store.close_with_topic(cursor.snapshot(), self.last_active_ms, closing_since).await;
         result.map_err(|error| TopicError::Persistence(error.to_string()))?;
         self.version = self.version.max(self.writing);
         self.written();

@@ -1,6 +1,7 @@
 //! Takes over, writes, closes and deletes the cursors of subscriptions.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
@@ -138,12 +139,15 @@ impl Subscriptions {
     }
 
     /// Returns one future per durable subscription, which writes the final state of its cursor.
-    pub(crate) fn close(self) -> Vec<BoxFuture<'static, (Name, Result<(), TopicError>)>> {
+    pub(crate) fn close(
+        self,
+        closing_since: Duration,
+    ) -> Vec<BoxFuture<'static, (Name, Result<(), TopicError>)>> {
         let closing = |mut subscription: Box<Subscription>| {
             subscription.note_deliveries();
             let Subscription { name, durability, cursor, .. } = *subscription;
             let durability = durability?;
-            Some(async move { (name, durability.close(&cursor).await) }.boxed())
+            Some(async move { (name, durability.close(&cursor, closing_since).await) }.boxed())
         };
         self.by_name.into_values().filter_map(closing).collect()
     }

@@ -18,6 +18,7 @@ mod producing;
 mod queues;
 mod rates;
 mod shared;
+mod slow_bookies;
 mod streaming;
 mod transactions;
 mod volatile;

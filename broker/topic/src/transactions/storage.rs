@@ -102,9 +102,9 @@ impl Transactions {
     }
 
     /// Writes the cursor's final state. The caller takes a last snapshot first, so that the next load replays nothing.
-    pub(crate) async fn close(self) -> Result<(), TopicError> {
+    pub(crate) async fn close(self, closing_since: Duration) -> Result<(), TopicError> {
         match self.storage {
-            Some(storage) => storage.durability.close(&storage.cursor).await,
+            Some(storage) => storage.durability.close(&storage.cursor, closing_since).await,
             None => Ok(()),
         }
     }
