@@ -21,6 +21,7 @@ class Steady:
         self.running_brokers, self.attempts = running_brokers, itertools.count()
         self.confirmed, self.attempted, self.received = set(), 0, set()
         self.is_sending, self.stopping, self.last_failure = True, threading.Event(), None
+        self.has_sent_all = threading.Event()
         self.thread = threading.Thread(target=self.run, daemon=True)
         self.thread.start()
         on.callback(self.stopping.set)
@@ -41,6 +42,7 @@ class Steady:
                 self.attempted += 1
                 yield self.attempted
             else:
+                self.has_sent_all.set()
                 yield None
 
     def describe(self):
@@ -55,9 +57,10 @@ class Steady:
         """Stops, and checks that every confirmed number has arrived, and none that was never sent."""
         self.flows()
         self.is_sending = False
+        wait_for(self.has_sent_all.is_set, self.describe, 2 * SOON)
         wait_for(lambda: self.confirmed.copy() <= self.received.copy(), self.describe, 2 * SOON)
         self.stopping.set()
-        assert self.received <= set(range(1, self.attempted + 1))
+        assert self.received.copy() <= set(range(1, self.attempted + 1))
 
 
 class Amqp(Steady):
@@ -130,6 +133,14 @@ class Transactions(Steady):
                     producer.abort_transaction(SOON)
             self.received.update(int(record.value()) for record in consumer.consume(100, 0) if not record.error())
 
+    def flows(self):
+        super().flows()
+        self.check_aborts()
+
     def finish(self):
         super().finish()
-        assert all(number % 2 for number in self.received), "an aborted record has arrived"
+        self.check_aborts()
+
+    def check_aborts(self):
+        aborted = sorted(number for number in self.received.copy() if number % 2 == 0)
+        assert not aborted, f"aborted records have arrived: {aborted[:9]}"
