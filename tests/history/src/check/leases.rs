@@ -68,7 +68,12 @@ pub(super) fn repetitions_have_an_excuse(model: &Model<'_>) -> Verdict {
                     let is_excused = earlier.returns_from.is_some_and(|from| from <= *at)
                         || departures.get(&earlier.session).is_some_and(|left| *left <= *at + NOTICE_DELAY)
                         || is_disturbed(model, session.reader, earlier.at, *at);
-                    if is_same_copy && !is_excused {
+                    // A slow consumer may read what the broker had sent before it ended that consumer's session.
+                    let is_read_late = session.opened < earlier.at
+                        && departures.get(&session).is_some_and(|left| *left <= earlier.at + NOTICE_DELAY);
+                    if is_same_copy && !is_excused && is_read_late {
+                        lease = earlier;
+                    } else if is_same_copy && !is_excused {
                         let details = format!(
                             "{session:?} received {message:?} at {at:?}, which {:?} has had since {:?}",
                             earlier.session, earlier.at

@@ -440,6 +440,26 @@ fn a_leased_message_comes_again_only_with_an_excuse() {
 }
 
 #[test]
+fn a_session_that_the_broker_has_ended_may_still_read_what_was_sent_to_it() {
+    let stored = story().with(|story| story.options.has_leases = true).store(0, 0);
+    let slow = stored.session;
+    let held = stored.reconnect().deliver(0, 0);
+    let leave = |story: Story| {
+        let session = story.session;
+        story.then(Event::Left { session })
+    };
+    let read_late = held.clone().with(|story| story.session = slow).deliver(0, 0);
+    assert_eq!(leave(read_late.clone()).violated_so_far(), None);
+    let never_ended = read_late.clone();
+    let ended_much_later = leave(read_late.clone().wait(10));
+    let opened_later = leave(held.reconnect().deliver(0, 0));
+    let delivered_to_a_third = leave(read_late).reconnect().deliver(0, 0);
+    for wrong in [never_ended, ended_much_later, opened_later, delivered_to_a_third] {
+        assert_eq!(wrong.violated_so_far(), Some(Rule::DeliveredOnce));
+    }
+}
+
+#[test]
 fn a_sequential_subscription_waits_for_each_message_and_a_selector_leaves_out_its_producer() {
     let stored = story().store(0, 0).store(1, 1);
     let sequential = stored.clone().with(|story| story.options.is_sequential = true);
