@@ -1,9 +1,11 @@
-//! Stores with a cursor which of its unacknowledged messages were delivered, how often, and until when they are invisible.
+//! Stores with a cursor which of its unacknowledged messages were delivered, how often, until when they are invisible, and
+//! whether they were rejected.
 //!
 //! The record is part of each write of the cursor, so it causes no write for a message. A message that a queue's client
 //! holds is stored as if the client had returned it. Releases up to 6abd530 and Apache Pulsar ignore the record.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use magnetar_broker_log::managed_ledger::LedgerList;
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
@@ -32,6 +34,8 @@ pub(super) struct QueueHistory {
     pub(super) had_consumers: bool,
     /// The ends of the leases that have a deadline. They are in force whenever the queue is attached.
     pub(super) deadlines: Deadlines,
+    /// The rejected messages whose dead letters the last queue had not stored when it ended.
+    pub(super) rejected: BTreeSet<MessageId>,
 }
 
 #[derive(Message)]
@@ -54,7 +58,7 @@ struct Stored {
     had_consumers: bool,
 }
 
-/// Consecutive entries with the same count and deadline. If `batch_size` is not 0, they are consecutive messages of one entry instead.
+/// Consecutive entries in the same state. If `batch_size` is not 0, they are consecutive messages of one entry instead.
 #[derive(Message)]
 struct Run {
     #[prost(uint64, tag = "1")]
@@ -72,10 +76,12 @@ struct Run {
     /// The deadline in seconds since 1970, rounded up, or 0 if there is none.
     #[prost(uint64, tag = "7")]
     deadline: u64,
+    #[prost(bool, tag = "8")]
+    is_rejected: bool,
 }
 
 impl Run {
-    fn new(message: MessageId, count: u32, deadline: u64) -> Run {
+    fn new(message: MessageId, count: u32, deadline: u64, is_rejected: bool) -> Run {
         let Part { index, size } = message.part.unwrap_or(Part { index: 0, size: 0 });
         let Position { ledger_id, entry_id } = message.position;
         Run {
@@ -86,6 +92,7 @@ impl Run {
             batch_size: size,
             batch_index: index,
             deadline,
+            is_rejected,
         }
     }
 
@@ -128,11 +135,13 @@ impl Subscription {
         for (message, count) in attempts.iter().filter(|(message, _)| !self.cursor.is_acked(message.position))
         {
             let deadline = history.deadlines.of(message).map_or(0, |at_ms| at_ms.div_ceil(1_000));
+            let is_rejected = history.rejected.contains(&message) || self.is_leaving_rejected(message);
             let is_full = stored.runs.len() == RUNS_MAX;
             match stored.runs.last_mut() {
                 Some(run)
                     if run.count == count
                         && run.deadline == deadline
+                        && run.is_rejected == is_rejected
                         && run.length < RUN_ENTRIES_MAX
                         && run.message(run.length) == message =>
                 {
@@ -142,7 +151,7 @@ impl Subscription {
                     stored.is_incomplete = true;
                     break;
                 }
-                _ => stored.runs.push(Run::new(message, count, deadline)),
+                _ => stored.runs.push(Run::new(message, count, deadline, is_rejected)),
             }
         }
         self.cursor.set_attachment(stored.encode_to_vec().into());
@@ -152,11 +161,15 @@ impl Subscription {
     pub(super) fn restore_deliveries(&mut self, ledgers: &LedgerList) {
         let Ok(stored) = Stored::decode(self.cursor.attachment().clone()) else { return };
         let mut deadlines = Deadlines::default();
+        let mut rejected = BTreeSet::new();
         for run in stored.runs.iter().take(RUNS_MAX) {
             for number in 0..run.length.min(RUN_ENTRIES_MAX) {
                 self.dispatcher.attempts_mut().set(run.message(number), run.count);
                 if run.deadline > 0 {
                     deadlines.set(run.message(number), run.deadline.saturating_mul(1_000));
+                }
+                if run.is_rejected {
+                    rejected.insert(run.message(number));
                 }
             }
         }
@@ -171,6 +184,7 @@ impl Subscription {
                 holders: stored.holders,
                 had_consumers: stored.had_consumers,
                 deadlines,
+                rejected,
             }));
         }
     }

@@ -228,6 +228,60 @@ async fn a_message_stays_until_its_dead_letter_is_stored() {
     assert_eq!(*letters.stored.lock().unwrap(), [("a".to_owned(), Exit::Expired)]);
 }
 
+/// Returns a queue whose target refuses the dead letters of 151 rejected messages, which is more than are written at a
+/// time. The last of them shares a batch with a message that was requeued.
+async fn queue_with_stuck_rejections(topic: &Handle) -> Protocol {
+    let full = Arc::new(Letters { is_full: Mutex::new(true), ..Letters::default() });
+    let queue = Protocol::attach(topic, QueueOptions { dead_letters: Some(full), ..plain() }).await;
+    let mut producer = Peer::producing(topic).await;
+    producer.send_all(numbers(0..150)).await;
+    producer.send_with("batch", batch_of(2));
+    producer.receipts(1).await;
+    let mut held = Vec::new();
+    while held.len() < 152 {
+        held.extend(queue.pop(200, 60, false).await);
+    }
+    for (message, _) in &held[..151] {
+        queue.settle(NO_HOLDER, *message, Settlement::Reject);
+    }
+    queue.settle(NO_HOLDER, held[151].0, Settlement::Requeue);
+    assert_eq!(queue.status(true).await.leaving, 151);
+    queue
+}
+
+#[tokio::test]
+async fn a_rejected_message_is_not_delivered_again_if_its_queue_ends_before_its_dead_letter_is_stored() {
+    for (detaches, reloads) in [(true, 0), (true, 1), (false, 1), (false, 2)] {
+        let world = World::start().await;
+        let mut topic = world.topic().await;
+        let earlier = queue_with_stuck_rejections(&topic).await;
+        if detaches {
+            topic.connection_closed(earlier.peer.consumer(QUEUE).connection);
+        }
+        for _ in 0..reloads {
+            topic = world.reload(&topic).await;
+        }
+        let letters = Arc::new(Letters::default());
+        let options = QueueOptions { dead_letters: Some(letters.clone()), ..plain() };
+        let queue = Protocol::attach(&topic, options).await;
+        queue.join(1, &[]);
+        assert_eq!(queue.pull_all().await, [("batch".into(), 1)]);
+        until("all have left", || async { queue.status(true).await.leaving == 0 }).await;
+        let texts = (0..150).map(|number| number.to_string()).chain(["batch".to_owned()]);
+        assert_eq!(*letters.stored.lock().unwrap(), Vec::from_iter(texts.map(|text| (text, Exit::Rejected))));
+    }
+}
+
+#[tokio::test]
+async fn an_unfinished_rejection_discards_nothing_if_the_next_queue_has_no_target() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let _earlier = queue_with_stuck_rejections(&topic).await;
+    let queue = Protocol::attach(&world.reload(&topic).await, plain()).await;
+    queue.join(1, &[]);
+    assert_eq!(queue.pull_all().await.len(), 152);
+}
+
 #[tokio::test]
 async fn a_move_keeps_the_leases_of_the_holders_that_resume_and_counts_the_others() {
     let world = World::start().await;

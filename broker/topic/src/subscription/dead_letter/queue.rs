@@ -43,6 +43,7 @@ struct DeadLetterWrite {
     letter: DeadLetter,
     phase: Phase,
     backoff: Backoff,
+    is_rejected: bool,
 }
 
 enum Phase {
@@ -126,8 +127,20 @@ impl DeadLetterQueue {
                 letter,
                 phase: Phase::Storing { recalled: false },
                 backoff: Backoff::new(BACKOFF_INITIAL, BACKOFF_MAX),
+                is_rejected: false,
             },
         );
+    }
+
+    /// Records that a consumer has rejected the message of a dead letter.
+    pub(crate) fn mark_rejected(&mut self, message: MessageId) {
+        if let Some(write) = self.entries.get_mut(&message) {
+            write.is_rejected = true;
+        }
+    }
+
+    pub(crate) fn is_rejected(&self, message: MessageId) -> bool {
+        self.entries.get(&message).is_some_and(|write| write.is_rejected)
     }
 
     /// Removes an entry whose dead letter is durable or has become unnecessary.

@@ -252,6 +252,7 @@ impl Subscription {
             Settlement::Release => self.offer_again(message.position),
             _ => {
                 self.dispatcher.attempts_mut().add_one(message);
+                self.note_change(cx);
                 self.make_leave(message, Exit::Rejected, cx);
             }
         }

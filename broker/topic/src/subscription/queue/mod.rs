@@ -9,6 +9,7 @@ mod contract;
 mod offering;
 mod prefetch;
 mod pulling;
+mod rejections;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -311,6 +312,7 @@ impl Subscriptions {
             charge: base.charge.account().charge(Purpose::Queues, 0),
             options,
         }));
+        subscription.restore_rejections(&base.context(None));
         subscription.restore_deadlines(&base.context(None));
         self.consumers.insert(key, (name.clone(), id));
         Ok(opened)
@@ -355,6 +357,7 @@ impl Subscription {
 
     /// Turns the queue back into a plain subscription, whose cursor keeps what the next queue must know.
     pub(super) fn detach_queue(&mut self, cx: &Context<'_>) {
+        self.save_rejections();
         let Some(queue) = self.queue.take() else { return };
         let is_expected = self.dispatcher.pool().unacked > 0
             || queue.options.has_single_active_consumer

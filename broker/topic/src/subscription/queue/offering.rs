@@ -386,6 +386,7 @@ impl Subscription {
                 return false;
             }
             match self.begin_dead_letter(entry, message, &message.ack_set(), target, &reason, cx) {
+                Verdict::DeadLettered if exit == Exit::Rejected => self.dead_letters.mark_rejected(message),
                 Verdict::DeadLettered => {}
                 Verdict::Waits => return false,
                 Verdict::Deliver => {
