@@ -73,6 +73,15 @@ class Sharing(Case):
         wait_for(lambda: on.backlog("picky-partition-0", "picky") == 0)
         self.assertCountEqual(on.payloads("picky-picky-DLQ"), ["reject", "release"])
 
+    def test_a_dead_letter_is_stored_after_the_last_member_has_gone(self):
+        on = self.on
+        self.prepare("fatal", settings=",share.delivery.count.limit=1")
+        on.admin("topics set-dead-letter-policy fatal -c 1 -s fatal")
+        on.produce("fatal", ["crash"])
+        self.assertEqual(self.consume("fatal", 1), ["0:crash:1"])
+        wait_for(lambda: on.backlog("fatal-partition-0", "fatal") == 0)
+        self.assertEqual(on.payloads("fatal-fatal-DLQ"), ["crash"])
+
     def test_two_members_get_each_record_once(self):
         on = self.on
         self.prepare("wide", 3)

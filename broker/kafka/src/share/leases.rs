@@ -79,6 +79,8 @@ impl Drop for Leases {
     /// Releases the records of a member whose session has ended.
     fn drop(&mut self) {
         self.queue.settle(self.held.values().map(|lease| lease.id).collect(), Settlement::Requeue);
+        let charge = self.charge.account().charge(Purpose::Groups, PARTITION_BYTES);
+        Arc::clone(&self.queue).remove_member(charge);
     }
 }
 
@@ -102,6 +104,7 @@ impl Leases {
         // The first refresh configures the queue, which may be older than the group's settings.
         let group = Arc::default();
         let opened = OpenPartition { checked: u64::MAX, ..opened };
+        queue.add_member();
         Ok(Leases {
             opened,
             queue,

@@ -1,22 +1,30 @@
 //! Attaches a share group to the delivery engine of a partition. All its members on this broker share the attachment.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use magnetar_broker_core::service::KeyedLocks;
+use magnetar_broker_topic::accounts::Charge;
 use magnetar_broker_topic::dispatch::MessageId;
 use magnetar_broker_topic::{
     ConsumerKey, Handle, LengthLimit, NO_HOLDER, QueueCommand, QueueOptions, Settlement, TopicEvent, Traits,
     Why, client_with_callback,
 };
+use magnetar_common::clock::SharedClock;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_kafka::Code;
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
 
 use super::settings::{ShareGroup, Start};
 use crate::context::{Context, OpenPartition};
 use crate::error::KafkaError;
+
+/// Maximum time for which an attachment outlives its last member to store dead letters. The next attachment stores the rest.
+const DEAD_LETTERS_TIMEOUT: Duration = Duration::from_secs(30);
+const DEAD_LETTERS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A partition and the name of a group.
 type Key = (TopicName, String);
@@ -28,6 +36,8 @@ pub(super) struct Queue {
     key: ConsumerKey,
     /// Whether the topic has closed, or the subscription was reset or deleted.
     has_ended: Arc<AtomicBool>,
+    members: AtomicUsize,
+    clock: SharedClock,
 }
 
 #[derive(Default)]
@@ -45,6 +55,33 @@ impl Drop for Queue {
 impl Queue {
     pub(super) fn has_ended(&self) -> bool {
         self.has_ended.load(Ordering::SeqCst) || self.topic.is_closed()
+    }
+
+    pub(super) fn add_member(&self) {
+        self.members.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Removes a member. After the last one, the attachment and `charge` stay until the dead letters are stored.
+    pub(super) fn remove_member(self: Arc<Self>, charge: Charge) {
+        let was_last = self.members.fetch_sub(1, Ordering::SeqCst) == 1;
+        if was_last && let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(async move {
+                self.await_dead_letters().await;
+                drop(charge);
+            });
+        }
+    }
+
+    async fn await_dead_letters(&self) {
+        let deadline = self.clock.now() + DEAD_LETTERS_TIMEOUT;
+        while self.members.load(Ordering::SeqCst) == 0 && self.clock.now() < deadline {
+            let (reply, status) = oneshot::channel();
+            self.send(vec![QueueCommand::Status { waits: false, reply }]);
+            if !status.await.is_ok_and(|status| status.leaving > 0) {
+                return;
+            }
+            self.clock.sleep(DEAD_LETTERS_INTERVAL).await;
+        }
     }
 
     pub(super) fn send(&self, commands: Vec<QueueCommand>) {
@@ -103,6 +140,8 @@ impl Queues {
             group: name.into(),
             key,
             has_ended: Arc::clone(&has_ended),
+            members: AtomicUsize::new(0),
+            clock: Arc::clone(&context.service.clock),
         });
         let on_event = move |event| {
             _ = has_ended.fetch_or(matches!(event, TopicEvent::Detached { .. }), Ordering::SeqCst)
@@ -119,8 +158,8 @@ impl Queues {
 
     /// Corrects the diagnosis of a subscription whose consumers are a share group's members, which the topic does not see.
     pub(crate) fn explain(&self, topic: &TopicName, group: &str, why: &mut Why) {
-        let members =
-            self.attached.lock().get(&(topic.clone(), group.to_owned())).map_or(0, Weak::strong_count);
+        let queue = self.attached.lock().get(&(topic.clone(), group.to_owned())).and_then(Weak::upgrade);
+        let members = queue.map_or(0, |queue| queue.members.load(Ordering::SeqCst));
         if members > 0 {
             why.flowing = true;
             why.because = format!("a Kafka share group ({members} members) fetches from the subscription");
