@@ -283,6 +283,18 @@ async fn an_unfinished_rejection_discards_nothing_if_the_next_queue_has_no_targe
 }
 
 #[tokio::test]
+async fn the_messages_that_wait_for_their_dead_letters_return_when_the_target_is_removed() {
+    let world = World::start().await;
+    for topic in both_kinds(&world).await {
+        let queue = queue_with_stuck_rejections(&topic).await;
+        queue.command(QueueCommand::Configure(Box::new(plain())));
+        until("none waits", || async { queue.status(true).await.leaving == 0 }).await;
+        queue.join(1, &[]);
+        assert_eq!(queue.pull_all().await.len(), 152);
+    }
+}
+
+#[tokio::test]
 async fn a_move_keeps_the_leases_of_the_holders_that_resume_and_counts_the_others() {
     let world = World::start().await;
     let topic = world.topic().await;

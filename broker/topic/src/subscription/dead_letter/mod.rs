@@ -139,7 +139,7 @@ impl Subscription {
             Target::Topic(topic) => cx.topic.env.dead_letters.store(topic, letter.entry),
             Target::Protocol(exit) => {
                 let target = self.queue.as_ref().and_then(|queue| queue.dead_letter_target());
-                let target = target.expect("a queue's dead letters end with the queue");
+                let target = target.expect("a protocol's dead letters end with its queue or its target");
                 target.store(message, letter.entry, exit, self.dispatcher.attempts().of(message))
             }
         };
@@ -192,7 +192,13 @@ impl Subscription {
     /// Handles a change of the dead-letter policy. Entries whose dead-letter write has failed are redelivered
     /// to the consumers, and their counts restart.
     pub(crate) fn recall_dead_letters(&mut self, ledgers: &LedgerList) {
-        let recalled = self.dead_letters.recall();
+        let recalled = self.dead_letters.recall(|target| matches!(target, Target::Topic(_)));
+        self.take_back(recalled, ledgers);
+    }
+
+    /// Does the same when a queue's protocol has withdrawn its own target.
+    pub(crate) fn recall_protocol_dead_letters(&mut self, ledgers: &LedgerList) {
+        let recalled = self.dead_letters.recall(|target| matches!(target, Target::Protocol(_)));
         self.take_back(recalled, ledgers);
     }
 

@@ -189,13 +189,13 @@ impl DeadLetterQueue {
         due
     }
 
-    /// Removes and returns the entries that wait for a retry. Entries whose write is in progress are marked,
-    /// so that they are abandoned if it fails.
-    pub(super) fn recall(&mut self) -> Vec<(MessageId, DeadLetter)> {
+    /// Removes and returns the entries that wait for a retry to an outdated target. Those whose write is in progress are
+    /// marked, so that they are abandoned if it fails.
+    pub(super) fn recall(&mut self, is_outdated: fn(&Target) -> bool) -> Vec<(MessageId, DeadLetter)> {
         let mut recalled = Vec::new();
         for (message, write) in &mut self.entries {
             match &mut write.phase {
-                _ if matches!(write.letter.target, Target::Protocol(_)) => {}
+                _ if !is_outdated(&write.letter.target) => {}
                 Phase::Failed { .. } => recalled.push(*message),
                 Phase::Storing { recalled } => *recalled = true,
             }
@@ -278,7 +278,7 @@ mod tests {
         dead_letters.begin(at(1), letter(1));
         dead_letters.failed(at(1), "no", s(0));
         assert_eq!(dead_letters.abandon(at(0)), None, "an entry that was not recalled must not be abandoned");
-        assert_eq!(dead_letters.recall(), [(at(1), letter(1))]);
+        assert_eq!(dead_letters.recall(|_| true), [(at(1), letter(1))]);
         assert!(dead_letters.holds(at(0)));
         assert_eq!(dead_letters.abandon(at(0)), Some(letter(1)));
         assert!(!dead_letters.holds(at(0)));

@@ -106,6 +106,9 @@ impl Subscription {
             queue.inherited = cx.topic.readable_up_to();
             self.rewind(cx.topic.log.ledgers());
         }
+        if self.queue().options.dead_letters.is_none() {
+            self.recall_protocol_dead_letters(cx.ledgers());
+        }
     }
 
     fn add_holder(&mut self, holder: u64, name: u64, held: Vec<MessageId>, cx: &Context<'_>) {

@@ -172,7 +172,10 @@ impl Subscription {
         if self.queue().stage == Stage::Leaving {
             while let Some((&message, &exit)) = self.queue().leaving.range(MessageId::all_of(position)).next()
             {
-                if !self.leave(entry, message, exit, cx) {
+                if self.target_of(exit, cx).is_none() {
+                    // The target was removed while the message waited for it.
+                    self.cancel_exit(message);
+                } else if !self.leave(entry, message, exit, cx) {
                     return Outcome::Refused;
                 }
                 self.queue_mut().leaving.remove(&message);
@@ -390,10 +393,7 @@ impl Subscription {
                 Verdict::DeadLettered => {}
                 Verdict::Waits => return false,
                 Verdict::Deliver => {
-                    // No dead letter can be built, so the message gets new attempts.
-                    self.dispatcher.attempts_mut().set(message, 0);
-                    self.queue_mut().leaving.remove(&message);
-                    self.dispatcher.replay(message.position, None);
+                    self.cancel_exit(message);
                     return self.queue().stage == Stage::Leaving;
                 }
             }
@@ -405,6 +405,13 @@ impl Subscription {
             self.counters.last_expire_ms = cx.now_ms;
         }
         true
+    }
+
+    /// Puts a message that cannot get its dead letter back into the queue, with new attempts.
+    fn cancel_exit(&mut self, message: MessageId) {
+        self.dispatcher.attempts_mut().set(message, 0);
+        self.queue_mut().leaving.remove(&message);
+        self.dispatcher.replay(message.position, None);
     }
 
     /// Replies to the pulls that have a message, and to the other requests if the queue has nothing left to do.
