@@ -41,8 +41,8 @@ const SECRET_HASH: &str = "$2b$04$abcdefghijklmnopqrstuua67ZKssrYnT..viYuVu0HUH0
 const PASSWORD_FILE: &str = "passwords";
 const ACCESS_KEY_FILE: &str = "access-keys";
 
-/// Real-time timeout for one conformance case.
-const CASE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Real-time timeout for one conformance case. Some need 25 s of CPU time, and share their core with other tests.
+const CASE_TIMEOUT: Duration = Duration::from_secs(180);
 const SECOND: Duration = Duration::from_secs(1);
 
 /// One of the two keys whose tokens the broker accepts.
