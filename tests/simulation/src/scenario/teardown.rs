@@ -16,7 +16,7 @@ use crate::world::{now, sleep};
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The time after which the tasks of closed connections and finished requests have ended.
 const TASK_LINGER_MAX: Duration = Duration::from_secs(30);
-const TASK_COUNTS: usize = 10;
+const TASK_COUNTS_MIN: usize = 10;
 const TASK_COUNT_INTERVAL: Duration = Duration::from_millis(130);
 /// The pool of connections to other brokers has a task once it has been used.
 const PEER_POOL_TASKS: usize = 1;
@@ -74,8 +74,12 @@ async fn expect_no_tasks(context: &Context, tasks_at_start: usize) {
     sleep(TASK_LINGER_MAX).await;
 
     // Periodic work starts short tasks, and the balancer may move a topic, so the lowest of several counts is taken.
+    // A task that has just started gets as much time to end as the older ones had.
     let mut lowest = vec![usize::MAX; context.cluster.broker_tasks().len()];
-    for _ in 0..TASK_COUNTS {
+    let deadline = now() + TASK_LINGER_MAX;
+    let mut counts = 0;
+    while counts < TASK_COUNTS_MIN || (now() < deadline && lowest.iter().any(|excess| *excess > 0)) {
+        counts += 1;
         // Brokers keep their connections to each other open, and use them for periodic requests.
         context.cluster.reset_connections_between_brokers();
         sleep(TASK_COUNT_INTERVAL).await;
@@ -87,6 +91,7 @@ async fn expect_no_tasks(context: &Context, tasks_at_start: usize) {
                 + TASKS_PER_BOOKIE * context.plan.cluster.bookies
                 + TASKS_PER_TOPIC * topics.len()
                 + topics.iter().filter(|topic| topic.contains(TRANSACTIONS_TOPIC)).count();
+            tracing::debug!(broker, tasks, expected, ?topics, "counted the tasks of a broker");
             lowest[broker] = lowest[broker].min(tasks.saturating_sub(expected));
         }
     }
