@@ -261,7 +261,9 @@ impl Base {
             .filter(|(_, indexes)| released_end.is_none_or(|end| indexes.end > end));
         index.snapshot_at = newest_snapshot(last).await?;
         if let Some(at) = index.snapshot_at {
-            let from = if at >= first { at } else { saved_at };
+            // Consumed ledgers are also deleted behind a held message. Only the saved state has their batches.
+            let is_replayable = at >= first && saved::has_ledgers_for(ml, at..saved_at);
+            let from = if is_replayable { at } else { saved_at };
             index.since_snapshot = replay(behind(ml, from), from, &mut producers).await?;
         }
         // A producer numbers its batches for each topic, so those of the original say nothing about a copy.

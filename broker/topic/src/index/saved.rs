@@ -1,6 +1,8 @@
 //! Saves the most recent idempotent producers in the topic's metadata record, so that their state survives
 //! the deletion of the ledger with their last snapshot, and never has to be read from an object store.
 
+use std::ops::Range;
+
 use base64::prelude::{BASE64_STANDARD, Engine};
 use magnetar_broker_log::managed_ledger::ManagedLedger;
 use magnetar_broker_log::offload::OffloadPolicy;
@@ -28,6 +30,17 @@ pub(super) fn released_end(ml: &ManagedLedger) -> Option<u64> {
         .rev()
         .find(|(_, info)| info.is_released())
         .and_then(|(_, info)| Some(info.indexes?.end))
+}
+
+/// Returns whether the log still has a ledger for each of these indexes.
+pub(super) fn has_ledgers_for(ml: &ManagedLedger, wanted: Range<u64>) -> bool {
+    let mut next = wanted.start;
+    for indexes in ml.ledgers().iter().filter_map(|(_, info)| info.indexes) {
+        if (indexes.first..indexes.end).contains(&next) {
+            next = indexes.end;
+        }
+    }
+    next >= wanted.end
 }
 
 impl Base {
@@ -87,9 +100,13 @@ impl Base {
                 "the topic's newest batches are not confirmed as durable yet".into(),
             ));
         }
-        if offloadable.is_none() && index.snapshot_at.is_some_and(|at| (kept_from..index.end).contains(&at)) {
+        let saved_at = read(ml).map(|(at, _)| at);
+        let is_replayable = index.snapshot_at.is_some_and(|at| {
+            (kept_from..index.end).contains(&at) && has_ledgers_for(ml, at..saved_at.unwrap_or(at))
+        });
+        if offloadable.is_none() && is_replayable {
             ml.set_property_in_background(PROPERTY, None);
-        } else if read(ml).is_none_or(|(at, _)| at < kept_from) {
+        } else if saved_at.is_none_or(|at| at < kept_from) {
             let encoded = producers.most_recent(index.end, now_ms).encode_to_vec();
             // An empty state spares the recovery a look at the offloaded ledgers.
             let is_needed = !encoded.is_empty() || offloadable.is_some();

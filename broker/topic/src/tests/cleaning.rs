@@ -283,6 +283,53 @@ async fn producers_are_deduplicated_after_all_their_entries_have_expired() {
 }
 
 #[tokio::test]
+async fn producers_are_deduplicated_after_their_ledgers_are_deleted_behind_a_held_message() {
+    let idempotent = |sequence: i32| {
+        let mut batch = BytesMut::from(batch::build(&records(&["a=1"]), 0));
+        // The producer id and the epoch become 0.
+        batch[43..53].fill(0);
+        batch[53..57].copy_from_slice(&sequence.to_be_bytes());
+        batch.freeze()
+    };
+    // Message 10 has the snapshot of the producers. Message 0 holds a ledger before it.
+    for (held, acknowledged_later) in [(vec![10], None), (vec![0], None), (vec![0, 10], Some(0))] {
+        let mut world = World::start().await;
+        magnetar_common::format_version::finalize(&world.env.managed_ledgers.metadata).await.unwrap();
+        world.env.config.max_entries_per_ledger = 2;
+        let topic = world.topic().await;
+        let mut consumer = Peer::consuming(&topic, SubscriptionType::Exclusive).await;
+        let mut producer = kafka_producer(&topic).await;
+        for index in 0..30 {
+            if (10..20).contains(&index) {
+                produce_batch(&mut producer, idempotent(index - 10)).await;
+            } else {
+                produce(&mut producer, &["b=1"]).await;
+            }
+        }
+        let messages = consumer.messages(30).await;
+        for (index, message) in messages.iter().enumerate() {
+            if !held.contains(&index) {
+                consumer.ack(0, &[message.position]).await;
+            }
+        }
+        let entries = async || topic.internal_stats().await.unwrap().number_of_entries;
+        pass(&world, &topic, MINUTE).await;
+        until("the consumed ledgers are deleted", async || entries().await < 10).await;
+        if let Some(index) = acknowledged_later {
+            let before = entries().await;
+            consumer.ack(0, &[messages[index].position]).await;
+            pass(&world, &topic, MINUTE).await;
+            until("the first ledger is deleted", async || entries().await < before).await;
+        }
+
+        let topic = world.reload(&topic).await;
+        let mut producer = kafka_producer(&topic).await;
+        assert_eq!(produce_batch(&mut producer, idempotent(9)).await, 19, "{held:?}");
+        assert_eq!(produce_batch(&mut producer, idempotent(10)).await, 30, "{held:?}");
+    }
+}
+
+#[tokio::test]
 async fn deleted_records_stay_stored_until_their_idempotent_producers_are_saved() {
     let world = world_with(retained(None, None)).await;
     let mut idempotent = BytesMut::from(batch::build(&records(&["a=1"]), 0));
