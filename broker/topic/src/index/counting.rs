@@ -6,20 +6,15 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use magnetar_broker_log::managed_ledger::{Indexes, ManagedLedger, MlError, RESTORED_END_PROPERTY};
-use magnetar_broker_message::Format;
-use magnetar_broker_message::entry::parse;
 use magnetar_proto_base::ids::LedgerId;
-use magnetar_proto_kafka::batch::Header;
-use magnetar_proto_pulsar::stamp::Stamp;
-use prost::Message;
 use tokio::sync::watch;
 
 use super::idempotence::Producers;
-use super::ledger_view::{LedgerView, READ_BYTES, READ_ENTRIES};
+use super::ledger_view::LedgerView;
+use super::replay::{Replay, Span};
 use super::{Bounds, Index, Locator, saved};
 use crate::actor::Topic;
 use crate::base::Base;
-use crate::delivery::after;
 use crate::error::TopicError;
 use crate::handle::Handle;
 use crate::rates::Counter;
@@ -253,19 +248,21 @@ impl Base {
             ml.ledgers().iter().find_map(|(_, info)| info.indexes).map_or(index.end, |indexes| indexes.first);
         // Ignore an outdated saved state. A broker version that does not maintain it may have deleted batches
         // that followed it.
-        let (saved_at, mut producers) = saved::read(ml).filter(|(at, _)| *at >= first).unwrap_or_default();
+        let (saved_at, saved) = saved::read(ml).filter(|(at, _)| *at >= first).unwrap_or_default();
         // The saved state takes the place of the ledgers that only an object store has.
         let released_end = saved::released_end(ml).filter(|end| saved_at >= *end);
         let first = released_end.unwrap_or(first);
         let last = LedgerView::at(ml, u64::MAX)
             .filter(|(_, indexes)| released_end.is_none_or(|end| indexes.end > end));
         index.snapshot_at = newest_snapshot(last).await?;
-        if let Some(at) = index.snapshot_at {
-            // Consumed ledgers are also deleted behind a held message. Only the saved state has their batches.
-            let is_replayable = at >= first && saved::has_ledgers_for(ml, at..saved_at);
-            let from = if is_replayable { at } else { saved_at };
-            index.since_snapshot = replay(behind(ml, from), from, &mut producers).await?;
-        }
+        let from = index.snapshot_at.map_or(index.end, |at| at.max(first));
+        // The log may lack consumed ledgers, and the saved state has only the latest producers, so both are needed.
+        let mut replay = Replay::default();
+        replay.read(Span::of(ml, from..saved_at)).await?;
+        replay.producers.update_from(saved);
+        replay.read(Span::of(ml, from.max(saved_at)..index.end)).await?;
+        index.since_snapshot = (replay.entries, replay.bytes);
+        let mut producers = replay.producers;
         // A producer numbers its batches for each topic, so those of the original say nothing about a copy.
         let copied =
             ml.property(RESTORED_END_PROPERTY).and_then(|text| text.strip_suffix(" copy")?.parse().ok());
@@ -281,49 +278,4 @@ async fn newest_snapshot(last: Option<(LedgerView, Indexes)>) -> Result<Option<u
     let Some((last, indexes)) = last else { return Ok(None) };
     let stamp = last.stamp(last.last()).await?.filter(|_| indexes.is_stamped);
     Ok(stamp.and_then(|(first, stamp)| first.checked_sub(stamp.since_snapshot?)))
-}
-
-/// Returns the ledgers that contain index `from` or later indexes.
-fn behind(ml: &ManagedLedger, from: u64) -> Vec<(LedgerView, Indexes)> {
-    let indexed = ml.ledgers().iter().filter_map(|(id, info)| Some((id, info.indexes?)));
-    let reaching = indexed.filter(|(_, indexes)| indexes.end > from);
-    reaching.filter_map(|(id, indexes)| Some((LedgerView::of(ml, id)?, indexes))).collect()
-}
-
-/// Replays the log into `producers` from index `from`, or from the oldest retained entry. Returns the number
-/// of entries and bytes read.
-async fn replay(
-    ledgers: Vec<(LedgerView, Indexes)>,
-    from: u64,
-    producers: &mut Producers,
-) -> Result<(usize, usize), TopicError> {
-    let mut entries = 0;
-    let mut bytes = 0;
-    for (view, indexes) in ledgers {
-        let mut at = if indexes.first < from {
-            view.find(from, indexes, None).await?.position
-        } else {
-            view.position(0)
-        };
-        while at <= view.last() {
-            for (position, stored) in view.read_stored(at, READ_ENTRIES, READ_BYTES).await? {
-                at = after(position);
-                entries += 1;
-                bytes += stored.len();
-                if let Some(stamp) = Stamp::of(&stored).filter(|stamp| stamp.since_snapshot == Some(0)) {
-                    let damaged = |error| {
-                        TopicError::Persistence(format!(
-                            "could not decode the snapshot of idempotent producers at {position}: {error}"
-                        ))
-                    };
-                    *producers = Producers::decode(stamp.snapshot).map_err(damaged)?;
-                }
-                let entry = parse(position, stored);
-                if let (Format::Kafka, Ok(header)) = (entry.format, Header::read(&entry.bytes)) {
-                    producers.note(&header, entry.index, entry.stored_ms);
-                }
-            }
-        }
-    }
-    Ok((entries, bytes))
 }

@@ -50,6 +50,9 @@ struct Producer {
     /// The most recent batches of the current epoch, oldest first.
     #[prost(message, repeated, tag = "3")]
     batches: Vec<Batch>,
+    /// Whether later batches may have been deleted, so that the next sequence number is unknown.
+    #[prost(bool, tag = "4")]
+    may_be_outdated: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -78,7 +81,7 @@ impl Producers {
         let expected =
             batches.last().map_or(0, |last| last.sequence.wrapping_add_unsigned(last.count) & i32::MAX);
         match repeated {
-            None if sequence.first != expected => {
+            None if sequence.first != expected && !known.may_be_outdated => {
                 Err(SequenceError::OutOfOrder { expected, found: sequence.first })
             }
             repeated => Ok(repeated.map(|batch| batch.index)),
@@ -118,6 +121,22 @@ impl Producers {
         known.batches.push(Batch { sequence: sequence.first, count: header.count, index });
         known.epoch = sequence.epoch.into();
         known.last_ms = now_ms;
+        known.may_be_outdated = false;
+    }
+
+    /// Records that a replay has skipped deleted entries, which any of the producers may have written.
+    pub(super) fn note_gap(&mut self) {
+        for producer in self.by_id.values_mut() {
+            producer.may_be_outdated = true;
+        }
+    }
+
+    /// Takes the state of each producer that `newer` knows, and keeps the others.
+    pub(super) fn update_from(&mut self, newer: Producers) {
+        self.by_id.extend(newer.by_id);
+        if self.by_id.len() > PRODUCERS_MAX {
+            self.evict_oldest(Some(0));
+        }
     }
 
     /// Evicts the least recently active eighth of the producers, so that evictions are rare. Those that may have an open
@@ -202,6 +221,20 @@ mod tests {
         for (header, expected) in cases {
             assert_eq!(producers.check(&header), expected, "{:?}", header.sequence);
         }
+    }
+
+    #[test]
+    fn after_a_gap_a_producer_may_skip_sequence_numbers_once() {
+        let mut producers = Producers::default();
+        producers.note(&batch(1, 3, 0), 10, 0);
+        producers.note_gap();
+        let mut producers = Producers::decode(producers.snapshot(0)).unwrap();
+        assert_eq!(producers.check(&batch(1, 3, 0)), Ok(Some(10)));
+        assert_eq!(producers.check(&batch(1, 2, 8)), Err(SequenceError::StaleEpoch));
+        assert_eq!(producers.check(&batch(1, 3, 8)), Ok(None));
+        producers.note(&batch(1, 3, 8), 30, 0);
+        let out_of_order = SequenceError::OutOfOrder { expected: 10, found: 12 };
+        assert_eq!(producers.check(&batch(1, 3, 12)), Err(out_of_order));
     }
 
     #[test]

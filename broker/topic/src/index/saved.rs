@@ -17,7 +17,7 @@ use crate::error::TopicError;
 /// the message with that index.
 const PROPERTY: &str = "magnetar.producers";
 
-/// Returns the index from which the log must be replayed, and the saved producers to replay it onto.
+/// Returns the index at which the producers were saved, and their state before it.
 pub(super) fn read(ml: &ManagedLedger) -> Option<(u64, Producers)> {
     let (index, encoded) = ml.property(PROPERTY)?.split_once(' ')?;
     Some((index.parse().ok()?, Producers::decode(&BASE64_STANDARD.decode(encoded).ok()?[..]).ok()?))
@@ -33,7 +33,7 @@ pub(super) fn released_end(ml: &ManagedLedger) -> Option<u64> {
 }
 
 /// Returns whether the log still has a ledger for each of these indexes.
-pub(super) fn has_ledgers_for(ml: &ManagedLedger, wanted: Range<u64>) -> bool {
+fn has_ledgers_for(ml: &ManagedLedger, wanted: Range<u64>) -> bool {
     let mut next = wanted.start;
     for indexes in ml.ledgers().iter().filter_map(|(_, info)| info.indexes) {
         if (indexes.first..indexes.end).contains(&next) {

@@ -282,15 +282,17 @@ async fn producers_are_deduplicated_after_all_their_entries_have_expired() {
     assert_eq!(bounds(&after_crash).await, (2, 2));
 }
 
+/// Returns a batch of one record from an idempotent producer in epoch 0.
+fn idempotent(producer_id: i64, sequence: i32) -> Bytes {
+    let mut batch = BytesMut::from(batch::build(&records(&["a=1"]), 0));
+    batch[43..51].copy_from_slice(&producer_id.to_be_bytes());
+    batch[51..53].fill(0);
+    batch[53..57].copy_from_slice(&sequence.to_be_bytes());
+    batch.freeze()
+}
+
 #[tokio::test]
 async fn producers_are_deduplicated_after_their_ledgers_are_deleted_behind_a_held_message() {
-    let idempotent = |sequence: i32| {
-        let mut batch = BytesMut::from(batch::build(&records(&["a=1"]), 0));
-        // The producer id and the epoch become 0.
-        batch[43..53].fill(0);
-        batch[53..57].copy_from_slice(&sequence.to_be_bytes());
-        batch.freeze()
-    };
     // Message 10 has the snapshot of the producers. Message 0 holds a ledger before it.
     for (held, acknowledged_later) in [(vec![10], None), (vec![0], None), (vec![0, 10], Some(0))] {
         let mut world = World::start().await;
@@ -301,7 +303,7 @@ async fn producers_are_deduplicated_after_their_ledgers_are_deleted_behind_a_hel
         let mut producer = kafka_producer(&topic).await;
         for index in 0..30 {
             if (10..20).contains(&index) {
-                produce_batch(&mut producer, idempotent(index - 10)).await;
+                produce_batch(&mut producer, idempotent(0, index - 10)).await;
             } else {
                 produce(&mut producer, &["b=1"]).await;
             }
@@ -324,8 +326,50 @@ async fn producers_are_deduplicated_after_their_ledgers_are_deleted_behind_a_hel
 
         let topic = world.reload(&topic).await;
         let mut producer = kafka_producer(&topic).await;
-        assert_eq!(produce_batch(&mut producer, idempotent(9)).await, 19, "{held:?}");
-        assert_eq!(produce_batch(&mut producer, idempotent(10)).await, 30, "{held:?}");
+        assert_eq!(produce_batch(&mut producer, idempotent(0, 9)).await, 19, "{held:?}");
+        assert_eq!(produce_batch(&mut producer, idempotent(0, 10)).await, 30, "{held:?}");
+    }
+}
+
+#[tokio::test]
+async fn stored_batches_of_many_producers_are_deduplicated_whichever_ledgers_are_deleted() {
+    /// Each ledger has more producers than the topic's metadata record can save.
+    const PER_LEDGER: usize = 140;
+    // Producer 0 writes the first batch of each ledger. Every other batch has a producer of its own.
+    let batch_at = |index: usize| match index % PER_LEDGER {
+        0 => idempotent(0, (index / PER_LEDGER) as i32),
+        _ => idempotent(index as i64, 0),
+    };
+    for held in [vec![0], vec![1], vec![2], vec![0, 1], vec![0, 2], vec![1, 2]] {
+        let mut world = World::start().await;
+        magnetar_common::format_version::finalize(&world.env.managed_ledgers.metadata).await.unwrap();
+        world.env.config.max_entries_per_ledger = PER_LEDGER as u64;
+        let topic = world.topic().await;
+        let mut consumer = Peer::consuming(&topic, SubscriptionType::Exclusive).await;
+        let mut producer = kafka_producer(&topic).await;
+        for index in 0..3 * PER_LEDGER {
+            produce_batch(&mut producer, batch_at(index)).await;
+        }
+        produce(&mut producer, &["b=1"]).await;
+        let mut kept = Vec::new();
+        for (index, message) in consumer.messages(3 * PER_LEDGER).await.iter().enumerate() {
+            if held.contains(&(index / PER_LEDGER)) {
+                kept.push(index);
+            } else {
+                consumer.ack(0, &[message.position]).await;
+            }
+        }
+        pass(&world, &topic, MINUTE).await;
+        let entries = async || topic.internal_stats().await.unwrap().number_of_entries as usize;
+        until("the consumed ledgers are deleted", async || entries().await == kept.len() + 1).await;
+
+        let topic = world.reload(&topic).await;
+        let mut producer = kafka_producer(&topic).await;
+        for index in kept {
+            assert_eq!(produce_batch(&mut producer, batch_at(index)).await, index as u64, "{held:?}");
+        }
+        let next = produce_batch(&mut producer, batch_at(3 * PER_LEDGER)).await;
+        assert_eq!(next, 3 * PER_LEDGER as u64 + 1, "{held:?}");
     }
 }
 
