@@ -258,6 +258,9 @@ impl Base {
         let from = index.snapshot_at.map_or(index.end, |at| at.max(first));
         // The log may lack consumed ledgers, and the saved state has only the latest producers, so both are needed.
         let mut replay = Replay::default();
+        if index.snapshot_at.is_some_and(|at| at < first) {
+            replay.note_gap();
+        }
         replay.read(Span::of(ml, from..saved_at)).await?;
         replay.producers.update_from(saved);
         replay.read(Span::of(ml, from.max(saved_at)..index.end)).await?;

@@ -63,6 +63,14 @@ struct Batch {
     count: u32,
     #[prost(uint64, tag = "3")]
     index: u64,
+    /// Whether the producer's batches just before this one were deleted and are forgotten.
+    #[prost(bool, tag = "4")]
+    follows_gap: bool,
+}
+
+/// Returns the sequence number that follows a producer's batches.
+fn next_sequence(batches: &[Batch]) -> i32 {
+    batches.last().map_or(0, |last| last.sequence.wrapping_add_unsigned(last.count) & i32::MAX)
 }
 
 impl Producers {
@@ -78,10 +86,12 @@ impl Producers {
         };
         let repeated =
             batches.iter().find(|batch| (batch.sequence, batch.count) == (sequence.first, header.count));
-        let expected =
-            batches.last().map_or(0, |last| last.sequence.wrapping_add_unsigned(last.count) & i32::MAX);
+        let expected = next_sequence(batches);
+        // A client fails for good if its retry is refused, so a batch that may be forgotten is stored again.
+        let may_be_forgotten = known.may_be_outdated
+            || batches.iter().any(|batch| batch.follows_gap && sequence.first < batch.sequence);
         match repeated {
-            None if sequence.first != expected && !known.may_be_outdated => {
+            None if sequence.first != expected && !may_be_forgotten => {
                 Err(SequenceError::OutOfOrder { expected, found: sequence.first })
             }
             repeated => Ok(repeated.map(|batch| batch.index)),
@@ -118,7 +128,16 @@ impl Producers {
         let known = self.by_id.entry(sequence.producer_id).or_default();
         let kept = if known.epoch == i32::from(sequence.epoch) { BATCHES_KEPT - 1 } else { 0 };
         known.batches.drain(..known.batches.len().saturating_sub(kept));
-        known.batches.push(Batch { sequence: sequence.first, count: header.count, index });
+        if sequence.first != next_sequence(&known.batches) {
+            // A producer that has gone back to a forgotten batch sends the later ones again too.
+            known.batches.retain(|batch| batch.sequence < sequence.first);
+        }
+        known.batches.push(Batch {
+            sequence: sequence.first,
+            count: header.count,
+            index,
+            follows_gap: false,
+        });
         known.epoch = sequence.epoch.into();
         known.last_ms = now_ms;
         known.may_be_outdated = false;
@@ -128,6 +147,15 @@ impl Producers {
     pub(super) fn note_gap(&mut self) {
         for producer in self.by_id.values_mut() {
             producer.may_be_outdated = true;
+        }
+    }
+
+    /// Records a batch like [`Self::note`], in a replay that has skipped deleted entries.
+    pub(super) fn note_after_gap(&mut self, header: &Header, index: u64, now_ms: u64) {
+        self.note(header, index, now_ms);
+        let known = header.sequence.and_then(|sequence| self.by_id.get_mut(&sequence.producer_id));
+        if let Some((last, earlier)) = known.and_then(|known| known.batches.split_last_mut()) {
+            last.follows_gap = last.sequence != next_sequence(earlier);
         }
     }
 
@@ -235,6 +263,18 @@ mod tests {
         producers.note(&batch(1, 3, 8), 30, 0);
         let out_of_order = SequenceError::OutOfOrder { expected: 10, found: 12 };
         assert_eq!(producers.check(&batch(1, 3, 12)), Err(out_of_order));
+    }
+
+    #[test]
+    fn a_producer_may_go_back_to_a_forgotten_batch_but_not_skip_ahead() {
+        let mut producers = Producers::default();
+        producers.note_after_gap(&batch(1, 0, 4), 10, 0);
+        assert!(producers.check(&batch(1, 0, 8)).is_err());
+        for first in [2, 4, 6] {
+            assert_eq!(producers.check(&batch(1, 0, first)), Ok(None));
+            producers.note(&batch(1, 0, first), 20 + first as u64, 0);
+        }
+        assert!(producers.check(&batch(1, 0, 0)).is_err());
     }
 
     #[test]

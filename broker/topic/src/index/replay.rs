@@ -41,20 +41,27 @@ pub(super) struct Replay {
     pub(super) producers: Producers,
     pub(super) entries: usize,
     pub(super) bytes: usize,
+    has_gap: bool,
 }
 
 impl Replay {
+    /// Records that entries before the next one cannot be replayed.
+    pub(super) fn note_gap(&mut self) {
+        self.has_gap = true;
+        self.producers.note_gap();
+    }
+
     pub(super) async fn read(&mut self, span: Span) -> Result<(), TopicError> {
         let mut next = span.range.start;
         for (view, indexes) in span.ledgers {
             if next < indexes.first {
-                self.producers.note_gap();
+                self.note_gap();
             }
             self.read_ledger(view, indexes, &span.range).await?;
             next = indexes.end;
         }
         if next < span.range.end {
-            self.producers.note_gap();
+            self.note_gap();
         }
         Ok(())
     }
@@ -88,7 +95,11 @@ impl Replay {
                     self.producers = Producers::decode(stamp.snapshot).map_err(damaged)?;
                 }
                 if let (Format::Kafka, Ok(header)) = (entry.format, Header::read(&entry.bytes)) {
-                    self.producers.note(&header, entry.index, entry.stored_ms);
+                    if self.has_gap {
+                        self.producers.note_after_gap(&header, entry.index, entry.stored_ms);
+                    } else {
+                        self.producers.note(&header, entry.index, entry.stored_ms);
+                    }
                 }
             }
         }

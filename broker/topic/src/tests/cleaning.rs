@@ -370,6 +370,14 @@ async fn stored_batches_of_many_producers_are_deduplicated_whichever_ledgers_are
         }
         let next = produce_batch(&mut producer, batch_at(3 * PER_LEDGER)).await;
         assert_eq!(next, 3 * PER_LEDGER as u64 + 1, "{held:?}");
+
+        // The retry of a deleted batch may be stored twice, but its producer must be able to go on.
+        let topic = world.reload(&topic).await;
+        let mut producer = kafka_producer(&topic).await;
+        for sequence in 0..4 {
+            produce_batch(&mut producer, idempotent(0, sequence)).await;
+        }
+        assert!(produce_batch(&mut producer, idempotent(0, 4)).await > next, "{held:?}");
     }
 }
 
