@@ -7,9 +7,13 @@ EXTRA_JOBS_MAX further jobs start while the processors are idle. A failed test i
 
 import argparse
 import collections
+import contextlib
 import json
+import math
 import os
+import pathlib
 import re
+import signal
 import subprocess
 import sys
 import tempfile
@@ -64,6 +68,23 @@ LONGEST = "unit tests/simulation/tests/seeds.rs"
 
 # A job that takes longer is reported while it runs, so that the output names a test that hangs.
 OVERDUE_SECONDS = 300
+# A job that takes longer is killed and fails. In a full run, the upgrade tests first build the earlier releases.
+TIMEOUT_SECONDS = 7200 if os.environ.get("MAGNETAR_TEST_FULL") else 1800
+
+
+def kill_with_descendants(pid):
+    """Jobs stay in this script's process group, so that Ctrl-C reaches them. Their servers must therefore be looked up."""
+    children = collections.defaultdict(list)
+    for process in pathlib.Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            parent = (process / "stat").read_bytes().rpartition(b")")[2].split()[1]
+            children[int(parent)].append(int(process.name))
+    remaining = [pid]
+    while remaining:
+        pid = remaining.pop()
+        remaining += children[pid]
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
 
 
 class Job:
@@ -73,6 +94,8 @@ class Job:
         self.folder = folder
         self.is_cluster = name.startswith(CLUSTERS)
         self.is_overdue = False
+        # The simulation's seeds can take hours, and its search has a timeout for each seed.
+        self.timeout_seconds = math.inf if name == LONGEST else TIMEOUT_SECONDS
 
     def start(self):
         self.output = tempfile.TemporaryFile("a+", encoding="utf-8", errors="replace")  # noqa: SIM115 (report closes it)
@@ -94,6 +117,11 @@ class Job:
             self.process.returncode = os.WEXITSTATUS(status) if os.WIFEXITED(status) else -os.WTERMSIG(status)
             self.cpu_seconds = usage.ru_utime + usage.ru_stime
         return pid != 0
+
+    def kill(self):
+        kill_with_descendants(self.process.pid)
+        print(f"\nThe job was killed because it exceeded its timeout of {self.timeout_seconds} s.", file=self.output, flush=True)
+        self.timeout_seconds = math.inf
 
     def report(self, log):
         """Writes the job's output to the log and prints its result. Returns whether the job passed."""
@@ -204,6 +232,8 @@ def run(waiting, log):
             if job.has_ended():
                 running.remove(job)
                 have_passed &= job.report(log)
+            elif job.seconds > job.timeout_seconds:
+                job.kill()
             elif job.seconds > OVERDUE_SECONDS and not job.is_overdue:
                 job.is_overdue = True
                 print(f"still running after {OVERDUE_SECONDS} s: {job.name}", flush=True)

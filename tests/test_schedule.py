@@ -2,9 +2,12 @@
 
 import contextlib
 import io
+import os
 import re
+import select
 import tempfile
 import unittest
+from unittest import mock
 
 import schedule
 
@@ -31,6 +34,17 @@ class Schedule(unittest.TestCase):
 
     def test_a_job_that_exits_before_its_result_fails(self):
         self.assertFalse(self.run_scripts({"suite::exits": "exit 0"}))
+
+    def test_a_job_that_hangs_fails_and_its_servers_are_killed(self):
+        os.mkfifo(f"{self.folder}/pipe")
+        job = schedule.Job("suite::hangs", ["sh", "-c", f"{PASSES}; (sleep 120 >pipe & wait) & wait"], self.folder)
+        job.timeout_seconds = 0
+        job.start()
+        # The pipe opens when the job's grandchild runs, and becomes readable when that has ended.
+        with open(f"{self.folder}/pipe") as pipe, mock.patch.object(job, "start"):
+            self.assertFalse(schedule.run([job], self.log))
+            self.assertEqual(select.select([pipe], [], [], 60)[0], [pipe])
+        self.assertIn("exceeded its timeout", self.log.getvalue())
 
     def test_a_test_that_runs_itself_again_is_counted_once(self):
         self.assertTrue(self.run_scripts({"suite::nested": f"{PASSES}; {PASSES}"}))
