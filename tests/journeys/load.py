@@ -10,9 +10,10 @@ from stage import wait_for
 class Load:
     """Sends to each topic in turn, one message at a time, and consumes all of them."""
 
-    def __init__(self, on, topics, padding=0):
+    def __init__(self, on, topics, padding=0, consumer_client=None):
         self.producers = [on.client.create_producer(topic, send_timeout_millis=0) for topic in topics]
-        self.consumer = on.client.subscribe(list(topics), "load", initial_position=pulsar.InitialPosition.Earliest)
+        consumer_client = consumer_client or on.client
+        self.consumer = consumer_client.subscribe(list(topics), "load", initial_position=pulsar.InitialPosition.Earliest)
         self.padding, self.sent, self.received = b" " * padding, 0, collections.Counter()
         self.stopping, self.order = threading.Event(), collections.defaultdict(list)
         self.sender = threading.Thread(target=self.send, daemon=True)

@@ -110,11 +110,16 @@ class Stage(contextlib.ExitStack):
         self.process = process
         self.http, self.service = self.process.told["http"], self.process.told["broker"]
         self.variables |= {"MAGNETAR_ADMIN_URL": self.http, "MAGNETAR_CLIENT_SERVICE_URL": self.service}
+        self.client = self.new_client()
+        return self
+
+    def new_client(self):
+        """Returns a Pulsar client that has its own connections."""
         login = self.token and pulsar.AuthenticationToken(self.token)
         logger = pulsar.FileLogger(pulsar.LoggerLevel.Warn, str(self.folder / "client.log"))
-        self.client = pulsar.Client(self.service, login, logger=logger)
-        self.callback(self.client.shutdown)
-        return self
+        client = pulsar.Client(self.service, login, logger=logger)
+        self.callback(client.shutdown)
+        return client
 
     def secured(self, flags=""):
         """A standalone with tokens. `root` is a superuser, and `shop` administers the tenant of that name."""

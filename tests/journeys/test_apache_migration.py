@@ -47,16 +47,19 @@ class ApacheMigration(unittest.TestCase):
         source, on = self.source, self.on
         moving.prepare(source, "apache")
         flags = moving.start(self, source, on)
-        load = Load(source, ["shop/eu/busy"])
+        # The Python client 3.13 freezes if Apache Pulsar redirects a consumer while it subscribes again. So the consumer
+        # must not lose its connection, which happens if it shares the producer's, or if it reaches the end of the topic
+        # before Apache Pulsar has marked that as migrated.
+        load = Load(source, ["shop/eu/busy"], consumer_client=source.new_client())
         load.flows()
+        wait_for(lambda: load.sent > len(load.received))
         finishing = on.spawn(f"migrate finish {flags} --redirect --timeout 2m")
+        wait_for(lambda: [one for one in on.admin("topics stats shop/eu/busy")["publishers"] if not one["producerName"].startswith("pulsar.repl.")])
         while finishing.poll() is None:
             load.flows(10)
         self.assertIn("were redirected", finishing.stdout.read(), finishing.stderr.read())
         load.flows()
-        stats = on.admin("topics stats shop/eu/busy")
-        self.assertTrue(stats["subscriptions"]["load"]["consumers"])
-        self.assertTrue([one for one in stats["publishers"] if not one["producerName"].startswith("pulsar.repl.")])
+        self.assertTrue(on.admin("topics stats shop/eu/busy")["subscriptions"]["load"]["consumers"])
         load.finish()
         self.assertEqual(texts(receive(on.client.subscribe(TOPIC, "lagging"), 70)), numbered(range(30, 100)))
         moving.check_definitions_and_backlog(self, on)
