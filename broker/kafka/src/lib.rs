@@ -17,6 +17,7 @@ mod connection;
 mod consumer_groups;
 mod context;
 mod error;
+mod failed_batches;
 mod fetch;
 mod fetch_session;
 mod group_limits;

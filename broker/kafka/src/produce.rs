@@ -28,6 +28,7 @@ use super::REQUEST_ITEMS_MAX;
 use super::close_reason::CloseReason;
 use super::context::{Context, OpenPartition, Operation};
 use super::error::{KafkaError, RETRIABLE, error_fields};
+use super::failed_batches::FailedBatches;
 use super::settings::ProduceSettings;
 
 /// Maximum number of batches per connection that await a response. At this limit the connection stops reading
@@ -36,9 +37,6 @@ const PENDING_MAX: u64 = 1_000;
 
 /// Timeout after which a connection closes its producer on a partition that it has not written to.
 const IDLE_PRODUCER_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Time within which the batches that a client pipelined behind a rejected batch are expected to arrive.
-const PIPELINED_BATCHES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Number of producer ids that a broker reserves at a time.
 const PRODUCER_ID_BLOCK_SIZE: u64 = 1_000;
@@ -100,10 +98,7 @@ pub(super) struct ProduceState {
 
     next_session: u64,
     next_batch: u64,
-    /// The sequence and failure time of an idempotent producer's first batch that must be resent, by
-    /// partition. The partition has no state for that producer yet, so it would accept the later batches out
-    /// of order.
-    failed_first_batches: HashMap<Key, (Sequence, Duration)>,
+    failed_batches: FailedBatches,
     now: Duration,
 }
 
@@ -115,17 +110,16 @@ pub(super) fn owned((topic, number): &Key) -> Key {
 impl ProduceState {
     pub(super) fn new(peer: String) -> Self {
         let (sender, events) = mpsc::unbounded_channel();
-        let (sessions, pending, failed_first_batches, now) = Default::default();
         ProduceState {
             peer,
             sender,
             events,
-            sessions,
-            pending,
+            sessions: HashMap::new(),
+            pending: VecDeque::new(),
             next_session: 0,
             next_batch: 0,
-            failed_first_batches,
-            now,
+            failed_batches: FailedBatches::default(),
+            now: Duration::ZERO,
         }
     }
 
@@ -185,7 +179,7 @@ impl ProduceState {
                 None => self.publish(context, &mut slot, partition.batch, transaction.as_ref()).await,
             };
             if let Err(error) = sent {
-                slot.fail(error, &mut self.failed_first_batches, self.now);
+                slot.fail(error, &mut self.failed_batches);
             }
             pending.slots.push(slot);
             self.next_batch += 1;
@@ -274,14 +268,13 @@ impl ProduceState {
         }
         let header = batch::verify_checksum(&batch)?;
         batch = session.converter.check_records(header, batch, needs_keys).await??;
-        if let Some((sequence, (first, _))) = header.sequence.zip(self.failed_first_batches.get(&slot.key)) {
-            if sequence.first > 0 && (Sequence { first: 0, ..sequence }) == *first {
-                return Err(KafkaError::new(
-                    RETRIABLE,
-                    "the producer's first batch failed and must be resent before its later batches",
-                ));
-            }
-            self.failed_first_batches.remove(&slot.key);
+        if let Some(sequence) = header.sequence
+            && !self.failed_batches.admit(&slot.key, sequence)
+        {
+            return Err(KafkaError::new(
+                RETRIABLE,
+                "an earlier batch of the producer failed and must be resent first",
+            ));
         }
         if has_append_time {
             slot.append_time_ms = context.service.clock.unix_ms().cast_signed();
@@ -338,34 +331,27 @@ impl ProduceState {
                     .index
                     .expect("only indexed topics accept Kafka batches, so a stored batch has an index")))
             }
-            Err(error @ ClientError::Detached) => {
-                slot.fail(error.into(), &mut self.failed_first_batches, self.now)
-            }
             Err(ClientError::Topic(TopicError::NotAllowed(reason))) => {
                 slot.outcome.get_or_insert(Err(KafkaError::new(
                     slot.abort_code.unwrap_or(Code::PolicyViolation),
                     reason,
                 )));
             }
-            Err(error) => _ = slot.outcome.get_or_insert(Err(error.into())),
+            Err(error) => slot.fail(error.into(), &mut self.failed_batches),
         }
     }
 
     pub(super) fn on_tick(&mut self, now: Duration) {
         self.now = now;
-        self.failed_first_batches.retain(|_, (_, at)| now < *at + PIPELINED_BATCHES_TIMEOUT);
         for slot in self
             .pending
             .iter_mut()
             .filter(|pending| pending.deadline <= now)
             .flat_map(|pending| &mut pending.slots)
         {
-            slot.outcome.get_or_insert_with(|| {
-                Err(KafkaError::new(
-                    Code::RequestTimedOut,
-                    "the request timed out before the batch was stored; the batch may still be stored later",
-                ))
-            });
+            let reason =
+                "the request timed out before the batch was stored; the batch may still be stored later";
+            slot.fail(KafkaError::new(Code::RequestTimedOut, reason), &mut self.failed_batches);
         }
         if self.pending.is_empty() {
             self.sessions.retain(|_, session| now < session.used_at + IDLE_PRODUCER_TIMEOUT);
@@ -413,24 +399,30 @@ impl ProduceState {
             let response = ProduceResponseData { responses, throttle_time_ms, ..Default::default() };
             pending.header.answer(out, |out, version| response.write(out, version))?;
         }
+        if self.failed_batches.len() > REQUEST_ITEMS_MAX {
+            // No failure may be forgotten while the connection is open. On a new one, the client resends in order.
+            return Err(CloseReason::Rejected(format!(
+                "the client has not resent its failed batches for over {REQUEST_ITEMS_MAX} partitions"
+            )));
+        }
         Ok(!self.pending.is_empty())
     }
 }
 
 impl PendingBatch {
-    fn fail(
-        &mut self,
-        error: KafkaError,
-        failed_first_batches: &mut HashMap<Key, (Sequence, Duration)>,
-        now: Duration,
-    ) {
-        let is_repeated = self.outcome.is_none()
-            && error.code.is_retriable()
-            && failed_first_batches.len() < REQUEST_ITEMS_MAX;
-        if let Some(sequence) = self.sequence.filter(|sequence| is_repeated && sequence.first == 0) {
-            failed_first_batches.insert(owned(&self.key), (sequence, now));
+    /// Sets the outcome, unless the batch already has one.
+    fn fail(&mut self, error: KafkaError, failed_batches: &mut FailedBatches) {
+        if self.outcome.is_some() {
+            return;
         }
-        self.outcome.get_or_insert(Err(error));
+        // Clients retry a storage error too, although `is_retriable` omits it.
+        let is_resent = error.code.is_retriable() || error.code == Code::KafkaStorageError;
+        if let Some(sequence) = self.sequence
+            && is_resent
+        {
+            failed_batches.record(&self.key, sequence);
+        }
+        self.outcome = Some(Err(error));
     }
 
     fn response(&self) -> PartitionProduceResponse {

@@ -9,7 +9,7 @@ from confluent_kafka.admin import OffsetSpec
 from kafka.record.default_records import DefaultRecordBatchBuilder
 from kafka.record.util import calc_crc32c
 from site_of_kafka import SOON, Case, Site, values, wait_for
-from wire import Peer, frame
+from wire import Peer, frame, produce
 
 OUT_OF_ORDER, STALE_EPOCH, CORRUPT, INVALID_RECORD, NOT_LEADER = 45, 47, 2, 87, 6
 
@@ -19,6 +19,10 @@ def batch(value, sequence=-1, epoch=0, producer=7):
     builder = DefaultRecordBatchBuilder(2, 0, False, producer, epoch, sequence, 1 << 20)
     builder.append(0, 1, None, value.encode(), [])
     return bytes(builder.build())
+
+
+def damaged(records):
+    return records[:-1] + b"\x01"
 
 
 def claiming(max_timestamp, times, compression):
@@ -58,16 +62,35 @@ class Wire(Case):
             futures = [future for spec in specs for future in admin.list_offsets({TopicPartition(topic, 0): spec}).values()]
             self.assertEqual([future.result(SOON).offset for future in futures], [1, 3, 3], topic)
 
-    def test_no_batch_overtakes_a_producers_first_one(self):
-        self.on.create("first")
-        damaged = batch("a", 0)[:-1] + b"\x01"
-        answers = Peer(self.on).produce("first", damaged, batch("b", 1), batch("a", 0), batch("b", 1))
-        self.assertEqual(answers, [-CORRUPT, -NOT_LEADER, 0, 1])
+    def test_no_batch_of_a_new_or_forgotten_producer_overtakes_a_failed_one(self):
+        for first in (0, 40, 2**31 - 1):
+            with self.subTest(first):
+                topic = f"from-{first}"
+                self.on.create(topic)
+                a, b, c = (batch(value, (first + number) % 2**31) for number, value in enumerate("abc"))
+                answers = Peer(self.on).produce(topic, damaged(a), b, batch("other", 50, producer=8), c, a, b, c)
+                self.assertEqual(answers, [-CORRUPT, -NOT_LEADER, 0, -NOT_LEADER, 1, 2, 3])
+
+    def test_a_producer_goes_on_after_it_has_resent_a_failed_batch_elsewhere_or_given_it_up(self):
+        self.on.create("elsewhere")
+        peer = Peer(self.on)
+        self.assertEqual(peer.produce("elsewhere", damaged(batch("a", 0))), [-CORRUPT])
+        self.assertEqual(Peer(self.on).produce("elsewhere", batch("a", 0)), [0])
+        self.assertEqual(peer.produce("elsewhere", batch("b", 1), batch("b", 1)), [-NOT_LEADER, 1])
+        self.assertEqual(peer.produce("elsewhere", damaged(batch("c", 2)), batch("d", 0, epoch=1)), [-CORRUPT, 2])
+
+    def test_a_connection_with_too_many_failed_batches_is_closed(self):
+        self.on.create("failing")
+        peer = Peer(self.on)
+        for first in range(0, 10_000, 500):
+            batches = [damaged(batch("a", 0, producer=first + number)) for number in range(500)]
+            self.assertEqual(set(peer.produce("failing", *batches)), {-CORRUPT})
+        self.assertIsNone(peer.ask(produce("failing", damaged(batch("a", 0, producer=10_000)))))
 
     def test_a_bad_batch_is_refused_and_the_next_one_taken(self):
         self.on.create("bad")
         good = batch("good")
-        answers = Peer(self.on).produce("bad", good[:-1] + b"\x01", good[:-1], good * 2, b"", good)
+        answers = Peer(self.on).produce("bad", damaged(good), good[:-1], good * 2, b"", good)
         self.assertEqual(answers, [-CORRUPT, -INVALID_RECORD, -INVALID_RECORD, -INVALID_RECORD, 0])
 
     def test_later_versions_are_told_what_there_is(self):
