@@ -37,6 +37,33 @@ class Apache(Stage):
         return self
 
 
+class RedirectedLoad(Load):
+    """Avoids two races in the moment between Apache Pulsar terminating a topic and marking it as migrated.
+
+    A producer that reconnects then fails for good, so it is replaced. A consumer of the Python client 3.13 freezes if it
+    is redirected while it subscribes again, so it has its own connection. It must also keep a backlog until the producer
+    has moved, because the client reconnects when it reaches the end of a terminated topic.
+    """
+
+    def __init__(self, source, topic):
+        self.source = source
+        self.topic = topic
+        super().__init__(source, [topic], consumer_client=source.new_client())
+
+    def send(self):
+        try:
+            super().send()
+        except pulsar.TopicTerminated:
+            self.producers = [wait_for(self.new_producer)]
+            super().send()
+
+    def new_producer(self):
+        try:
+            return self.source.client.create_producer(self.topic, send_timeout_millis=0)
+        except pulsar.PulsarException:
+            return None
+
+
 class ApacheMigration(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
@@ -47,10 +74,7 @@ class ApacheMigration(unittest.TestCase):
         source, on = self.source, self.on
         moving.prepare(source, "apache")
         flags = moving.start(self, source, on)
-        # The Python client 3.13 freezes if Apache Pulsar redirects a consumer while it subscribes again. So the consumer
-        # must not lose its connection, which happens if it shares the producer's, or if it reaches the end of the topic
-        # before Apache Pulsar has marked that as migrated.
-        load = Load(source, ["shop/eu/busy"], consumer_client=source.new_client())
+        load = RedirectedLoad(source, "shop/eu/busy")
         load.flows()
         wait_for(lambda: load.sent > len(load.received))
         finishing = on.spawn(f"migrate finish {flags} --redirect --timeout 2m")
