@@ -79,8 +79,16 @@ class ApacheMigration(unittest.TestCase):
         wait_for(lambda: load.sent > len(load.received))
         finishing = on.spawn(f"migrate finish {flags} --redirect --timeout 2m")
         wait_for(lambda: [one for one in on.admin("topics stats shop/eu/busy")["publishers"] if not one["producerName"].startswith("pulsar.repl.")])
-        while finishing.poll() is None:
-            load.flows(10)
+        try:
+            while finishing.poll() is None:
+                load.flows(10)
+        except AssertionError as error:
+            # These show at which of the two clusters the consumer is stuck.
+            for site in (source, on):
+                for command in ("stats", "stats-internal"):
+                    error.add_note(site.attempt(f"admin topics {command} shop/eu/busy --output json").stdout)
+            error.add_note((source.folder / "client.log").read_text())
+            raise
         self.assertIn("were redirected", finishing.stdout.read(), finishing.stderr.read())
         load.flows()
         self.assertTrue(on.admin("topics stats shop/eu/busy")["subscriptions"]["load"]["consumers"])
