@@ -79,6 +79,8 @@ class ApacheMigration(unittest.TestCase):
         wait_for(lambda: load.sent > len(load.received))
         finishing = on.spawn(f"migrate finish {flags} --redirect --timeout 2m")
         wait_for(lambda: [one for one in on.admin("topics stats shop/eu/busy")["publishers"] if not one["producerName"].startswith("pulsar.repl.")])
+        # Apache Pulsar can skip the last entry of a topic that it terminates, and redirects no consumer that has a backlog.
+        load.consumer.redeliver_unacknowledged_messages()
         try:
             while finishing.poll() is None:
                 load.flows(10)
