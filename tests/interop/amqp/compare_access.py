@@ -100,7 +100,15 @@ def random_policy(dice: random.Random, is_operators: bool) -> dict[str, object]:
     return {"pattern": dice.choice(PATTERNS), "definition": definition, "apply-to": dice.choice(["all", "queues", "classic_queues", "quorum_queues", "exchanges"][is_operators:5 - is_operators])}
 
 
-def fill_and_drain(channel: BlockingChannel, queue: str) -> object:
+def definition_for(queue: str, policies: list[dict[str, Any]]) -> dict[str, object]:
+    """Returns the definition of the policy that applies to a classic queue."""
+    for policy in sorted(policies, key=lambda policy: policy["priority"], reverse=True):
+        if policy["apply-to"] in ("all", "queues", "classic_queues") and re.search(policy["pattern"], queue):
+            return dict(policy["definition"])
+    return {}
+
+
+def fill_and_drain(channel: BlockingChannel, queue: str, makes_dead_letters: bool) -> object:
     """Publishes a few messages, and returns the refused ones, the kept ones and the dead letters."""
     refused = []
     for number in range(MESSAGES):
@@ -114,11 +122,12 @@ def fill_and_drain(channel: BlockingChannel, queue: str) -> object:
         for name, messages in found.items():
             while (message := channel.basic_get(name, auto_ack=True))[0]:
                 messages.append((message[0].routing_key, message[2]))
-        return len(refused) + sum(map(len, found.values())) == MESSAGES
+        return len(refused) + sum(map(len, found.values())) >= MESSAGES
 
-    # A message without a dead-letter exchange disappears, so a count cannot show that all dead letters have arrived.
-    if not drain():
-        channel.connection.sleep(0.1)
+    if makes_dead_letters:
+        wait_for(drain, lambda: f"{queue} has refused {refused}, and the queues held only {found}")
+    else:
+        # An unexpected dead letter that arrives later shows in the next call.
         drain()
     return refused, found
 
@@ -134,9 +143,11 @@ def with_policies(side: Stage, host: str, seed: int) -> Iterator[Outcome]:
             channel.queue_bind(name, name)
         for kind in ("policies", "operator-policies"):
             api(side, "PUT", f"{kind}/{host}/letters", {"pattern": "^(one|two)$", "priority": 99, "definition": {"max-length": 999}, "apply-to": "queues"})
+        arguments = {}
         for queue in QUEUES[:3]:
             own = {"x-max-length": dice.randrange(1, MESSAGES), "x-overflow": "reject-publish", "x-dead-letter-exchange": "one"}
-            channel.queue_declare(queue, durable=True, arguments={name: value for name, value in own.items() if dice.random() < 0.3})
+            arguments[queue] = {name: value for name, value in own.items() if dice.random() < 0.3}
+            channel.queue_declare(queue, durable=True, arguments=arguments[queue])
         # RabbitMQ does not define which of two policies with the same priority wins.
         for priority in dice.sample(range(9), 6):
             kind, name = dice.choice(["policies", "policies", "operator-policies"]), dice.choice("pqr")
@@ -148,7 +159,8 @@ def with_policies(side: Stage, host: str, seed: int) -> Iterator[Outcome]:
             connection.sleep(0.05)
             policies = [api(side, "GET", f"{kind}/{host}") for kind in ("policies", "operator-policies")]
             for queue in QUEUES[:3]:
-                yield f"{policies}: {queue}", fill_and_drain(channel, queue)
+                makes_dead_letters = "x-dead-letter-exchange" in arguments[queue] or "dead-letter-exchange" in definition_for(queue, policies[0])
+                yield f"{policies}: {queue}", fill_and_drain(channel, queue, makes_dead_letters)
 
 
 def compare(seeds: range) -> tuple[list[str], list[object]]:
