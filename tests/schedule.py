@@ -64,7 +64,7 @@ LONG = (
 # Long jobs are spread over this first part of the order.
 LONG_SHARE = 0.5
 # This job starts first, because it takes more than an hour in a full run.
-LONGEST = "unit tests/simulation/tests/seeds.rs"
+LONGEST = "unit tests/simulation/cluster/tests/seeds.rs"
 
 # A job that takes longer is reported while it runs, so that the output names a test that hangs.
 OVERDUE_SECONDS = 300

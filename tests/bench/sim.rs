@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use magnetar_common::clock::{Clock, SystemClock};
-use magnetar_test_sim::{Campaign, Model, explore};
+use magnetar_test_ledger_simulation::{Campaign, Model, explore};
 
 const SEEDS: u64 = 20_000;
 const THREADS: usize = 2;

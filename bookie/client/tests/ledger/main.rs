@@ -1,5 +1,5 @@
-//! Tests the ledger client through its public API, against real bookies over sockets. `tests/sim` tests the
-//! protocol state machines under injected faults.
+//! Tests the ledger client through its public API, against real bookies over sockets.
+//! `tests/simulation/ledger` tests the protocol state machines under injected faults.
 
 mod cluster;
 mod copies;

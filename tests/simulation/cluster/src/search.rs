@@ -146,7 +146,10 @@ pub(crate) fn shrink(seed: u64) -> ExitCode {
         still_fails
     });
     println!("{}", smallest.0.trim_end());
-    println!("replay: cargo run -p magnetar-test-simulation -- {}", arguments(seed, &left_out).join(" "));
+    println!(
+        "replay: cargo run -p magnetar-test-cluster-simulation -- {}",
+        arguments(seed, &left_out).join(" ")
+    );
     ExitCode::FAILURE
 }
 

@@ -1,7 +1,7 @@
-//! Tests the replicated ledger with the simulation and the model checker of `magnetar_test_sim`.
+//! Tests the replicated ledger with the simulation and the model checker of `magnetar_test_ledger_simulation`.
 
 use magnetar_common::random::{OsRandom, Random};
-use magnetar_test_sim::{Campaign, Defect, Explored, Model, explore, run};
+use magnetar_test_ledger_simulation::{Campaign, Defect, Explored, Model, explore, run};
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
