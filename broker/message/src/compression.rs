@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use bytes::Bytes;
 use flate2::read::{MultiGzDecoder, ZlibDecoder};
 use flate2::write::{GzEncoder, ZlibEncoder};
-use magnetar_proto_kafka::batch::Codec;
+use magnetar_proto_kafka_batch::batch::Codec;
 use magnetar_proto_pulsar::api::CompressionType;
 
 use super::expansion::Expansion;

@@ -14,8 +14,8 @@ use std::collections::BTreeSet;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::{BufMut, Bytes, BytesMut};
-use magnetar_proto_kafka::batch::{self, BatchError, Codec, HEADER_BYTES, Header};
-use magnetar_proto_kafka::record::{self, Record};
+use magnetar_proto_kafka_batch::batch::{self, BatchError, Codec, HEADER_BYTES, Header};
+use magnetar_proto_kafka_batch::record::{self, Record};
 use magnetar_proto_pulsar::api::{CompressionType, KeyValue, MessageMetadata, SingleMessageMetadata};
 use magnetar_proto_pulsar::entry::{self, Parts};
 use magnetar_proto_pulsar::frame::MAX_MESSAGE_SIZE;

@@ -2,8 +2,8 @@
 //! whose records compaction keeps or drops individually.
 
 use bytes::Bytes;
-use magnetar_proto_kafka::batch;
-use magnetar_proto_kafka::record::Record;
+use magnetar_proto_kafka_batch::batch;
+use magnetar_proto_kafka_batch::record::Record;
 
 use crate::conversion;
 use crate::entry::{Entry, Format};

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
-use magnetar_proto_kafka::batch;
+use magnetar_proto_kafka_batch::batch;
 use magnetar_proto_pulsar::api::MessageMetadata;
 use magnetar_proto_pulsar::entry;
 use magnetar_proto_pulsar::message::Summary;

@@ -52,6 +52,14 @@ fn the_bookie_is_built_without_the_codecs_of_client_protocols() {
 }
 
 #[test]
+fn the_shared_crates_are_built_without_the_generated_messages_of_kafka() {
+    for name in SHARED {
+        let codecs = dependencies(&workspace().join("broker").join(name), "magnetar-proto-");
+        assert!(!codecs.contains("kafka"), "{name} may use only Kafka's record batches");
+    }
+}
+
+#[test]
 fn the_binary_depends_on_no_facade() {
     let arguments = "tree --offline --package magnetar --edges normal,build --prefix none".split(' ');
     let tree = Command::new(env!("CARGO")).args(arguments).current_dir(workspace()).output().unwrap();

@@ -1,4 +1,4 @@
-//! Encodes and decodes Kafka's protocol: frames, the requests that the broker supports, and record batches.
+//! Encodes and decodes Kafka's protocol: its frames, and the requests that the broker supports.
 //!
 //! The broker uses this crate, which is the only one that depends on `kacrab_protocol`. Produce requests and
 //! Fetch responses carry payloads and have hand-written codecs here; all other messages use the generated
@@ -8,17 +8,16 @@
 #![warn(missing_docs)]
 
 mod api;
-pub mod batch;
 pub mod client;
 pub mod fetch;
 pub mod fetched;
 pub mod frame;
 pub mod produce;
-pub mod record;
 
 pub use api::Api;
 pub use kacrab_protocol::generated::ErrorCode as Code;
 pub use kacrab_protocol::{KafkaString as Text, KafkaUuid as Uuid, ProtocolError};
+pub use magnetar_proto_kafka_batch::{batch, record};
 
 /// The message types that are generated from Kafka's schemas. Each has `read` and `write` methods. A field
 /// that does not exist in the version being written must keep its default value.

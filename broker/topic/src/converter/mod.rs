@@ -20,7 +20,7 @@ use bytes::Bytes;
 use magnetar_broker_message::Entry;
 use magnetar_broker_message::conversion::{self, Form};
 use magnetar_broker_message::expansion::Expansion;
-use magnetar_proto_kafka::batch::{BatchError, Header};
+use magnetar_proto_kafka_batch::batch::{BatchError, Header};
 use parking_lot::Mutex;
 
 use super::accounts::Accounts;

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use magnetar_proto_kafka::batch::{Header, Sequence};
+use magnetar_proto_kafka_batch::batch::{Header, Sequence};
 use prost::Message;
 
 use crate::transactions::ProducerEpoch;
@@ -209,7 +209,7 @@ impl Producers {
 
 #[cfg(test)]
 mod tests {
-    use magnetar_proto_kafka::batch::Codec;
+    use magnetar_proto_kafka_batch::batch::Codec;
 
     use super::*;
 

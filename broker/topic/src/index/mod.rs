@@ -25,7 +25,7 @@ use magnetar_broker_log::managed_ledger::{
 use magnetar_broker_message::conversion;
 use magnetar_broker_message::entry::with_checksum;
 use magnetar_proto_base::ids::Position;
-use magnetar_proto_kafka::batch::Header;
+use magnetar_proto_kafka_batch::batch::Header;
 use magnetar_proto_pulsar::transaction_stamp::TransactionStamp;
 
 use magnetar_proto_pulsar::message::Summary;

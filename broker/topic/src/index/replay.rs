@@ -5,7 +5,7 @@ use std::ops::Range;
 use magnetar_broker_log::managed_ledger::{Indexes, ManagedLedger};
 use magnetar_broker_message::Format;
 use magnetar_broker_message::entry::parse;
-use magnetar_proto_kafka::batch::Header;
+use magnetar_proto_kafka_batch::batch::Header;
 use magnetar_proto_pulsar::stamp::Stamp;
 use prost::Message;
 

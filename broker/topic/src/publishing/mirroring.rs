@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use magnetar_broker_log::managed_ledger::{AppendErrorKind, AppendRefused};
 use magnetar_broker_message::{Format, conversion, marker};
-use magnetar_proto_kafka::batch::Header;
+use magnetar_proto_kafka_batch::batch::Header;
 use magnetar_proto_pulsar::message::summarize_entry;
 
 use super::Publishing;

@@ -8,8 +8,8 @@ use magnetar_broker_log::managed_ledger::Retention;
 use magnetar_broker_message::{Format, conversion};
 use magnetar_common::budget::ByteBudget;
 use magnetar_common::metadata::Expect;
-use magnetar_proto_kafka::batch;
-use magnetar_proto_kafka::record::Record;
+use magnetar_proto_kafka_batch::batch;
+use magnetar_proto_kafka_batch::record::Record;
 use serde_json::{Map, Value, json};
 
 use crate::policies::{Fixed, TopicPolicies};

@@ -10,8 +10,8 @@ use magnetar_broker_message::compression::deflate;
 use magnetar_broker_message::{Form, Format};
 use magnetar_common::budget::ByteBudget;
 use magnetar_proto_base::ids::Position;
-use magnetar_proto_kafka::batch;
-use magnetar_proto_kafka::record::Record;
+use magnetar_proto_kafka_batch::batch;
+use magnetar_proto_kafka_batch::record::Record;
 use magnetar_proto_pulsar::api::{CompressionType, MessageMetadata, SingleMessageMetadata};
 use magnetar_proto_pulsar::entry;
 

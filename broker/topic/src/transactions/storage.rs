@@ -9,7 +9,7 @@ use magnetar_broker_log::cursor::{Cursor, CursorStore, MarkDelete};
 use magnetar_broker_message::Format;
 use magnetar_broker_message::entry::parse;
 use magnetar_proto_base::ids::Position;
-use magnetar_proto_kafka::batch::Header;
+use magnetar_proto_kafka_batch::batch::Header;
 use magnetar_proto_pulsar::stamp::Stamp;
 use magnetar_proto_pulsar::transaction_stamp::TransactionStamp;
 

@@ -16,19 +16,27 @@ use magnetar_proto_base::checksum::crc32c;
 /// Size of the batch header, which precedes the records.
 pub const HEADER_BYTES: usize = 61;
 
-pub(super) const LENGTH_AT: usize = 8;
-pub(super) const LEADER_EPOCH_AT: usize = 12;
-pub(super) const MAGIC_AT: usize = 16;
-pub(super) const CHECKSUM_AT: usize = 17;
-pub(super) const ATTRIBUTES_AT: usize = 21;
+/// Position of the length, which counts the bytes that follow it.
+pub const LENGTH_AT: usize = 8;
+/// Position of the leader epoch.
+pub const LEADER_EPOCH_AT: usize = 12;
+/// Position of the format version.
+pub const MAGIC_AT: usize = 16;
+/// Position of the checksum.
+pub const CHECKSUM_AT: usize = 17;
+/// Position of the attributes, where the checksummed bytes begin.
+pub const ATTRIBUTES_AT: usize = 21;
 const MAX_TIMESTAMP_AT: usize = 35;
-pub(super) const PRODUCER_ID_AT: usize = 43;
+/// Position of the producer id.
+pub const PRODUCER_ID_AT: usize = 43;
 const COUNT_AT: usize = 57;
 
-pub(super) const MAGIC: u8 = 2;
+/// The only supported format version.
+pub const MAGIC: u8 = 2;
 const CODEC: i16 = 0b111;
 const APPEND_TIME: i16 = 1 << 3;
-pub(super) const TRANSACTIONAL: i16 = 1 << 4;
+/// The attribute that marks a batch as part of a transaction.
+pub const TRANSACTIONAL: i16 = 1 << 4;
 const CONTROL: i16 = 1 << 5;
 
 /// Maximum number of records in a batch. Readers allocate memory in proportion to the count.
@@ -253,14 +261,15 @@ pub fn retain(
 
 /// Appends the first 16 bytes of the batch to `out`, with the base offset set to `offset` and no leader
 /// epoch. Returns the rest of the batch without copying it.
-pub(super) fn place(offset: i64, batch: &Bytes, out: &mut BytesMut) -> Bytes {
+pub fn place(offset: i64, batch: &Bytes, out: &mut BytesMut) -> Bytes {
     out.put_i64(offset);
     out.put_slice(&batch[LENGTH_AT..LEADER_EPOCH_AT]);
     out.put_i32(-1);
     batch.slice(MAGIC_AT..)
 }
 
-pub(super) fn sealed(mut batch: BytesMut) -> Bytes {
+/// Fills in the length and the checksum of a complete batch.
+pub fn sealed(mut batch: BytesMut) -> Bytes {
     let length = batch.len() - LEADER_EPOCH_AT;
     let checksum = crc32c(&batch[ATTRIBUTES_AT..]);
     (&mut batch[LENGTH_AT..]).put_u32(length as u32);
