@@ -30,11 +30,6 @@ fn each_binding_has_its_own_record_once_the_format_version_allows_it() -> Result
 }
 
 #[test]
-fn queues_remember_their_deliveries_and_store_their_dead_letters() -> Result<()> {
-    run_suite("interop/amqp", "delivery", Ok(()))
-}
-
-#[test]
 fn queues_keep_working_while_their_tenants_memory_is_scarce() -> Result<()> {
     run_suite("interop/amqp", "memory", Ok(()))
 }

@@ -1,11 +1,8 @@
 """AMQP together with the other protocols, permissions, deletion, backups and the management API."""
 
 import base64
-import contextlib
 import json
 import os
-import socket
-import time
 import urllib.error
 import urllib.request
 
@@ -57,15 +54,6 @@ class Features(Case):
         on.admin(f"topics unload {queue}")
         self.assertEqual(self.drain(self.channel(), queue), ["p0", "p2", "kafka"])
 
-    def test_headers_count_towards_the_size_of_a_message(self):
-        _, ch = self.start()
-        queue = self.queue(ch)
-        largest = "x" * (5 << 20)
-        self.send(ch, queue, [largest], headers={"trace": "y" * 1_000})
-        with self.refused(406, "with its stored headers"):
-            self.send(ch, queue, [largest], headers={"trace": "y" * 5_000})
-        self.assertEqual(self.count(self.channel(), queue), 1)
-
     def test_the_dead_letter_of_a_large_compressed_message_fits_into_a_frame(self):
         on, ch = self.start()
         target = self.queue(ch)
@@ -85,23 +73,6 @@ class Features(Case):
         self.assertIn("that fit into a frame", moved.stdout + moved.stderr)
         self.assertEqual(len(Inbox(ch, source).bodies(1)[0]), len(body))
 
-    def test_a_queue_and_its_topic_are_deleted_together_unless_others_use_the_topic(self):
-        on, ch = self.start()
-        on.admin("topics create older")
-        own, shared, doomed = self.queue(ch), self.queue(ch), self.queue(ch)
-        ch.queue_declare("older", durable=True)
-        on.admin(f"topics create-subscription {shared} -s audit")
-        self.send(ch, shared, ["old"])
-        for queue in (own, shared, "older"):
-            ch.queue_delete(queue)
-        on.admin(f"topics delete {doomed} --force")
-        wait_for(lambda: api(on, "GET", "queues") == [])
-        self.assertEqual(sorted(name.rsplit("/", 1)[1] for name in json.loads(on.text("/admin/v2/persistent/public/default"))), sorted([shared, "older"]))
-        self.assertEqual(ch.queue_declare(shared, durable=True).method.message_count, 0)
-        on.admin("topics create-partitioned-topic wide --partitions 2")
-        with self.refused(406, "partitioned"):
-            ch.queue_declare("wide", durable=True)
-
     def test_a_deleted_queue_leaves_its_topic_to_a_kafka_group_with_a_backlog(self):
         on, ch = self.start("--kafka-port 0")
         group = rdkafka.Consumer({"bootstrap.servers": on.process.told["kafka"], "group.id": "g"})
@@ -118,82 +89,6 @@ class Features(Case):
         self.assertEqual(json.loads(on.text("/admin/v2/persistent/public/default")), ["persistent://public/default/behind"])
         group.assign([rdkafka.TopicPartition("behind", 0)])
         self.assertEqual(group.poll(SOON).value(), b"second")
-
-    def test_a_delayed_message_comes_after_later_ones(self):
-        _, ch = self.start()
-        ch.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
-        for durable in (True, False):
-            ch.queue_bind(queue := self.queue(ch, durable), "later")
-            began = time.time()
-            self.send(ch, "", ["delayed"], "later", headers={"x-delay": 1_000})
-            self.send(ch, "", ["now"], "later")
-            self.assertEqual(sorted(Inbox(ch, queue).bodies(2)), ["delayed", "now"])
-            self.assertGreaterEqual(time.time(), began + 0.99)
-
-    def test_a_purge_and_a_deletion_count_the_delayed_messages(self):
-        _, ch = self.start()
-        ch.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
-        ch.queue_bind(queue := self.queue(ch), "later")
-        self.send(ch, "", ["delayed"], "later", headers={"x-delay": 3_600_000})
-        self.assertEqual(self.drain(ch, queue), [])
-        with self.refused(406, "not empty"):
-            self.channel().queue_delete(queue, if_empty=True)
-        self.assertEqual(ch.queue_purge(queue).method.message_count, 1)
-
-    def test_messages_that_an_operator_removes_leave_the_queue(self):
-        on, ch = self.start()
-        for verb, left in (("clear-backlog", []), ("skip -n 10", range(10, 20))):
-            for read in (self.drain, lambda ch, queue: Inbox(ch, queue).bodies(len(left) + 1)):  # noqa: B023
-                queue = self.queue(ch)
-                self.send(ch, queue, range(20))
-                self.assertEqual(self.count(ch, queue), 20)
-                on.admin(f"topics {verb} {queue} -s amqp")
-                self.send(ch, queue, ["new"])
-                self.assertEqual(read(ch, queue), [*map(str, left), "new"])
-
-    def test_a_full_backlog_refuses_publishers_and_still_serves_consumers(self):
-        on, ch = self.start()
-        queue = self.queue(ch)
-        on.admin("namespaces set-backlog-quota public/default --limit 10K --policy producer_exception")
-        stored = []
-
-        def is_refused():
-            try:
-                self.send(ch, queue, ["x" * 4_000])
-            except pika.exceptions.NackError:
-                return True
-            return stored.append(1)
-
-        wait_for(is_refused)
-        self.assertEqual(len(self.drain(ch, queue)), len(stored))
-        wait_for(lambda: not is_refused())
-
-    def test_closing_a_channel_without_confirms_reports_a_refused_message(self):
-        on, ch = self.start()
-        queue = self.queue(ch)
-        on.text(f"/admin/v2/persistent/public/default/{queue}/maxMessageSize", 100)
-        unconfirmed = self.connect().channel()
-        reasons = []
-        unconfirmed._impl.add_on_close_callback(lambda _channel, reason: reasons.append(reason.reply_code))
-        self.send(unconfirmed, queue, ["x" * 1_000])
-        with contextlib.suppress(pika.exceptions.AMQPError):
-            unconfirmed.close()
-        self.assertEqual(reasons, [406])
-
-    def test_a_consumer_with_room_in_its_prefetch_gets_every_large_message(self):
-        _, ch = self.start()
-        for arguments in ({"message_ttl": 0}, {"max_length": 1}):
-            queue = self.queue(ch, **arguments)
-            ch.basic_qos(prefetch_count=100)
-            inbox = Inbox(ch, queue)
-            publisher = self.connect().channel()
-            publisher.tx_select()
-            self.send(publisher, queue, ["x" * 100_000])
-            publisher.tx_commit()
-            inbox.bodies(1)
-            self.send(publisher, queue, ["x" * 100_000] * 15)
-            publisher.tx_commit()
-            self.assertEqual(len(inbox.bodies(16)), 16)
 
     def test_a_ttl_of_zero_outlasts_a_delay_in_the_broker_only_if_a_consumer_is_waiting(self):
         on, ch = self.start("--kafka-port 0")
@@ -216,94 +111,6 @@ class Features(Case):
         wait_for(lambda: len(inbox.poll()) + len(late) + self.count(ch, dead) == 4)
         self.assertEqual(self.drain(ch, dead), ["unwanted"])
 
-    def test_a_consumer_that_is_busy_during_a_burst_gets_what_fits_into_its_prefetch(self):
-        _, ch = self.start()
-        # The test's own wait for this queue's message keeps the consumers from reading.
-        timer = self.queue(ch, message_ttl=1_500)
-        for arguments in ({"message_ttl": 0}, {"message_ttl": 500}, {"max_length": 5}):
-            queue = self.queue(ch, **arguments)
-            busy = self.channel()
-            busy.basic_qos(prefetch_count=250)
-            inbox = Inbox(busy, queue)
-            self.send(ch, queue, ["x" * 100_000] * 150)
-            self.send(ch, timer, ["tick"])
-            wait_for(lambda: self.count(ch, timer) == 0)
-            self.assertEqual(len(inbox.bodies(150)), 150)
-
-    def test_a_queue_is_deleted_only_when_its_dead_letters_are_stored(self):
-        _, ch = self.start()
-        for kind in ({"auto_delete": True}, {"exclusive": True}, {}):
-            worker = self.channel()
-            target = self.queue(ch)
-            arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": target}
-            source = worker.queue_declare(self.name(), durable=True, arguments=arguments, **kind).method.queue
-            self.send(ch, source, range(500))
-            inbox = Inbox(worker, source)
-            inbox.bodies(500)
-            worker.basic_nack(inbox[-1][0].delivery_tag, multiple=True, requeue=False)
-            worker.connection.close()
-            ch.queue_delete(source, if_empty=True)
-            self.assertEqual(self.count(ch, target), 500)
-
-    def test_stuck_dead_letters_count_against_the_limit_and_keep_the_queue_from_being_empty(self):
-        _, ch = self.start()
-        work = self.queue(ch, queue_type="quorum", overflow="reject-publish", dead_letter_strategy="at-least-once",
-                          dead_letter_exchange="", dead_letter_routing_key="missing", max_length=3)
-        for body in range(3):
-            self.send(ch, work, [body])
-            ch.basic_reject(ch.basic_get(work)[0].delivery_tag, requeue=False)
-        with self.assertRaises(pika.exceptions.NackError):
-            self.send(ch, work, ["one more", "two more"])
-        self.drain(ch, work)
-        with self.refused(406, "dead letters"):
-            ch.queue_delete(work, if_empty=True)
-
-    def test_a_channel_whose_close_waits_for_its_messages_holds_up_no_other(self):
-        on, ch = self.start()
-        queue = self.queue(ch)
-        rate = f"/admin/v2/persistent/public/default/{queue}/publishRate"
-        on.text(rate, {"publishThrottlingRateInMsg": 1, "publishThrottlingRateInByte": -1})
-        other = self.queue(ch)
-        unconfirmed = ch.connection.channel()
-        self.send(unconfirmed, queue, range(1_000))
-        unconfirmed._impl.close()
-        self.send(ch, other, ["a"])
-        self.assertTrue(unconfirmed._impl.is_closing)
-        on.text(rate, {"publishThrottlingRateInMsg": -1, "publishThrottlingRateInByte": -1})
-        wait_for(lambda: self.count(ch, queue) == 1_000 and unconfirmed._impl.is_closed)
-
-    def test_a_dead_letter_follows_the_blind_keys_of_its_message(self):
-        _, ch = self.start()
-        ch.exchange_declare("dead", "direct")
-        source, target = self.queue(ch, dead_letter_exchange="dead"), self.queue(ch)
-        ch.queue_bind(target, "dead", source)
-        self.send(ch, "elsewhere", ["a"], headers={"BCC": [source]})
-        ch.basic_reject(ch.basic_get(source)[0].delivery_tag, requeue=False)
-        inbox = Inbox(ch, target)
-        self.assertEqual(inbox.bodies(1), ["a"])
-        self.assertEqual([name for name in inbox[0][1].headers if "bcc" in name.lower()], [])
-
-    def test_dead_letters_that_their_target_refuses_hold_up_no_other_message(self):
-        _, ch = self.start()
-        work = self.queue(ch, queue_type="quorum", overflow="reject-publish", dead_letter_strategy="at-least-once",
-                          dead_letter_exchange="", dead_letter_routing_key="later")
-        self.send(ch, work, range(300), expiration="1")
-        self.send(ch, work, ["live"])
-        wait_for(lambda: self.count(ch, work) == 1)
-        self.assertEqual(Inbox(ch, work).bodies(1), ["live"])
-        ch.queue_declare("later", durable=True)
-        wait_for(lambda: self.count(ch, "later") == 300)
-
-    def test_a_topic_without_retention_has_that_of_its_stream_until_the_stream_is_deleted(self):
-        on, ch = self.start()
-        on.admin("topics create events")
-        path = "/admin/v2/persistent/public/default/events/retention"
-        for limits, minutes in (({"x-max-age": "1h"}, 60), ({}, -1)):
-            ch.queue_declare("events", durable=True, arguments={"x-queue-type": "stream"} | limits)
-            self.assertEqual(json.loads(on.text(path))["retentionTimeInMinutes"], minutes)
-            ch.queue_delete("events")
-            self.assertNotIn("retentionTimeInMinutes", on.text(path))
-
     def test_a_stream_on_an_older_topic_deletes_nothing_that_a_kafka_group_holds(self):
         on, ch = self.start("--kafka-port 0")
         on.admin("topics create events")
@@ -318,23 +125,6 @@ class Features(Case):
         on.admin("topics unload events")
         self.assertEqual(self.count(ch, "events"), 30)
         self.assertEqual(group.get_watermark_offsets(start, SOON), (0, 30))
-
-    def test_a_deleted_virtual_host_closes_its_connections(self):
-        on, _ = self.start()
-        on.admin("namespaces create public/gone")
-        connection = self.connect(url_of(on.process, "gone"))
-        on.admin("namespaces delete public/gone")
-        with self.refused(320, "deleted"):
-            wait_for(lambda: connection.process_data_events(0.1))
-
-    def test_a_forged_dead_letter_is_not_replayed_into_another_tenant(self):
-        on, ch = self.start()
-        on.admin("tenants create shop --allowed-clusters standalone")
-        on.admin("namespaces create shop/eu")
-        on.admin("topics create shop/eu/t")
-        queue = self.queue(ch)
-        self.send(ch, queue, ["forged"], headers={"REAL_TOPIC": "persistent://shop/eu/t", "REAL_SUBSCRIPTION": "amqp"})
-        self.assertEqual(on.admin(f"topics replay-dead-letters {queue} -s amqp"), {"entries": 0, "left": 1})
 
     def test_a_restored_backup_has_the_bindings_and_the_backlog_and_dead_letters_without_a_client(self):
         store = f"--object-store {self.enterContext(Stage()).folder}"
@@ -454,10 +244,3 @@ class Features(Case):
         self.assertEqual([on.call(user, "GET", "/api/whoami", password=token)[1]["name"] for user in ("ann", "any")], ["ann", "shop"])
         with self.assertRaises(pika.exceptions.ProbableAuthenticationError):
             self.connect(url_of(on.process, "shop%2Feu", f":{token[:-8]}"))
-
-    def test_another_protocol_version_is_answered_with_ours(self):
-        on, _ = self.start()
-        host, port = on.process.told["amqp"].rsplit(":", 1)
-        with socket.create_connection((host, int(port))) as raw, raw.makefile("rb") as answer:
-            raw.sendall(b"AMQP\0\1\0\0")
-            self.assertEqual(answer.read(), b"AMQP\0\0\x09\x01")

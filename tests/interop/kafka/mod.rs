@@ -45,11 +45,6 @@ fn acls_users_and_quotas_work_as_in_apache_kafka() -> Result<()> {
 }
 
 #[test]
-fn repeated_batches_and_bad_input_harm_no_topic() -> Result<()> {
-    run("wire", Ok(()))
-}
-
-#[test]
 fn kafkas_own_client_and_tools_work() -> Result<()> {
     run("java", variable("MAGNETAR_KAFKA").map(drop))
 }

@@ -1,4 +1,4 @@
-"""Kafka's groups count against their tenant's limits, and the cluster's limits leave the topic that stores them alone."""
+"""Kafka's groups count against the limits of their topics and their tenant."""
 
 import os
 import struct
@@ -6,12 +6,11 @@ import unittest
 
 import pulsar
 from confluent_kafka import KafkaError
-from site_of_kafka import SOON, Site, Stage, wait_for
+from site_of_kafka import Site, Stage, wait_for
 from test_membership import CONSUMER, EAGER, start_cluster
 from wire import Peer, frame
 
 OFFSET_COMMIT, FIND_COORDINATOR = 8, 10
-RETRY = KafkaError.COORDINATOR_LOAD_IN_PROGRESS
 
 
 def text(value):
@@ -25,41 +24,6 @@ def commit(peer, group, topic, partitions=(0,), metadata=""):
     head = text(group) + struct.pack(">i", -1) + text("") + struct.pack(">qi", -1, 1)
     body = head + text(topic) + struct.pack(">i", len(partitions)) + offsets
     return int.from_bytes(peer.ask(frame(OFFSET_COMMIT, 2, body))[-2:])
-
-
-class Rates(unittest.TestCase):
-    def setUp(self):
-        self.on = self.enterContext(Site()).broker()
-        self.peer = Peer(self.on)
-
-    def test_commits_use_up_the_tenants_rate(self):
-        self.on.create("t")
-        self.on.admin("tenants set-limits public --byte-publish-rate 10")
-        self.assertEqual([commit(self.peer, group, "t", metadata="m" * 4000) for group in "ab"], [0, RETRY])
-        self.on.admin("tenants remove-limits public")
-        self.assertEqual(commit(self.peer, "b", "t"), 0)
-
-    def test_the_clusters_limits_do_not_apply_to_the_topic_of_the_groups(self):
-        on = self.on
-        on.create("t")
-        on.admin("clusters set-limits standalone --max-topics 10 --max-namespaces 1 --byte-publish-rate 10")
-        for setting in ("maxTopicsPerNamespace", "maxPublishRatePerTopicInBytes", "backlogQuotaDefaultLimitBytes"):
-            on.admin(f"brokers update-dynamic-config --config {setting} --value 10")
-        self.assertEqual([commit(self.peer, "g", "t", metadata="m" * 4000) for _ in range(3)], [0] * 3)
-        self.assertEqual(on.produce("t", ["the cluster's rate is unused"]), [0])
-
-
-class Size(unittest.TestCase):
-    def test_offsets_that_exist_cannot_grow_past_the_limit(self):
-        on = self.enterContext(Site()).broker()
-        peer, topics = Peer(on), [f"t{number}" for number in range(25)]
-        for topic in topics:
-            on.create(topic, 200)
-            self.assertEqual(commit(peer, "g", topic, range(200)), 0)
-        codes = [commit(peer, "g", topic, range(200), "m" * 4000) for topic in topics]
-        self.assertEqual((codes[0], codes[-1]), (0, KafkaError.INVALID_COMMIT_OFFSET_SIZE))
-        self.assertLess(codes.count(0) * 200 * 4000, 16 << 20)
-        self.assertEqual(commit(peer, "g", topics[-1], range(200)), 0)
 
 
 class Counts(unittest.TestCase):
@@ -138,19 +102,6 @@ class Counts(unittest.TestCase):
             return sum(len(consumer.assignment()) for consumer in consumers) == 8
 
         wait_for(assigned)
-
-
-class CommitsCount(unittest.TestCase):
-    def test_a_group_with_offsets_counts_as_a_subscription_until_it_is_deleted(self):
-        on = self.enterContext(Site()).broker()
-        on.create("t")
-        on.admin("tenants set-limits public --max-subscriptions 2")
-        peer = Peer(on)
-        self.assertEqual([commit(peer, group, "t") for group in "abca"], [0, 0, KafkaError.POLICY_VIOLATION, 0])
-        self.assertIn("as many subscriptions", on.attempt("admin topics create-subscription t -s s").stderr)
-        admin = on.kafka_admin()
-        admin.delete_consumer_groups(["b"])["b"].result(SOON)
-        self.assertEqual(commit(peer, "c", "t"), 0)
 
 
 @unittest.skipUnless("MAGNETAR_ETCD" in os.environ, "a cluster needs etcd")

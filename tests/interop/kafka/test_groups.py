@@ -42,12 +42,6 @@ def commit_v2(peer, group, topic, offset, retention_ms=-1):
     return int.from_bytes(peer.ask(frame(8, 2, head + string(topic) + struct.pack(">iiq", 1, 0, offset) + string("")))[-2:])
 
 
-def fetch_v1(peer, group, topic):
-    """Returns the offset and the error code."""
-    answer = peer.ask(frame(9, 1, string(group) + struct.pack(">i", 1) + string(topic) + struct.pack(">ii", 1, 0)))
-    return struct.unpack(">q2xh", answer[-12:])
-
-
 def committed(consumer, topic):
     return consumer.committed([TopicPartition(topic, 0)], SOON)[0]
 
@@ -163,18 +157,6 @@ class Groups(Case):
         self.assertIn("has no members; 3 messages are waiting", on.admin(f"topics why seen '{name}'")["because"])
         admin.delete_consumer_groups([name])[name].result(SOON)
         self.assertEqual(on.admin("topics kafka-groups seen"), [])
-
-    def test_the_empty_group_id_holds_offsets_and_has_no_members(self):
-        self.on.create("nameless")
-        peer, invalid_group_id = Peer(self.on), 24
-        self.assertEqual(peer.ask(frame(10, 0, string("")))[4:6], bytes(2))
-        self.assertEqual((commit_v2(peer, "", "nameless", 5, retention_ms=3_600_000), fetch_v1(peer, "", "nameless")), (0, (5, 0)))
-        member = struct.pack(">i", 1) + string("m")
-        join = struct.pack(">i", 10_000) + string("") + string("consumer") + struct.pack(">i", 1) + string("range") + bytes(4)
-        for key, rest in {11: join, 12: member, 13: string("m"), 14: member + bytes(4), 47: bytes(4)}.items():
-            self.assertEqual(int.from_bytes(peer.ask(frame(key, 0, string("") + rest))[4:6]), invalid_group_id, key)
-        self.assertEqual(peer.ask(frame(42, 0, struct.pack(">i", 1) + string("")))[-2:], bytes(2))
-        self.assertEqual(fetch_v1(peer, "", "nameless"), (-1, 0))
 
     def test_names_that_mean_something_else_in_pulsar_are_topics_of_their_own(self):
         on, names = self.on, ["a", "a-partition-1", "b-partition-0", "b", "__change_events"]

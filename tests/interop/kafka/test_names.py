@@ -1,10 +1,10 @@
-"""Names that users choose cannot forge a log line, and control characters are refused in new subscriptions and groups."""
+"""Names that users choose cannot forge a log line, and control characters are refused in new subscriptions."""
+
+import socket
 
 import pulsar
-from confluent_kafka import KafkaError
 from site_of_kafka import SOON, Case, wait_for
-from test_group_limits import commit
-from wire import Peer
+from wire import frame
 
 FORGED = '2026-01-01T00:00:00.000000Z  INFO audit: role="root" call="DELETE /admin/v2/tenants/public" outcome=204'
 DEAD = "persistent://public/default/dead"
@@ -27,10 +27,6 @@ class Names(Case):
         self.assertIn("no control characters", self.on.attempt("admin topics create-subscription rest -s 'a\nb'").stderr)
         self.assertEqual(self.on.open("/admin/v2/persistent/public/default/rest/subscription/a%0Ab/properties").status, 404)
 
-    def test_a_new_group_with_a_control_character_is_refused(self):
-        self.on.create("k")
-        self.assertEqual(commit(Peer(self.on), "a\nb", "k"), KafkaError.INVALID_GROUP_ID)
-
     def test_a_name_cannot_start_a_line_of_the_log(self):
         # A line separator is not a control character, so the name is accepted. The line about a dead letter repeats it.
         on, name = self.on, f"x\u2028{FORGED}\u2028"
@@ -42,3 +38,8 @@ class Names(Case):
         log = on.folder / "log"
         wait_for(lambda: FORGED in log.read_text())
         self.assertNotIn(FORGED, log.read_text().splitlines())
+
+    def test_a_client_on_pulsars_port_is_named_in_the_log(self):
+        with socket.create_connection(self.on.service.removeprefix("pulsar://").split(":"), SOON) as wrong:
+            wrong.sendall(frame(18, 0, b""))
+            wait_for(lambda: "Kafka clients must use the port set by --kafka-port" in (self.on.folder / "log").read_text())

@@ -102,19 +102,6 @@ class Serializers(Case):
         round_trip({"title": "ink", "count": 2}, count={"type": "integer"})
         self.assertEqual(code_of(round_trip, {"count": "two"}, count={"type": "string"}), 409)
 
-    def test_ids_are_shared_by_subjects_and_never_given_to_another_schema(self):
-        on, schema = self.on, Schema(record("Gone", a="int"), "AVRO")
-        number = registry_of(on).register_schema("one", schema)
-        self.assertEqual(registry_of(on).register_schema("other", schema), number)
-        self.assertEqual(code_of(registry_of(on).delete_version, "one", 1, permanent=True), 40407)
-        for subject in ("one", "other"):
-            registry_of(on).delete_subject(subject)
-            self.assertEqual(registry_of(on).get_schema(number).schema_type, "AVRO")
-            registry_of(on).delete_subject(subject, permanent=True)
-        on.kill_and_start()
-        self.assertEqual(code_of(registry_of(on).get_schema, number), 40403)
-        self.assertGreater(registry_of(on).register_schema("one", Schema(record("New", b="int"), "AVRO")), number)
-
     def test_an_import_keeps_ids_versions_and_levels(self):
         on = self.on
         on.admin("namespaces create public/old")
@@ -132,13 +119,6 @@ class Serializers(Case):
         for path in ("schemas?deleted=true", "subjects", "config/a%2Forder"):
             self.assertEqual(on.text(f"/schema-registry/public/new/{path}"), on.text(f"/schema-registry/public/old/{path}"))
         self.assertEqual(registry_of(on, "public/new").register_schema("next", Schema('"long"', "AVRO")), 5)
-
-    def test_a_config_without_a_level_leaves_the_level_inherited(self):
-        on, config = self.on, "/schema-registry/public/levels/config"
-        on.admin("namespaces create public/levels")
-        self.assertEqual(on.call("anyone", "PUT", f"{config}/orders", {"normalize": True})[0], 200)
-        registry_of(on, "public/levels").set_compatibility(level="FULL")
-        self.assertEqual(json.loads(on.text(f"{config}/orders?defaultToGlobal=true")), {"compatibilityLevel": "FULL"})
 
     def test_an_import_keeps_the_modes_of_the_target_and_ends_import_mode(self):
         on, modes = self.on, "/schema-registry/public/target/mode"

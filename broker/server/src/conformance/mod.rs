@@ -20,7 +20,6 @@ mod objects;
 mod pulsar;
 mod requests;
 mod rocketmq;
-mod scripts;
 mod site;
 mod stalled_readers;
 mod tenants;

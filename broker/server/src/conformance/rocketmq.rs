@@ -42,17 +42,11 @@ impl RocketMq {
         self.receipt().await
     }
 
-    /// Sends a request, and returns its response whatever the code is.
-    pub(super) async fn exchange(&mut self, command: Command, topic: &str) -> Command {
-        self.wire.send(&self.encode(command, topic));
-        self.next(Command::is_response).await.expect("a response")
-    }
-
-    /// Skips commands until one is wanted.
-    pub(super) async fn next(&mut self, is_wanted: impl Fn(&Command) -> bool) -> Outcome<Command> {
+    /// Skips the broker's own requests until a response arrives.
+    async fn next_response(&mut self) -> Outcome<Command> {
         loop {
             match Command::split(&mut self.wire.buffer).map_err(|_| Failure::Closed)? {
-                Some(command) if is_wanted(&command) => return Ok(command),
+                Some(command) if command.is_response() => return Ok(command),
                 Some(_) => {}
                 None => self.wire.fill().await?,
             }
@@ -78,7 +72,7 @@ impl RocketMq {
     }
 
     async fn response(&mut self) -> Outcome<Command> {
-        let command = self.next(Command::is_response).await?;
+        let command = self.next_response().await?;
         let reason = command.remark.clone().unwrap_or_default();
         let failure = match command.code {
             response::SUCCESS | response::NOTHING_NEW => return Ok(command),
