@@ -10,8 +10,8 @@ use crate::{etcd, process};
 /// A test whose reason for skipping names this command is left to the long run on purpose.
 const LONG_RUN: &str = "tests/run full";
 
-/// Runs `test_SUITE.py` in a folder below `tests/`. Prints the reason and skips the suite if `needs` is an
-/// error or Python is not set up.
+/// Runs `test_SUITE.py` in a folder below `tests/`. A suite in a subfolder is named `SUBFOLDER/SUITE`. Prints the
+/// reason and skips the suite if `needs` is an error or Python is not set up.
 pub fn run_suite(folder: &str, suite: &str, needs: Result<(), String>) -> Result<()> {
     let python = match needs.and(variable("MAGNETAR_PYTHON")) {
         Ok(python) => python,
@@ -24,8 +24,12 @@ pub fn run_suite(folder: &str, suite: &str, needs: Result<(), String>) -> Result
             return Ok(());
         }
     };
+    let module = match suite.split_once('/') {
+        Some((subfolder, name)) => format!("{subfolder}.test_{name}"),
+        None => format!("test_{suite}"),
+    };
     let output = Command::new(python)
-        .args(["-B", "-m", "unittest", "-v", &format!("test_{suite}")])
+        .args(["-B", "-m", "unittest", "-v", &module])
         .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder))
         .env("MAGNETAR_BIN", process::binary())
         .envs(etcd::program().map(|program| ("MAGNETAR_ETCD", program)))

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::Serialize;
 
 /// JSON that has the form of `T`, but was assembled from parts or encoded earlier. The compiler cannot check that, so
-/// `tests/journeys/test_openapi.py` does.
+/// `tests/journeys/tools/test_openapi.py` does.
 pub(crate) struct JsonOf<T>(Response, PhantomData<fn() -> T>);
 
 impl<T> JsonOf<T> {

@@ -3,9 +3,9 @@
 import random
 import unittest
 
-import moving
 import pulsar
-from moving import TOPIC, numbered, texts
+from replication import moving
+from replication.moving import TOPIC, numbered, texts
 from stage import Stage, receive, wait_for
 
 

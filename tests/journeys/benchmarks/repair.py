@@ -1,6 +1,6 @@
 """Measures the repair of a failed ledger disk with default settings.
 
-usage: timed_repair.py [GIGABYTES]    MAGNETAR_BIN names the binary. The failed disk holds 2 GB by default.
+usage: python -m benchmarks.repair [GIGABYTES]    MAGNETAR_BIN names the binary. The failed disk holds 2 GB by default.
 """
 
 import os

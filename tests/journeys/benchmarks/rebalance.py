@@ -1,6 +1,6 @@
 """Measures a rebalance from three bookies to six under load.
 
-usage: timed_rebalance.py [shared] [separate] [FLAG...]    MAGNETAR_BIN names the binary. The flags are those of `bookie rebalance`.
+usage: python -m benchmarks.rebalance [shared] [separate] [FLAG...]    MAGNETAR_BIN names the binary. The flags are those of `bookie rebalance`.
 
 With `shared`, all journals and entry logs are on one disk. With `separate`, the entry logs are in memory, which stands for
 disks of their own.
@@ -14,8 +14,8 @@ import sys
 import time
 from collections.abc import Callable
 
+from benchmarks.turns import MEMORY, RATES, publish_p99
 from stage import Stage
-from turns import MEMORY, RATES, publish_p99
 
 MESSAGES, BASELINE_SECONDS = 300_000, 20
 # Bookies start to rewrite their entry logs 15 s after the last move.

@@ -5,6 +5,7 @@ import statistics
 import time
 
 import pulsar
+from benchmarks.turns import ratio
 from confluent_kafka.admin import (
     AclBinding,
     AclOperation,
@@ -14,7 +15,6 @@ from confluent_kafka.admin import (
     ResourceType,
 )
 from stage import Stage, password_of
-from turns import ratio
 
 FEW, MANY = 10, 100_000
 TURNS, PRODUCERS, ACLS_PER_REQUEST = 9, 300, 2_000

@@ -16,7 +16,7 @@ import unittest
 
 import confluent_kafka as rdkafka
 import yaml
-from prometheus import (
+from monitoring.prometheus import (
     IS_FULL,
     LISTENERS,
     RULES,

@@ -1,6 +1,6 @@
 """Measures tiered storage and restores.
 
-usage: timed_objects.py [read] [steady] [latency] [restore]    MAGNETAR_BIN names the binary.
+usage: python -m benchmarks.objects [read] [steady] [latency] [restore]    MAGNETAR_BIN names the binary.
 """
 
 import json
@@ -8,9 +8,9 @@ import os
 import sys
 import time
 
+from benchmarks.turns import MEMORY, RATES, publish_p99, ratio, set_idle_priority
 from s3 import S3
 from stage import Stage, wait_for
-from turns import MEMORY, RATES, publish_p99, ratio, set_idle_priority
 
 TOPICS, LEDGER_ENTRIES = 1_000, 50_000
 TURNS, TURN_SECONDS = 5, 8

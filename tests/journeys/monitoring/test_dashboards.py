@@ -6,7 +6,7 @@ import os
 import unittest
 
 import confluent_kafka as rdkafka
-from prometheus import (
+from monitoring.prometheus import (
     IS_FULL,
     LISTENERS,
     SHIPPED,

@@ -1,6 +1,6 @@
 """Measures a link between two standalones over a long distance.
 
-usage: unshare -n timed_links.py [lag] [latency] [throughput]    MAGNETAR_BIN names the binary.
+usage: unshare -n python -m benchmarks.links [lag] [latency] [throughput]    MAGNETAR_BIN names the binary.
 
 Each standalone has a network namespace of its own. This program carries the IP packets between the two, and delays and drops
 them, so TCP and QUIC meet the same network.
@@ -20,8 +20,8 @@ import threading
 import time
 
 import certificates
+from benchmarks.turns import MEMORY, publish_p99, ratio, set_idle_priority
 from stage import BINARY, Stage, metric, wait_for
-from turns import MEMORY, publish_p99, ratio, set_idle_priority
 
 ONE_WAY_SECONDS = 0.05
 TURNS, TURN_SECONDS = 11, 3

@@ -1,6 +1,6 @@
 """Times the journeys, and measures what an open console costs.
 
-usage: timed.py [search] [letters] [console]    MAGNETAR_BIN names the binary. `search` needs faketime.
+usage: python -m benchmarks.console [search] [letters] [console]    MAGNETAR_BIN names the binary. `search` needs faketime.
 """
 
 import os

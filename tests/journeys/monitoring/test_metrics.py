@@ -8,9 +8,15 @@ import unittest
 import urllib.request
 
 import confluent_kafka as rdkafka
-from prometheus import IS_FULL, LISTENERS, Prometheus, amqp_channel, kafka_settings
+from monitoring.prometheus import (
+    IS_FULL,
+    LISTENERS,
+    Prometheus,
+    amqp_channel,
+    kafka_settings,
+)
+from releases.test_upgrade import released_binary
 from stage import BINARY, SOON, Stage, metric, wait_for
-from test_upgrade import released_binary
 
 PATHS = ("/metrics/summary", "/metrics/")
 DEFAULT = "persistent://public/default/"

@@ -43,7 +43,7 @@ class Mistakes(Case):
         }
 
     def test_each_is_told_in_a_line_with_the_thing_the_reason_and_the_next_step(self):
-        table = string.Template(pathlib.Path("mistakes.txt").read_text()).substitute(self.stage())
+        table = string.Template(pathlib.Path(__file__).with_name("mistakes.txt").read_text()).substitute(self.stage())
         rows, wrong = re.findall(r"^([^#\s].*)\n +(.*)", table, re.M), []
         for typed, told in rows:
             words = shlex.split(typed)

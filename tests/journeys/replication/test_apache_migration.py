@@ -4,10 +4,10 @@ import os
 import types
 import unittest
 
-import moving
 import pulsar
 from load import Load
-from moving import TOPIC, numbered, texts
+from replication import moving
+from replication.moving import TOPIC, numbered, texts
 from stage import ROOT, SOON, Stage, receive, wait_for
 
 

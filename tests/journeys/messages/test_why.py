@@ -1,4 +1,4 @@
-"""Why does my consumer get nothing? Each test stages one cause. Too few bookies are in test_cluster.py."""
+"""Why does my consumer get nothing? Each test stages one cause. Too few bookies are in tools/test_cluster.py."""
 
 import datetime
 import re

@@ -1,6 +1,6 @@
 """Compares the server CPU per message of two builds.
 
-usage: timed_cpu.py OTHER_BINARY    MAGNETAR_BIN names the binary to compare with it.
+usage: python -m benchmarks.cpu OTHER_BINARY    MAGNETAR_BIN names the binary to compare with it.
 
 Both standalones get the same load at the same time, so that a drift of the machine's speed affects both alike.
 """

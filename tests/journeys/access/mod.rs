@@ -1,0 +1,16 @@
+//! Tests how operators manage users and rules, and what a role may see.
+
+use anyhow::Result;
+use magnetar_tests::etcd;
+
+use super::run;
+
+#[test]
+fn a_role_sees_no_more_than_it_may() -> Result<()> {
+    run("access/rights", Ok(()))
+}
+
+#[test]
+fn users_and_rules_are_managed_from_the_command_line() -> Result<()> {
+    run("access/users", etcd::program().map(drop))
+}

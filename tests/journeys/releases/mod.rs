@@ -1,0 +1,14 @@
+//! Tests that the data and the clusters of earlier releases keep working.
+
+use anyhow::Result;
+use magnetar_tests::etcd;
+use magnetar_tests::python::variable;
+
+use super::run;
+
+#[test]
+fn clusters_of_earlier_releases_are_upgraded_and_rolled_back_under_load() -> Result<()> {
+    let is_full =
+        variable("MAGNETAR_TEST_FULL").map_err(|_| "only `tests/run full` builds those releases".to_owned());
+    run("releases/upgrade", is_full.and(etcd::program()).map(drop))
+}

@@ -1,0 +1,37 @@
+//! Tests the repair, the growth, the offloading and the backups of stored messages.
+
+use anyhow::Result;
+use magnetar_tests::etcd;
+use magnetar_tests::python::variable;
+
+use super::run;
+
+#[test]
+fn a_bookie_that_is_not_what_it_seems_costs_no_message() -> Result<()> {
+    run("storage/identity", etcd::program().map(drop))
+}
+
+#[test]
+fn lost_disks_are_reported_repaired_and_replaced() -> Result<()> {
+    run("storage/repair", etcd::program().map(drop))
+}
+
+#[test]
+fn lost_entries_can_be_accepted_or_deleted() -> Result<()> {
+    run("storage/losses", etcd::program().map(drop))
+}
+
+#[test]
+fn added_bookies_and_brokers_get_their_share() -> Result<()> {
+    run("storage/scaling", etcd::program().map(drop))
+}
+
+#[test]
+fn offloaded_ledgers_are_read_and_deleted_like_all_others() -> Result<()> {
+    run("storage/offload", etcd::program().and(variable("MAGNETAR_SEAWEEDFS")).map(drop))
+}
+
+#[test]
+fn a_backup_restores_messages_positions_and_definitions() -> Result<()> {
+    run("storage/backup", etcd::program().and(variable("MAGNETAR_SEAWEEDFS")).map(drop))
+}

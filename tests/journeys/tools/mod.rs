@@ -1,0 +1,31 @@
+//! Tests the command line and the REST API as an operator's tools.
+
+use anyhow::Result;
+use magnetar_tests::etcd;
+
+use super::run;
+
+#[test]
+fn mistakes_are_answered_with_the_next_step() -> Result<()> {
+    run("tools/mistakes", Ok(()))
+}
+
+#[test]
+fn lists_doctor_bundle_and_contexts_report_the_actual_state() -> Result<()> {
+    run("tools/tools", Ok(()))
+}
+
+#[test]
+fn any_broker_answers_for_the_whole_cluster() -> Result<()> {
+    run("tools/cluster", etcd::program().map(drop))
+}
+
+#[test]
+fn files_and_settings_are_read_as_people_write_them() -> Result<()> {
+    run("tools/files", etcd::program().map(drop))
+}
+
+#[test]
+fn the_rest_api_agrees_with_its_openapi_description() -> Result<()> {
+    run("tools/openapi", Ok(()))
+}
