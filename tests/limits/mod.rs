@@ -10,7 +10,6 @@ mod full_disks;
 mod idle_topics;
 mod lost_disks;
 mod outside;
-mod released;
 mod restored_etcd;
 mod settings;
 mod signals;

@@ -3,14 +3,14 @@
 import concurrent.futures
 import json
 import os
-import pathlib
 import signal
-import tarfile
 
 from site_of_amqp import STANDALONE, Case, Stage, url_of, wait_for
 from stage import metric
 
-FIRST_RELEASE = pathlib.Path(__file__).parents[2] / "limits/released/ec3e3f6.tar.xz"
+# isort: split
+from releases import sample
+
 # An earlier release refused the 2,209th binding at the latest.
 MANY = 100_000 if os.environ.get("MAGNETAR_TEST_FULL") else 3_000
 CONNECTIONS = 10
@@ -59,8 +59,7 @@ class Bindings(Case):
         wait_for(lambda: self.records() == 0)
 
     def test_embedded_bindings_move_into_their_own_records_after_the_upgrade_is_finalised(self):
-        with tarfile.open(FIRST_RELEASE) as archive:
-            archive.extractall(self.on.folder, filter="data")
+        sample.unpack("ec3e3f6", self.on.folder)
         channel = self.start()
         keys = [f"key.{number}" for number in range(250)]
         channel.exchange_declare("shop", "topic", auto_delete=True)

@@ -3,7 +3,6 @@
 import json
 import os
 import re
-import tarfile
 import unittest
 import urllib.parse
 
@@ -11,6 +10,7 @@ import confluent_kafka as rdkafka
 import pika
 from confluent_kafka.admin import AdminClient, NewTopic
 from playwright.sync_api import expect, sync_playwright
+from releases import sample
 from stage import ROOT, SOON, Stage, wait_for
 
 MARKUP = '"><img id=planted src=x>{count}+%2F/é'
@@ -208,10 +208,8 @@ class Pages(unittest.TestCase):
 
     def test_an_upgrade_is_finalised_before_a_queue_may_have_what_the_last_release_would_ignore(self):
         self.on = on = self.enterContext(Stage())
-        with tarfile.open(ROOT / "tests/limits/released/ec3e3f6.tar.xz") as released:
-            released.extractall(on.folder, filter="data")
-        data = next(on.folder.rglob("bookie-*")).parent
-        on.broker(f"standalone --data-dir {data} --amqp-port 0 --kafka-port 0")
+        sample.unpack("ec3e3f6", on.folder)
+        on.broker("standalone --amqp-port 0 --kafka-port 0")
         declarations = [f"admin queues declare q{number} --arguments '{json.dumps(arguments)}'"
                         for number, arguments in enumerate([{"x-ha-mode": "all"}, {"x-delivery-limit": -1}])]
         for line in declarations:

@@ -7,6 +7,11 @@ use magnetar_tests::python::variable;
 use super::run;
 
 #[test]
+fn the_data_of_every_release_opens_whole() -> Result<()> {
+    run("releases/data", variable("MAGNETAR_FAKETIME").map(drop))
+}
+
+#[test]
 fn clusters_of_earlier_releases_are_upgraded_and_rolled_back_under_load() -> Result<()> {
     let is_full =
         variable("MAGNETAR_TEST_FULL").map_err(|_| "only `tests/run full` builds those releases".to_owned());

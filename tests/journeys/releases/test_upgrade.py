@@ -1,4 +1,4 @@
-"""Clusters of releases 0b170d4 and 6abd530 are upgraded and rolled back under load, one process at a time.
+"""Clusters of releases 0b170d4, 6abd530 and bb1f8bf0 are upgraded and rolled back under load, one process at a time.
 
 Each release is built from the repository's history, unless a variable such as MAGNETAR_BIN_6abd530 names its binary.
 """
@@ -32,6 +32,8 @@ def released_binary(release):
 
 class Upgrade(unittest.TestCase):
     release, broker_flags = None, ""
+    # Whether the release's brokers wait for RocketMQ's producers when they stop.
+    has_drain_timeout = False
 
     @classmethod
     def setUpClass(cls):
@@ -55,7 +57,7 @@ class Upgrade(unittest.TestCase):
         if name in self.ports:
             ports = "--broker-port {} --http-port {} --kafka-port {}".format(*self.ports[name])
             line = f"broker {self.etcd} --bind 127.0.0.1 {ports} --ledger-entries-max 100 {self.broker_flags}"
-            if program == BINARY and "--rocketmq-port" in line:
+            if "--rocketmq-port" in line and (program == BINARY or self.has_drain_timeout):
                 line += " --rocketmq-drain-timeout 0"
             self.running[name] = self.on.serve(line, program=program)
         else:
@@ -117,8 +119,8 @@ class From0b170d4(Upgrade):
         self.finish()
 
 
-class From6abd530(Upgrade):
-    release, broker_flags = "6abd530", "--amqp-port 0 --rocketmq-port 0"
+class WithAllProtocols(Upgrade):
+    broker_flags = "--amqp-port 0 --rocketmq-port 0"
 
     def setUp(self):
         super().setUp()
@@ -129,10 +131,9 @@ class From6abd530(Upgrade):
         for load in self.others:
             load.flows()
 
-    def test_all_protocols_go_on_through_an_upgrade_a_rollback_and_a_finalised_upgrade(self):
+    def upgrade_roll_back_and_finalise(self, released_format_version):
         self.roll(self.bookies + self.brokers, BINARY)
-        status = self.on.admin("upgrade status")
-        self.assertLess(status["formatVersion"], status["newestFormatVersion"])
+        self.assertEqual(self.on.admin("upgrade status")["formatVersion"], released_format_version)
         self.roll(self.brokers + self.bookies, self.released)
         self.roll(self.brokers + self.bookies, BINARY)
         status = self.on.admin("upgrade finalize")
@@ -141,6 +142,21 @@ class From6abd530(Upgrade):
         for load in self.others:
             load.finish()
         self.finish()
+
+
+class From6abd530(WithAllProtocols):
+    release = "6abd530"
+
+    def test_all_protocols_go_on_through_an_upgrade_a_rollback_and_a_finalised_upgrade(self):
+        self.upgrade_roll_back_and_finalise(released_format_version=1)
+
+
+class FromBb1f8bf0(WithAllProtocols):
+    release = "bb1f8bf0"
+    has_drain_timeout = True
+
+    def test_all_protocols_go_on_through_an_upgrade_a_rollback_and_a_finalised_upgrade(self):
+        self.upgrade_roll_back_and_finalise(released_format_version=4)
 
 
 class OldOwner(unittest.TestCase):

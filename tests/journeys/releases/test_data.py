@@ -1,0 +1,228 @@
+"""This build opens the sample of each release whole, and its own after a kill. sample.py shows what they hold."""
+
+import json
+import os
+import time
+import unittest
+
+import confluent_kafka as rdkafka
+import pika
+import pulsar
+import records
+from pulsar.schema import AvroSchema
+from releases import sample
+from releases.sample import NUMBERS, SPACE, STANDALONE, subscribe
+from stage import SOON, Stage, receive, wait_for
+
+END = b"-1"
+
+
+def clock_set_back_to(unix_time):
+    """Returns the variables that start a program's clock at a time. Its TTLs and retention then keep a sample for ever."""
+    offset = f"{unix_time - time.time():+.0f}"
+    return {"LD_PRELOAD": os.environ["MAGNETAR_FAKETIME"], "FAKETIME": offset, "FAKETIME_DONT_FAKE_MONOTONIC": "1", "NO_FAKE_STAT": "1"}
+
+
+class Sample(unittest.TestCase):
+    maxDiff = None
+    release = None
+    bulk_messages = sample.BULK_MESSAGES
+
+    @classmethod
+    def setUpClass(cls):
+        cls.on = cls.enterClassContext(Stage())
+        cls.clock = cls.fill()
+        cls.start()
+
+    @classmethod
+    def fill(cls):
+        """Fills the stage's folder, and returns the variables for the standalone's clock."""
+        return clock_set_back_to(sample.unpack(cls.release, cls.on.folder) + 60)
+
+    @classmethod
+    def start(cls, flags=""):
+        on = cls.on
+        if (on.folder / "objects").exists():
+            flags += f" --object-store {on.folder}/objects"
+        on.connect(on.serve(f"{STANDALONE} --bind 127.0.0.1 --broker-port 0 --http-port 0 {flags}", **cls.clock))
+
+    def restart(self, flags=""):
+        self.on.client.shutdown()
+        self.on.process.kill()
+        self.on.process.wait()
+        self.start(flags)
+
+    def get(self, path):
+        return json.loads(self.on.text(path))
+
+    def read_to_end(self, topic, subscription, partitions=("",), **options):
+        """Appends an end marker to each partition, and returns the messages that come before the markers."""
+        consumer = subscribe(self.on, topic, subscription, **options)
+        for partition in partitions:
+            self.on.send(f"{SPACE}/{topic}{partition}", [END])
+        messages = []
+        for _ in partitions:
+            while (message := consumer.receive(SOON * 1000)).data() != END:
+                messages.append(message)
+        consumer.close()
+        return messages
+
+
+class SinceEc3e3f6:
+    def test_the_tenant_and_the_policies_are_kept(self):
+        self.assertEqual(self.get("/admin/v2/tenants/acme")["adminRoles"], ["ann"])
+        self.assertEqual(self.get(f"/admin/v2/namespaces/{SPACE}/retention"), sample.FOREVER)
+        self.assertEqual(self.get(f"/admin/v2/namespaces/{SPACE}/messageTTL"), sample.TTL_SECONDS)
+        self.assertEqual(self.get(f"/admin/v2/persistent/{SPACE}/parts/partitions")["partitions"], 3)
+
+    def test_the_logs_are_whole_and_a_cursor_has_exactly_its_holes(self):
+        for topic, partitions in (("plain", [""]), ("parts", [f"-partition-{number}" for number in range(3)])):
+            with self.subTest(topic):
+                unread = self.read_to_end(topic, "holes", partitions, **sample.WITH_HOLES)
+                self.assertEqual(sorted(int(message.data()) for message in unread), sample.UNACKNOWLEDGED)
+                self.assertEqual({message.properties()["stadt"] for message in unread}, {"Köln"})
+                logged = [message for message in receive(subscribe(self.on, topic, "all"), len(NUMBERS) + len(partitions)) if message.data() != END]
+                for key in range(7):
+                    of_key = [int(message.data()) for message in logged if message.partition_key() == f"k{key}"]
+                    self.assertEqual(of_key, [number for number in NUMBERS if number % 7 == key])
+
+    def test_messages_are_read_with_their_schema(self):
+        self.assertEqual(self.get(f"/admin/v2/schemas/{SPACE}/avro/schema")["version"], 0)
+        users = [message.value() for message in receive(subscribe(self.on, "avro", "s", schema=AvroSchema(sample.User)), 20)]
+        self.assertEqual([(user.name, user.age) for user in users], [(f"n{age}", age) for age in range(20)])
+        self.assertEqual(self.on.backlog(f"{SPACE}/avro", "s"), 20)
+
+    def test_a_delayed_message_comes(self):
+        (message,) = receive(subscribe(self.on, "late", "s", consumer_type=pulsar.ConsumerType.Shared), 1)
+        self.assertEqual((message.data(), self.on.backlog(f"{SPACE}/late", "s")), (b"due", 1))
+
+    def test_a_compacted_topic_has_the_last_message_of_each_key(self):
+        messages = self.read_to_end("keys", "s", is_read_compacted=True)
+        self.assertEqual([int(message.data()) for message in messages], [56, 57, 58, 59])
+
+
+class Since0b170d4(SinceEc3e3f6):
+    def test_kafkas_records_and_offsets_are_kept(self):
+        with records.consumer(self.on, "billing") as group:
+            partitions = [rdkafka.TopicPartition("records", number) for number in range(2)]
+            self.assertEqual([partition.offset for partition in group.committed(partitions, SOON)], [42, 7])
+            group.assign([rdkafka.TopicPartition("records", number, 0) for number in range(2)])
+            # The end of each partition comes as an error.
+            found = [record for record in group.consume(len(NUMBERS) + 2, SOON) if not record.error()]
+        self.assertEqual(
+            sorted((record.timestamp()[1], record.partition(), record.offset(), int(record.value()), record.headers()) for record in found),
+            [(sample.FIRST_TIMESTAMP + number, number % 2, number // 2, number, [("h", b"\xff\x00")]) for number in NUMBERS])
+
+    def test_a_grant_and_the_segments_of_a_scalable_topic_are_kept(self):
+        self.assertEqual(self.get(f"/admin/v2/namespaces/{SPACE}/permissions"), {"clerk": ["consume"]})
+        segments = self.get(f"/admin/v2/scalable/{SPACE}/elastic")["segments"].values()
+        self.assertEqual(sum(segment["state"] == "ACTIVE" for segment in segments), 2)
+
+
+class Since6abd530(Since0b170d4):
+    def test_only_committed_transactions_are_read(self):
+        producer = rdkafka.Producer(records.settings(self.on) | {"transactional.id": "payer"})
+        producer.init_transactions(SOON)
+        producer.begin_transaction()
+        producer.produce("payments", "new", timestamp=sample.FIRST_TIMESTAMP)
+        producer.commit_transaction(SOON)
+        self.assertEqual([value for *_, value in records.read(self.on, "payments")], [b"kept", b"kept too", b"new"])
+
+    def drain(self, channel, queue):
+        return [(int(body), properties.headers["n"]) for _, properties, body in iter(lambda: channel.basic_get(queue, True), (None,) * 3)]
+
+    def test_a_queue_keeps_its_binding_its_priorities_and_its_dead_letter(self):
+        channel = sample.amqp_channel(self.on)
+        channel.queue_declare("jobs", durable=True, arguments=sample.QUEUE_ARGUMENTS)
+        channel.basic_publish("shop", "order.late", "12", pika.BasicProperties(headers={"n": 12}))
+        self.assertEqual(self.drain(channel, "jobs"), [(number, number) for number in (5, 7, 9, 11, 0, 2, 4, 6, 8, 10, 12)])
+        self.assertEqual(self.drain(channel, "failed"), [(3, 3)])
+        channel.connection.close()
+
+    def test_rocketmqs_tags_and_offset_are_kept(self):
+        with sample.RocketMqClient(self.on.process) as client:
+            self.assertEqual(client.offset("tagged"), 4)
+            self.assertEqual(client.bodies("tagged", subscription="t1"), [f"rocket-{number};" for number in range(1, 10, 2)])
+
+    def test_offloaded_ledgers_adopted_segments_and_the_backup_are_read(self):
+        for topic, count in (("cold", len(NUMBERS)), ("bulk", self.bulk_messages)):
+            reader = self.on.client.create_reader(f"{SPACE}/{topic}", pulsar.MessageId.earliest, receiver_queue_size=100)
+            self.assertEqual([int(reader.read_next(SOON * 1000).data()) for _ in range(count)], list(range(count)))
+            self.assertFalse(reader.has_message_available())
+        self.on.run("backup verify latest")
+
+
+class SinceBb1f8bf0(Since6abd530):
+    def test_the_registry_keeps_its_ids(self):
+        schemas = [json.loads(self.get(f"{sample.REGISTRY}/schemas/ids/{number}")["schema"]) for number in (1, 2)]
+        self.assertEqual([schema["fields"] for schema in schemas], [sample.FIELDS[:1], sample.FIELDS])
+
+    def test_a_policy_of_rabbitmq_still_applies(self):
+        channel = sample.amqp_channel(self.on)
+        for number in range(4):
+            channel.basic_publish("", "short", str(number), pika.BasicProperties(headers={"n": number}))
+        self.assertEqual(self.drain(channel, "short"), [(2, 2), (3, 3)])
+        channel.connection.close()
+
+    def test_a_paused_reader_stays_paused(self):
+        consumer = self.on.client.subscribe("resting", "s")
+        self.on.send("resting", ["waits"])
+        self.assertIn("paused", self.on.admin("topics why resting s")["because"])
+        self.on.admin("readers resume resting s")
+        self.assertEqual(receive(consumer, 1)[0].data(), b"waits")
+
+    def test_a_user_keeps_its_password_and_its_rule(self):
+        (self.on.folder / "admin.txt").write_text("the-password-of-admin")
+        self.addCleanup(self.restart)
+        self.restart("--auth-admin-password admin.txt")
+        login = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "SCRAM-SHA-512", "sasl.username": "till", "sasl.password": sample.PASSWORD}
+        self.assertEqual(list(rdkafka.Producer(records.settings(self.on) | login).list_topics(timeout=SOON).topics), ["records"])
+
+
+class ReleaseEc3e3f6(SinceEc3e3f6, Sample):
+    release = "ec3e3f6"
+
+
+class Release0b170d4(Since0b170d4, Sample):
+    release = "0b170d4"
+
+
+class Release6abd530(Since6abd530, Sample):
+    release = "6abd530"
+
+
+class ReleaseBb1f8bf0(SinceBb1f8bf0, Sample):
+    release = "bb1f8bf0"
+
+
+class ThisBuild(SinceBb1f8bf0, Sample):
+    bulk_messages = 30
+
+    @classmethod
+    def fill(cls):
+        sample.store(cls.on, cls.bulk_messages)
+        return {}
+
+
+class FormatVersion(unittest.TestCase):
+    def test_released_data_keeps_its_format_version_until_the_upgrade_is_finalised(self):
+        new = self.enterContext(Stage()).broker()
+        old = self.enterContext(Stage())
+        sample.unpack("ec3e3f6", old.folder)
+        old.broker()
+
+        def recorded(on):
+            """Returns the version in the file by which every earlier release refuses a newer directory."""
+            return int((on.folder / "data/VERSION").read_text())
+
+        def version_after_a_kill():
+            old.process.kill()
+            old.process.wait()
+            return old.broker().admin("upgrade status")["formatVersion"]
+
+        newest = new.admin("upgrade status")["newestFormatVersion"]
+        self.assertEqual((new.admin("upgrade status")["formatVersion"], recorded(new)), (newest, newest))
+        self.assertEqual((version_after_a_kill(), recorded(old)), (1, 1))
+        self.assertIn(f"The format version is {newest}.", old.run("admin upgrade finalize"))
+        wait_for(lambda: recorded(old) == newest)
+        self.assertEqual(version_after_a_kill(), newest)
