@@ -64,6 +64,7 @@ LONG_SHARE = 0.5
 # This job starts first, because it takes more than an hour in a full run.
 LONGEST = "unit tests/simulation/cluster/tests/seeds.rs"
 
+SLOWEST_LISTED = 20
 # A job that takes longer is reported while it runs, so that the output names a test that hangs.
 OVERDUE_SECONDS = 300
 # A job that takes longer is killed and fails. In a full run, the upgrade tests first build the earlier releases.
@@ -238,9 +239,16 @@ def run(waiting, log):
     return have_passed
 
 
+def list_slowest(jobs):
+    slowest = sorted(jobs, key=lambda job: -job.seconds)[:SLOWEST_LISTED]
+    lines = [f"{job.seconds:6.0f} s, CPU {job.cpu_seconds:5.0f} s  {job.name}\n" for job in slowest]
+    return f"\nThe slowest of {len(jobs)} jobs:\n{''.join(lines)}"
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--log", required=True, help="the file for the output of all tests")
+    parser.add_argument("--slowest", required=True, help="the file for the list of the slowest jobs")
     parser.add_argument("--targets", required=True, help="cargo's flags that select the test executables")
     parser.add_argument("filters", nargs="*", help="run only the end-to-end tests whose names contain one of these")
     arguments = parser.parse_args()
@@ -248,13 +256,8 @@ def main():
         jobs = in_order(find_jobs(arguments.targets.split(), arguments.filters))
         if not jobs:
             sys.exit(f"no test has a name that contains {' or '.join(arguments.filters)}")
-        began = time.monotonic()
         have_passed = run(list(jobs), log)
-    print("\nThe slowest jobs:")
-    for job in sorted(jobs, key=lambda job: -job.seconds)[:10]:
-        print(f"{job.seconds:6.1f} s, CPU {job.cpu_seconds:5.1f} s  {job.name}")
-    cpu_seconds = sum(job.cpu_seconds for job in jobs)
-    print(f"{len(jobs)} jobs took {time.monotonic() - began:.0f} s and {cpu_seconds:.0f} s of CPU time")
+    pathlib.Path(arguments.slowest).write_text(list_slowest(jobs), encoding="utf-8")
     sys.exit(0 if have_passed else 1)
 
 

@@ -5,6 +5,7 @@ import io
 import os
 import re
 import select
+import subprocess
 import tempfile
 import unittest
 from unittest import mock
@@ -54,3 +55,19 @@ class Schedule(unittest.TestCase):
         # A job that finds the folder of another one fails. Counting keeps the folder there while a second job could start.
         alone = f"mkdir busy && seq 3000000 >/dev/null && rmdir busy && {PASSES}"
         self.assertTrue(self.run_scripts({f"chaos::cluster::test_{number}": alone for number in range(6)}))
+
+    def test_the_twenty_slowest_jobs_are_listed_with_the_slowest_first(self):
+        jobs = [schedule.Job(f"suite::test_{number}", [], self.folder) for number in range(30)]
+        for seconds, job in enumerate(jobs):
+            job.seconds, job.cpu_seconds = seconds, 0
+        self.assertEqual(re.findall(r"test_(\d+)", schedule.list_slowest(jobs)), [str(number) for number in range(29, 9, -1)])
+
+
+class Step(unittest.TestCase):
+    def test_a_failed_step_keeps_its_status_and_its_output_and_is_recorded(self):
+        steps = self.enterContext(tempfile.NamedTemporaryFile("r"))
+        command = ["./step", "a name", "sh", "-c", "echo out; echo err >&2; exit 3"]
+        done = subprocess.run(command, env=os.environ | {"MAGNETAR_TEST_STEPS": steps.name}, capture_output=True, text=True, check=False)
+        record = steps.read()
+        self.assertRegex(record, r"^ +\d+ s, CPU +\d+ s  a name\n$")
+        self.assertEqual((done.returncode, done.stdout, done.stderr), (3, f"out\n{record}", "err\n"))

@@ -9,6 +9,7 @@ use crate::{etcd, process};
 
 /// A test whose reason for skipping names this command is left to the long run on purpose.
 const LONG_RUN: &str = "tests/run full";
+const RUNNER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/timed_unittest.py");
 
 /// Runs `test_SUITE.py` in a folder below `tests/`. A suite in a subfolder is named `SUBFOLDER/SUITE`. Prints the
 /// reason and skips the suite if `needs` is an error or Python is not set up.
@@ -29,11 +30,16 @@ pub fn run_suite(folder: &str, suite: &str, needs: Result<(), String>) -> Result
         None => format!("test_{suite}"),
     };
     let output = Command::new(python)
-        .args(["-B", "-m", "unittest", "-v", &module])
+        .args(["-B", RUNNER, &module])
         .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder))
         .env("MAGNETAR_BIN", process::binary())
         .envs(etcd::program().map(|program| ("MAGNETAR_ETCD", program)))
         .output()?;
+    for line in String::from_utf8_lossy(&output.stdout).lines() {
+        if line.starts_with("TOOK ") {
+            println!("{line}");
+        }
+    }
     let report = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{report}");
     for line in report.lines() {
