@@ -16,6 +16,10 @@ mod release_6abd530;
 #[cfg(not(test))]
 #[rustfmt::skip]
 #[allow(warnings, clippy::all, reason = "generated")]
+mod release_bb1f8bf0;
+#[cfg(not(test))]
+#[rustfmt::skip]
+#[allow(warnings, clippy::all, reason = "generated")]
 mod release_ec3e3f6;
 #[cfg(test)]
 mod tests;
