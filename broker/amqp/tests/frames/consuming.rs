@@ -120,6 +120,8 @@ fn a_policy_changes_the_timeout_of_a_running_consumer() {
     channel.consume("work");
     let policy = json!({ "pattern": ".", "definition": { "consumer-timeout": 1 } });
     assert_eq!(broker.http("PUT", "/api/policies/%2F/p", policy).status, 201);
+    // A connection without heartbeats reads the settings of its queues at this interval.
+    broker.pass_seconds(30);
     channel.publish_all("work", &["held"]);
     assert_closed(channel.reply(), 406, "timed out");
 }

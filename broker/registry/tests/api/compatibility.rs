@@ -74,7 +74,11 @@ fn a_json_schema_may_only_accept_more() {
         (closed(json!({ "a": text })), closed(json!({})), false),
         // Older data of an open object may have the new property with another type.
         (json!({ "type": "object" }), json!({ "type": "object", "properties": { "a": text } }), false),
-        (json!({ "type": "object" }), json!({ "type": "object", "required": ["a"] }), false),
+        (
+            json!({ "properties": { "a": text } }),
+            json!({ "properties": { "a": text }, "required": ["a"] }),
+            false,
+        ),
     ] {
         let versions =
             [&old, &new].map(|schema| json!({ "schemaType": "JSON", "schema": schema.to_string() }));
