@@ -59,7 +59,15 @@ class ApiServerTest(unittest.TestCase):
         self.assertEqual(done.returncode, 0, done.stderr)
         return done.stdout
 
+    def release_node_ports(self):
+        """Deletes the other tests' load balancers, whose random node ports may be the ones that a set of values names."""
+        for service in self.server.get("/api/v1/services")["items"]:
+            if service["spec"]["type"] != "ClusterIP":
+                path = "/api/v1/namespaces/{namespace}/services/{name}".format(**service["metadata"])
+                self.assertEqual(self.server.request("DELETE", path)[0], 200)
+
     def test_every_object_is_accepted_without_a_warning(self):
+        self.release_node_ports()
         for name, objects in self.rendered.items():
             for each in objects:
                 with self.subTest(values=name, kind=each["kind"], name=each["metadata"]["name"]):
@@ -81,6 +89,7 @@ class ApiServerTest(unittest.TestCase):
         self.assertEqual(status, 403, text)
         self.assertIn("violates PodSecurity", text)
 
+    @full_run_only
     def test_an_upgrade_secures_a_release_but_cannot_change_its_etcd_members(self):
         self.assertIn("pulsar://magnetar.upgraded.svc:6650", self.install("upgraded", {}))
         secured = VALUE_SETS["secured"] | {"etcd": {}}
@@ -90,6 +99,7 @@ class ApiServerTest(unittest.TestCase):
         self.assertIn("cannot be added or removed", self.deploy("upgraded", VALUE_SETS["secured"]).stderr)
         self.assertIn("would delete", self.deploy("upgraded", {"etcd": {"endpoints": ["other:2379"]}}).stderr)
 
+    @full_run_only
     def test_a_larger_volume_is_accepted_and_the_notes_grow_its_claims(self):
         self.assertNotIn("kubectl patch", self.install("grown", {}))
         claims = "/api/v1/namespaces/grown/persistentvolumeclaims"
