@@ -23,14 +23,16 @@ def api(on, method, path, body=None, token=None):
             return refusal.code
 
 
-class Features(Case):
-    def start(self, flags=""):
-        self.on = self.enterContext(Stage()).broker(f"{STANDALONE} {flags}")
-        self.url = url_of(self.on.process)
-        return self.on, self.channel()
+class WithOtherProtocols(Case):
+    """The tests share a standalone, and each has queues of its own."""
+
+    @classmethod
+    def setUpClass(cls):
+        cls.on = cls.enterClassContext(Stage()).broker(f"{STANDALONE} --kafka-port 0")
+        cls.url = url_of(cls.on.process)
 
     def test_every_protocol_reads_what_the_others_wrote(self):
-        on, ch = self.start("--kafka-port 0")
+        on, ch = self.on, self.channel()
         queue = self.queue(ch)
         subscriber = on.client.subscribe(queue, "audit")
         self.send(ch, queue, ["amqp"], headers={"from": "rabbit"})
@@ -55,7 +57,7 @@ class Features(Case):
         self.assertEqual(self.drain(self.channel(), queue), ["p0", "p2", "kafka"])
 
     def test_the_dead_letter_of_a_large_compressed_message_fits_into_a_frame(self):
-        on, ch = self.start()
+        on, ch = self.on, self.channel()
         target = self.queue(ch)
         source = self.queue(ch, message_ttl=0, dead_letter_exchange="", dead_letter_routing_key=target)
         size = (5 << 20) + 30_000
@@ -64,7 +66,7 @@ class Features(Case):
         self.assertLess(on.admin(f"topics stats {target}")["bytesInCounter"], 5 << 20)
 
     def test_a_copy_that_fits_into_no_frame_is_refused_and_its_original_stays(self):
-        on, ch = self.start()
+        on, ch = self.on, self.channel()
         source, target = self.queue(ch), self.queue(ch)
         # Zstandard shrinks this text, and the broker's LZ4 does not.
         body = base64.b64encode(os.urandom(4 << 20))[:(5 << 20) + 20_000]
@@ -73,25 +75,8 @@ class Features(Case):
         self.assertIn("that fit into a frame", moved.stdout + moved.stderr)
         self.assertEqual(len(Inbox(ch, source).bodies(1)[0]), len(body))
 
-    def test_a_deleted_queue_leaves_its_topic_to_a_kafka_group_with_a_backlog(self):
-        on, ch = self.start("--kafka-port 0")
-        group = rdkafka.Consumer({"bootstrap.servers": on.process.told["kafka"], "group.id": "g"})
-        self.addCleanup(group.close)
-        for queue, offset in (("finished", 2), ("behind", 1)):
-            ch.queue_declare(queue, durable=True)
-            self.send(ch, queue, ["first", "second"])
-            self.assertEqual(group.get_watermark_offsets(rdkafka.TopicPartition(queue, 0), SOON), (0, 2))
-            group.commit(offsets=[rdkafka.TopicPartition(queue, 0, offset)], asynchronous=False)
-            ch.queue_purge(queue)
-            on.admin(f"topics unload {queue}")
-            ch.queue_delete(queue, if_unused=True, if_empty=True)
-        self.assertEqual(api(on, "GET", "queues"), [])
-        self.assertEqual(json.loads(on.text("/admin/v2/persistent/public/default")), ["persistent://public/default/behind"])
-        group.assign([rdkafka.TopicPartition("behind", 0)])
-        self.assertEqual(group.poll(SOON).value(), b"second")
-
     def test_a_ttl_of_zero_outlasts_a_delay_in_the_broker_only_if_a_consumer_is_waiting(self):
-        on, ch = self.start("--kafka-port 0")
+        on, ch = self.on, self.channel()
         dead, timer = self.queue(ch), self.queue(ch, message_ttl=500)
         served, unserved = (self.queue(ch, dead_letter_exchange="", dead_letter_routing_key=dead) for _ in range(2))
         inbox = Inbox(ch, served, auto_ack=True)
@@ -112,7 +97,7 @@ class Features(Case):
         self.assertEqual(self.drain(ch, dead), ["unwanted"])
 
     def test_a_stream_on_an_older_topic_deletes_nothing_that_a_kafka_group_holds(self):
-        on, ch = self.start("--kafka-port 0")
+        on, ch = self.on, self.channel()
         on.admin("topics create events")
         group = rdkafka.Consumer({"bootstrap.servers": on.process.told["kafka"], "group.id": "g"})
         self.addCleanup(group.close)
@@ -125,6 +110,30 @@ class Features(Case):
         on.admin("topics unload events")
         self.assertEqual(self.count(ch, "events"), 30)
         self.assertEqual(group.get_watermark_offsets(start, SOON), (0, 30))
+
+
+class Features(Case):
+    def start(self, flags=""):
+        self.on = self.enterContext(Stage()).broker(f"{STANDALONE} {flags}")
+        self.url = url_of(self.on.process)
+        return self.on, self.channel()
+
+    def test_a_deleted_queue_leaves_its_topic_to_a_kafka_group_with_a_backlog(self):
+        on, ch = self.start("--kafka-port 0")
+        group = rdkafka.Consumer({"bootstrap.servers": on.process.told["kafka"], "group.id": "g"})
+        self.addCleanup(group.close)
+        for queue, offset in (("finished", 2), ("behind", 1)):
+            ch.queue_declare(queue, durable=True)
+            self.send(ch, queue, ["first", "second"])
+            self.assertEqual(group.get_watermark_offsets(rdkafka.TopicPartition(queue, 0), SOON), (0, 2))
+            group.commit(offsets=[rdkafka.TopicPartition(queue, 0, offset)], asynchronous=False)
+            ch.queue_purge(queue)
+            on.admin(f"topics unload {queue}")
+            ch.queue_delete(queue, if_unused=True, if_empty=True)
+        self.assertEqual(api(on, "GET", "queues"), [])
+        self.assertEqual(json.loads(on.text("/admin/v2/persistent/public/default")), ["persistent://public/default/behind"])
+        group.assign([rdkafka.TopicPartition("behind", 0)])
+        self.assertEqual(group.poll(SOON).value(), b"second")
 
     def test_a_restored_backup_has_the_bindings_and_the_backlog_and_dead_letters_without_a_client(self):
         store = f"--object-store {self.enterContext(Stage()).folder}"

@@ -7,24 +7,31 @@ from site_of_amqp import Case, Inbox, Stage, url_of, wait_for
 
 
 class Isolation(Case):
-    def setUp(self):
-        self.on = self.enterContext(Stage())
-        self.on.secured("--amqp-port 0")
+    """The tests share a standalone, and each has a namespace of its own."""
 
-    def url_for(self, role, actions=None, host="shop%2Feu"):
+    @classmethod
+    def setUpClass(cls):
+        cls.on = cls.enterClassContext(Stage()).secured("--amqp-port 0")
+
+    def setUp(self):
+        self.namespace = f"shop/{self.name()}"
+        self.host = self.namespace.replace("/", "%2F")
+        self.on.admin(f"namespaces create {self.namespace}")
+
+    def url_for(self, role, actions=None, host=None):
         if actions:
-            self.on.admin(f"namespaces grant-permission shop/eu --role {role} --actions {actions}")
-        return url_of(self.on.process, host, f"any:token%3A{self.on.token_of(role)}")
+            self.on.admin(f"namespaces grant-permission {self.namespace} --role {role} --actions {actions}")
+        return url_of(self.on.process, host or self.host, f"any:token%3A{self.on.token_of(role)}")
 
     def test_a_virtual_host_admits_only_roles_with_some_permission_in_it(self):
         self.channel(self.url_for("shop")).queue_declare("jobs", durable=True)
-        for host in ("shop%2Feu", "shop%2Fabsent"):
+        for host in (self.host, "shop%2Fabsent"):
             with self.assertRaisesRegex(pika.exceptions.ProbableAccessDeniedError, "530.*access to vhost"):
                 self.connect(self.url_for("stranger", host=host))
             answer = self.on.open(f"/api/exchanges/{host}/amq.default/publish", {"routing_key": "jobs", "payload": ""}, self.on.token_of("stranger"))
             self.assertEqual(answer.status, 403)
             self.assertNotIn("jobs", answer.read().decode())
-        self.on.admin("topics grant-permission shop/eu/jobs --role stranger --actions produce")
+        self.on.admin(f"topics grant-permission {self.namespace}/jobs --role stranger --actions produce")
         self.send(self.channel(self.url_for("stranger")), "jobs", "x")
 
     def test_a_revoked_role_gives_back_the_message_that_it_holds(self):
@@ -32,17 +39,17 @@ class Isolation(Case):
         queue = self.queue(owner)
         self.send(owner, queue, "x")
         self.assertEqual(self.channel(self.url_for("worker", "produce,consume")).basic_get(queue)[2], b"x")
-        self.on.admin("namespaces grant-permission shop/eu --role worker --actions produce")
+        self.on.admin(f"namespaces grant-permission {self.namespace} --role worker --actions produce")
         self.assertEqual(Inbox(owner, queue).bodies(1), ["x"])
 
     def test_a_declaration_grants_nothing_that_needs_another_permission(self):
         writer, owner = self.url_for("writer", "produce"), self.url_for("shop")
-        self.on.admin("topics create shop/eu/payments")
+        self.on.admin(f"topics create {self.namespace}/payments")
         with self.refused(403, "consume"):
             self.channel(writer).queue_declare("payments", durable=True)
-        self.assertEqual(self.on.admin("topics stats shop/eu/payments")["subscriptions"], {})
+        self.assertEqual(self.on.admin(f"topics stats {self.namespace}/payments")["subscriptions"], {})
 
-        self.on.admin("namespaces set-retention shop/eu --time 1h --size 10M")
+        self.on.admin(f"namespaces set-retention {self.namespace} --time 1h --size 10M")
         for beyond in ({}, {"max_age": "1h"}, {"max_age": "2h", "max_length_bytes": 1}, {"max_age": "1h", "max_length_bytes": 11 << 20}):
             with self.refused(403, "retention"):
                 self.queue(self.channel(writer), queue_type="stream", **beyond)
@@ -50,7 +57,7 @@ class Isolation(Case):
         unlimited = self.queue(self.channel(owner), queue_type="stream")
         self.channel(writer).queue_declare(unlimited, durable=True, arguments={"x-queue-type": "stream"})
 
-        self.on.text("/admin/v2/namespaces/shop/eu/autoTopicCreation", {"allowAutoTopicCreation": False})
+        self.on.text(f"/admin/v2/namespaces/{self.namespace}/autoTopicCreation", {"allowAutoTopicCreation": False})
         with self.refused(403, "automatic creation"):
             self.queue(self.channel(writer))
         self.queue(self.channel(writer), durable=False)
@@ -58,7 +65,7 @@ class Isolation(Case):
 
     def test_a_queue_has_no_more_consumers_than_the_policies_allow(self):
         url = self.url_for("shop")
-        self.on.admin("namespaces set-max-consumers-per-topic shop/eu --max 2")
+        self.on.admin(f"namespaces set-max-consumers-per-topic {self.namespace} --max 2")
         for durable in (True, False):
             channel = self.channel(url)
             queue = self.queue(channel, durable)
@@ -70,21 +77,21 @@ class Isolation(Case):
 
     def test_a_transient_queue_obeys_the_rates_of_its_namespace(self):
         url = self.url_for("shop")
-        self.on.text("/admin/v2/namespaces/shop/eu/dispatchRate", {"dispatchThrottlingRateInMsg": 2, "ratePeriodInSecond": 3600})
+        self.on.text(f"/admin/v2/namespaces/{self.namespace}/dispatchRate", {"dispatchThrottlingRateInMsg": 2, "ratePeriodInSecond": 3600})
         channel = self.channel(url)
         queue = self.queue(channel, durable=False)
         self.send(channel, queue, range(5))
         self.assertEqual(Inbox(channel, queue).bodies(2), ["0", "1"])
         self.assertEqual(self.count(channel, queue), 3)
 
-        self.on.text("/admin/v2/namespaces/shop/eu/publishRate", {"publishThrottlingRateInByte": 1})
+        self.on.text(f"/admin/v2/namespaces/{self.namespace}/publishRate", {"publishThrottlingRateInByte": 1})
         throttled = self.queue(channel, durable=False)
         unconfirmed = self.connect(url).channel()
         self.send(unconfirmed, throttled, ["x" * 1000] * 3)
         # The broker has passed the messages to their queue when it answers a later method.
         unconfirmed.basic_qos()
         self.assertEqual(self.count(channel, throttled), 1)
-        self.on.text("/admin/v2/namespaces/shop/eu/publishRate", {"publishThrottlingRateInByte": -1})
+        self.on.text(f"/admin/v2/namespaces/{self.namespace}/publishRate", {"publishThrottlingRateInByte": -1})
         wait_for(lambda: self.count(channel, throttled) == 3)
 
     def test_no_record_is_stored_that_cannot_be_read_back(self):
@@ -92,7 +99,7 @@ class Isolation(Case):
         channel.queue_declare("jobs", durable=True)
         for depth in range(100, 126):
             nested = {"a": json.loads("[" * depth + "]" * depth)}
-            self.assertEqual(self.on.open("/api/bindings/shop%2Feu/e/amq.direct/q/jobs", {"arguments": nested}).status, 400)
-            self.assertEqual(self.on.open("/admin/v2/namespaces/shop/eu/backlogQuota", nested).status, 412)
+            self.assertEqual(self.on.open(f"/api/bindings/{self.host}/e/amq.direct/q/jobs", {"arguments": nested}).status, 400)
+            self.assertEqual(self.on.open(f"/admin/v2/namespaces/{self.namespace}/backlogQuota", nested).status, 412)
         channel.queue_bind("jobs", "amq.direct", "plain")
-        self.assertIn("plain", self.on.run("backup export"))
+        self.assertIn("plain", self.on.run(f"backup export --namespace {self.namespace}"))
