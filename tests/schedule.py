@@ -19,7 +19,9 @@ import sys
 import tempfile
 import time
 
-EXTRA_JOBS_MAX = 3
+IS_FULL = bool(os.environ.get("MAGNETAR_TEST_FULL"))
+
+EXTRA_JOBS_MAX = 6
 
 # The number of jobs is adjusted at this interval. It rises if more than IDLE_HIGH cores were idle, and falls below IDLE_LOW.
 ADJUST_SECONDS = 1.0
@@ -42,12 +44,15 @@ OTHERS_NICENESS = 5
 LONG = (
     "access::expiry::",
     "access::links::an_unauthenticated_client_is_limited",
+    "amqp::",
     "bookkeeper::",
     "chaos::ledger::",
     "journeys::console::every_action",
+    "journeys::messages::unread",
     "journeys::monitoring::prometheus",
     "journeys::replication::replicated",
     "journeys::storage::",
+    "journeys::tools::any_broker",
     "jms::",
     "kafka::",
     "kubernetes::",
@@ -68,7 +73,7 @@ SLOWEST_LISTED = 20
 # A job that takes longer is reported while it runs, so that the output names a test that hangs.
 OVERDUE_SECONDS = 300
 # A job that takes longer is killed and fails. In a full run, the upgrade tests first build the earlier releases.
-TIMEOUT_SECONDS = 7200 if os.environ.get("MAGNETAR_TEST_FULL") else 1800
+TIMEOUT_SECONDS = 7200 if IS_FULL else 1800
 
 
 def kill_with_descendants(pid):
@@ -141,6 +146,11 @@ class Job:
         return has_passed
 
 
+def list_tests(executable, *arguments):
+    listed = subprocess.check_output([executable, "--list", *arguments], text=True)
+    return re.findall(r"^(\S+): test$", listed, re.MULTILINE)
+
+
 def find_jobs(targets, filters):
     build = ["cargo", "test", "--workspace", "--locked", "--no-run", "--quiet", "--message-format=json-render-diagnostics"]
     for line in subprocess.check_output(build + targets, text=True).splitlines():
@@ -150,9 +160,11 @@ def find_jobs(targets, filters):
         executable = built["executable"]
         folder = os.path.dirname(built["manifest_path"])
         if built["target"]["kind"] == ["test"] and os.path.samefile(folder, os.path.dirname(__file__)):
-            listed = subprocess.check_output([executable, "--list", *filters], text=True)
-            for name in re.findall(r"^(\S+): test$", listed, re.MULTILINE):
-                yield Job(name, [executable, "--exact", name], folder)
+            # An end-to-end test is ignored if it is left to the full run. It also runs if it is asked for by name.
+            left_out = [] if IS_FULL or filters else list_tests(executable, "--ignored")
+            for name in list_tests(executable, *filters):
+                if name not in left_out:
+                    yield Job(name, [executable, "--include-ignored", "--exact", name], folder)
         else:
             command = [executable]
             # The tests of a procedural macro link Rust's standard library dynamically.

@@ -104,12 +104,16 @@ fn pulsar_admin_logs_in() -> Result<()> {
     };
     let broker = Secured::start()?;
     let token = |file| ("Token", format!("file://{}", broker.secrets.path(file).display()));
-    for ((plugin, parameters), expected) in [
+    let logins = [
         (token("tenant.jwt"), "acme/shop"),
         (("Tls", "tlsCertFile:tenant.pem,tlsKeyFile:tenant.key".into()), "acme/shop"),
         (token("forged.jwt"), "not signed with any of the configured keys"),
         (token("other.jwt"), "may not administer tenant acme"),
-    ] {
+    ];
+    // Each login starts a JVM, and the other clients have the same ones.
+    for ((plugin, parameters), expected) in
+        logins.into_iter().take(magnetar_tests::sample_or_full(1, usize::MAX))
+    {
         let settings = format!(
             "webServiceUrl={}\ntlsTrustCertsFilePath=ca.pem\ntlsEnableHostnameVerification=true\n\
              authPlugin=org.apache.pulsar.client.impl.auth.Authentication{plugin}\nauthParams={parameters}\n",

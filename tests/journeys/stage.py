@@ -23,15 +23,26 @@ BINARY = os.path.abspath(os.environ.get("MAGNETAR_BIN", ROOT / "target/debug/mag
 TOPICS = "/admin/v2/persistent/public/default"
 # Bounds what should take a moment, on a busy machine.
 SOON = 60
+IS_FULL = bool(os.environ.get("MAGNETAR_TEST_FULL"))
+# Marks a repetition or a variant of what the default run tests.
+full_run_only = unittest.skipUnless(IS_FULL, "only `tests/run full` runs it")
+
+
+def commands_cpu_seconds():
+    times = os.times()
+    return times.children_user + times.children_system
 
 
 def wait_for(condition, what=lambda: "", seconds=SOON):
     """Asks again and again until it gives something."""
     give_up = time.monotonic() + seconds
-    while not (found := condition()):
+    while True:
+        cpu_seconds_before = commands_cpu_seconds()
+        if found := condition():
+            return found
         assert time.monotonic() < give_up, f"never: {what()}"
-        time.sleep(0.05)
-    return found
+        # A condition that runs a command is checked less often, so that a long wait leaves the CPU to other tests.
+        time.sleep(min(0.05 + 8 * (commands_cpu_seconds() - cpu_seconds_before), 0.5))
 
 
 def password_of(user):

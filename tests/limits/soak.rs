@@ -5,6 +5,7 @@ use magnetar_tests::{etcd, python, soak};
 use std::time::Duration;
 
 #[test]
+#[ignore = "only `tests/run full` runs it"]
 fn a_short_soak_run_loses_nothing() -> Result<()> {
     let programs = etcd::program().and_then(|etcd| Ok((etcd, python::variable("MAGNETAR_PYTHON")?)));
     let (etcd, python) = match programs {

@@ -5,6 +5,9 @@ use std::time::{Duration, Instant};
 /// Interval between polls. It is short because most conditions hold at once. Tests must not rely on it as a
 /// delay.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// A condition that is slow to check is polled less often, up to this interval. A long wait then leaves the CPU to other
+/// tests.
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(300);
 
 /// Sleeps between two checks of a state that changes only with real time.
 #[expect(clippy::disallowed_methods, reason = "a real process is watched in real time")]
@@ -27,10 +30,11 @@ pub fn holds_within(limit: Duration, mut condition: impl FnMut() -> bool) -> boo
 fn first_within<T>(limit: Duration, mut condition: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + limit;
     loop {
+        let began = Instant::now();
         let value = condition();
         if value.is_some() || Instant::now() >= deadline {
             return value;
         }
-        std::thread::sleep(POLL_INTERVAL);
+        std::thread::sleep((8 * began.elapsed()).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX));
     }
 }

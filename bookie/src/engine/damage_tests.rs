@@ -19,9 +19,9 @@ pub(super) const JOURNAL: &str = "/journal";
 pub(super) const LEDGERS: &str = "/ledgers";
 
 /// Returns the step between tested byte offsets. `tests/run full` tests every offset. Other runs test every
-/// seventh offset, which still covers every position within a word.
+/// 29th offset, which still covers every position within a word.
 fn stride() -> usize {
-    if std::env::var_os("MAGNETAR_TEST_FULL").is_some() { 1 } else { 7 }
+    if std::env::var_os("MAGNETAR_TEST_FULL").is_some() { 1 } else { 29 }
 }
 
 fn limits() -> Limits {

@@ -15,6 +15,7 @@ use std::time::Duration;
 const OUTAGE_FOR_CI: usize = 12;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "only `tests/run full` runs it"]
 async fn open_topics_accept_messages_while_etcd_is_down_and_everything_resumes() -> Result<()> {
     let Some(mut run) = Run::start("etcd-down", 10).await? else { return Ok(()) };
     let outage = Duration::from_secs(u64::try_from(env_number("MAGNETAR_CHAOS_OUTAGE_S", OUTAGE_FOR_CI))?);

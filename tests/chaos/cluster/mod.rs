@@ -20,6 +20,7 @@ use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_tests::checker::{Verdict, check};
 use magnetar_tests::cluster::{Cluster, Layout};
 use magnetar_tests::publisher::Publisher;
+use magnetar_tests::sample_or_full;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard};
@@ -29,6 +30,9 @@ static CLUSTER_LOCK: Mutex<()> = Mutex::const_new(());
 
 /// Total messages per second over all topics.
 const RATE: u32 = 2_000;
+/// Maximum messages per second of one topic, in the default run and in a full one.
+const TOPIC_RATE_SAMPLE: u32 = 25;
+const TOPIC_RATE_FULL: u32 = 100;
 
 /// A cluster under load, with its producers and the recorded publish gaps.
 struct Run {
@@ -68,7 +72,8 @@ impl Run {
         let cluster = Cluster::start(etcd, layout)?;
         let clock = Arc::new(SystemClock::default());
         let topics = env_number("MAGNETAR_CHAOS_TOPICS", topics_for_ci);
-        let rate = (RATE / u32::try_from(topics)?).clamp(1, 100);
+        let rate =
+            (RATE / u32::try_from(topics)?).clamp(1, sample_or_full(TOPIC_RATE_SAMPLE, TOPIC_RATE_FULL));
         let publisher = |number| {
             let topic = format!("persistent://public/default/{name}-{number}");
             Publisher::start(clock.clone(), cluster.addresses(), topic, rate)

@@ -5,6 +5,7 @@ use super::{Cluster, seconds};
 use anyhow::{Result, ensure};
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_tests::role::Role;
+use magnetar_tests::sample_or_full;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -13,6 +14,8 @@ const BOOKIES: usize = 4;
 /// A load of about 60 MB/s on the disk that the bookies share. With five processes and a restart every 5 s it
 /// uses half of two cores. At twice the rate, the gaps would measure CPU contention.
 const LOAD: Load = Load { window: 4096, per_second: Some(10_000) };
+/// The load of the default run.
+const LIGHT_LOAD: Load = Load { per_second: Some(1_000), ..LOAD };
 /// Interval between two kills.
 const KILL_INTERVAL: Duration = Duration::from_secs(5);
 /// Time that a killed bookie stays down.
@@ -49,7 +52,9 @@ async fn a_ledger_loses_nothing_while_one_bookie_after_the_other_is_killed() -> 
     let acknowledged = Arc::new(AtomicU64::new(0));
     // The kills run in their own task, because starting a bookie blocks and the writer must continue.
     let killing = tokio::spawn(kill_one_after_the_other(std::mem::take(&mut cluster.bookies), span));
-    let stats = load::write(&mut writer, LOAD, span, KILL_INTERVAL, &acknowledged).await?;
+    let is_long = span > Duration::from_secs(SAMPLE_SECONDS);
+    let load = if is_long { LOAD } else { sample_or_full(LIGHT_LOAD, LOAD) };
+    let stats = load::write(&mut writer, load, span, KILL_INTERVAL, &acknowledged).await?;
     let killed;
     (cluster.bookies, killed) = killing.await??;
     let segments = client.metadata(writer.id()).await?.segments.len();
@@ -77,7 +82,7 @@ async fn a_ledger_loses_nothing_while_one_bookie_after_the_other_is_killed() -> 
     load::recover_and_compare(&other, writer, stats.acknowledged).await?;
     ensure!(killed > 0 && stats.acknowledged > 0, "no bookie was killed, or no entry was acknowledged");
     ensure!(segments > 1, "no bookie was replaced");
-    if span > Duration::from_secs(SAMPLE_SECONDS) {
+    if is_long {
         let p99 = stats.gaps_ms.value_at_quantile(0.99);
         ensure!(p99 <= GAP_MS_MAX, "the gaps' p99 is {p99} ms, more than {GAP_MS_MAX} ms");
     }

@@ -112,6 +112,7 @@ async fn compare(reader: &Reader, count: u64) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "only `tests/run full` runs it"]
 async fn ours_and_apaches_client_read_and_recover_each_others_ledgers_on_apaches_bookies() -> Result<()> {
     let (java, program) = match brokers::programs() {
         Ok(programs) => programs,

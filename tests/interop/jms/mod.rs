@@ -25,9 +25,11 @@ fn random_selectors_give_the_results_of_activemq_and_rocketmq() -> Result<()> {
             return Ok(());
         }
     };
-    let count = if variable("MAGNETAR_TEST_FULL").is_ok() { 200_000 } else { 20_000 };
+    let count = magnetar_tests::sample_or_full(5_000, 200_000);
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/interop/jms/Selectors.java");
-    let output = Command::new("java").args(["-cp", &jars, source, &count.to_string(), "1"]).output()?;
+    let output = Command::new("java")
+        .args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", &jars, source, &count.to_string(), "1"])
+        .output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let cases = String::from_utf8(output.stdout)?;
     assert_eq!(cases.lines().count(), 2 * count);

@@ -11,7 +11,7 @@ sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "journeys"))
 
 import confluent_kafka as rdkafka
 from confluent_kafka.admin import AdminClient, NewTopic
-from stage import SOON, Stage, password_of, receive, wait_for  # noqa: F401
+from stage import SOON, Stage, full_run_only, password_of, receive, wait_for  # noqa: F401
 
 QUIET = logging.getLogger("librdkafka")
 QUIET.disabled = True

@@ -13,7 +13,16 @@ from confluent_kafka.admin import (
     ResourcePatternType,
     ResourceType,
 )
-from site_of_kafka import SOON, Site, password_of, scram, take, values, wait_for
+from site_of_kafka import (
+    SOON,
+    Site,
+    full_run_only,
+    password_of,
+    scram,
+    take,
+    values,
+    wait_for,
+)
 
 SEEDS = 200 if os.environ.get("MAGNETAR_TEST_FULL") else 10
 EVERY_ACL = AclBindingFilter(ResourceType.ANY, None, ResourcePatternType.ANY, None, None, AclOperation.ANY, AclPermissionType.ANY)
@@ -126,6 +135,7 @@ class Tools(unittest.TestCase):
 
 
 class AgainstApache(unittest.TestCase):
+    @full_run_only
     def test_random_acls_lead_to_the_decisions_of_the_standard_authorizer(self):
         differences, compared, refused = compare_acls.compare(range(SEEDS))
         self.assertEqual(differences[:5], [])

@@ -5,7 +5,7 @@ import os
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
-from site_of_kafka import SOON, Case, receive, wait_for
+from site_of_kafka import SOON, Case, full_run_only, receive, wait_for
 
 IS_OLD = "3." in os.path.basename(os.environ["MAGNETAR_KAFKA"])
 
@@ -40,6 +40,7 @@ class Java(Case):
         self.assertEqual(on.tool("offsets", "--topic lines --time -3").strip(), "lines:0:3")
         self.assertIn("successful", on.tool("groups", "--delete --group g"))
 
+    @full_run_only
     def test_a_static_member_is_started_again_without_a_rebalance(self):
         on = self.on
         on.create("static", 2)
@@ -59,6 +60,7 @@ class Java(Case):
             shares.append(assigned.result()["partitions"])
         self.assertEqual((len(shares[0]), shares[1], revoked), (1, shares[0], []))
 
+    @full_run_only
     def test_a_group_of_three_goes_on_when_one_is_killed(self):
         on = self.on
         kinds = {"cooperative": "--assignment-strategy org.apache.kafka.clients.consumer.CooperativeStickyAssignor"}

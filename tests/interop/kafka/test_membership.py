@@ -11,7 +11,7 @@ from urllib.request import urlopen
 
 from confluent_kafka import KafkaException, TopicPartition
 from confluent_kafka.admin import NewPartitions
-from site_of_kafka import SOON, Case, Site, Stage, wait_for
+from site_of_kafka import SOON, Case, Site, Stage, full_run_only, wait_for
 
 CLASSIC = {"heartbeat_interval_ms": 200, "session_timeout_ms": 30_000}
 EAGER = CLASSIC | {"partition_assignment_strategy": "range"}
@@ -208,6 +208,7 @@ class Migration(Case):
                 rolled.result()
 
     @unittest.skipUnless("MAGNETAR_KAFKA" in os.environ, "it needs Kafka's Java client")
+    @full_run_only
     def test_javas_members_change_the_protocol_and_survive_a_kill_in_between(self):
         on, events = self.on, collections.defaultdict(list)
         on.create("java", 6)

@@ -13,7 +13,7 @@ import confluent_kafka as rdkafka
 import pulsar
 from apache import Apache
 from confluent_kafka.admin import ConfigResource, NewPartitions
-from site_of_kafka import SOON, Site, receive, take, values, wait_for
+from site_of_kafka import SOON, Site, full_run_only, receive, take, values, wait_for
 from stage import metric
 from wire import Peer
 
@@ -183,6 +183,7 @@ class FromApache(unittest.TestCase):
         refusal = on.attempt(f"migrate plan --from kafka://{source.plain_only} {flags} right").stderr
         self.assertIn("offers the SASL mechanisms PLAIN, and not SCRAM-SHA-512", refusal)
 
+    @full_run_only
     def test_a_cluster_copies_each_record_once_while_its_brokers_are_killed(self):
         source, on = self.source, self.enterContext(Site())
         etcd = on.etcd()

@@ -6,7 +6,8 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 
 import confluent_kafka as rdkafka
-from site_of_kafka import Case, Site, wait_for
+from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
+from site_of_kafka import SOON, Case, Site, full_run_only, wait_for
 
 SHARER = str(pathlib.Path(__file__).with_name("Sharer.java"))
 
@@ -15,7 +16,10 @@ class Sharing(Case):
     def prepare(self, name, partitions=1, settings=""):
         """Creates a topic, and a group with the same name that starts at the beginning."""
         self.on.create(name, partitions)
-        self.on.tool("configs", f"--alter --group {name} --add-config share.auto.offset.reset=earliest{settings}")
+        pairs = [pair.split("=") for pair in f"share.auto.offset.reset=earliest{settings}".split(",")]
+        entries = [ConfigEntry(key, value, incremental_operation=AlterConfigOpType.SET) for key, value in pairs]
+        (altered,) = self.on.kafka_admin().incremental_alter_configs([ConfigResource("group", name, incremental_configs=entries)]).values()
+        altered.result(SOON)
 
     def consume(self, name, count):
         return self.on.tool(SHARER, f"{name} {name} {count}").split()
@@ -35,6 +39,7 @@ class Sharing(Case):
         self.on.produce("risky", ["crash"])
         self.assertEqual(self.consume("risky", 1) + self.consume("risky", 1), ["0:crash:1", "0:crash:2"])
 
+    @full_run_only
     def test_a_record_that_kills_its_member_takes_no_other_with_it(self):
         self.prepare("mixed", settings=",share.record.lock.duration.ms=2000,share.delivery.count.limit=2")
         self.on.produce("mixed", ["crash", "a", "b"], linger_ms=500)
@@ -73,6 +78,7 @@ class Sharing(Case):
         wait_for(lambda: on.backlog("picky-partition-0", "picky") == 0)
         self.assertCountEqual(on.payloads("picky-picky-DLQ"), ["reject", "release"])
 
+    @full_run_only
     def test_a_dead_letter_is_stored_after_the_last_member_has_gone(self):
         on = self.on
         self.prepare("fatal", settings=",share.delivery.count.limit=1")
@@ -91,9 +97,11 @@ class Sharing(Case):
             outputs = pool.map(lambda _: on.tool("console-share-consumer", "--group wide --topic wide --timeout-ms 8000"), range(2))
         self.assertCountEqual([word for output in outputs for word in output.split() if word.isdigit()], expected)
 
+    @full_run_only
     def test_the_tool_describes_resets_and_deletes_a_group(self):
         on, tool = self.on, self.on.tool
-        self.prepare("kept")
+        on.create("kept")
+        on.tool("configs", "--alter --group kept --add-config share.auto.offset.reset=earliest")
         on.produce("kept", ["a", "b"])
         self.consume("kept", 2)
         on.produce("kept", ["c"])

@@ -10,7 +10,16 @@ import unittest
 import confluent_kafka as rdkafka
 import pulsar
 from kafka.record.default_records import DefaultRecordBatchBuilder
-from site_of_kafka import SOON, Case, Site, receive, take, values, wait_for
+from site_of_kafka import (
+    SOON,
+    Case,
+    Site,
+    full_run_only,
+    receive,
+    take,
+    values,
+    wait_for,
+)
 from wire import Peer, frame
 
 
@@ -223,6 +232,7 @@ class Limits(unittest.TestCase):
 
 
 class MessageCopier(unittest.TestCase):
+    @full_run_only
     def test_kafkas_own_copier_copies_each_record_once_while_it_and_the_broker_are_killed(self):
         on, count = self.enterContext(Site()).broker(), 100_000
         on.create("input")

@@ -14,7 +14,7 @@ fn on_a_standalone(subjects: &[&str]) -> Result<()> {
 /// Runs a test case that splits and merges segments many times.
 fn with_many_changes(subject: &str) -> Result<()> {
     let jvm = java::command_v5(HEAP).map(|mut jvm| {
-        jvm.arg(format!("-Dmagnetar.changes={}", sample_or_full(60, 200)));
+        jvm.arg(format!("-Dmagnetar.changes={}", sample_or_full(30, 200)));
         jvm
     });
     run_in(jvm, "pulsar-client-v5", scalable::MAIN, &[subject])
@@ -51,11 +51,13 @@ fn many_changes_under_load_lose_repeat_and_reorder_nothing() -> Result<()> {
 }
 
 #[test]
+#[ignore = "only `tests/run full` runs it"]
 fn a_producer_that_is_busy_at_each_change_gets_all_its_receipts() -> Result<()> {
     with_many_changes("bursts")
 }
 
 #[test]
+#[ignore = "only `tests/run full` runs it"]
 fn a_message_in_chunks_that_a_change_cuts_off_holds_nothing_up() -> Result<()> {
     on_a_standalone(&["chunks"])
 }
@@ -71,6 +73,7 @@ fn regular_topics_migrate_under_their_clients_and_consumed_segments_leave() -> R
 }
 
 #[test]
+#[ignore = "only `tests/run full` runs it"]
 fn changes_go_on_while_brokers_are_killed() -> Result<()> {
     on_two_brokers(&["-Dmagnetar.changes=40", "-Dmagnetar.kills=2"], &["kills"])
 }

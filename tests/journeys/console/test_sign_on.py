@@ -8,7 +8,7 @@ import sys
 import unittest
 
 from playwright.sync_api import expect, sync_playwright
-from stage import SOON, Stage, wait_for
+from stage import SOON, Stage, full_run_only, wait_for
 
 PROVIDER = pathlib.Path(__file__).with_name("openid_provider.py")
 
@@ -75,11 +75,13 @@ class SignOn(unittest.TestCase):
         expect(self.notice).to_contain_text("was not begun in this tab")
         self.assertNotIn("planted", self.page.url)
 
+    @full_run_only
     def test_a_declined_sign_on_says_so(self):
         self.start()
         self.sign_on("ann", "Cancel")
         expect(self.notice).to_contain_text("access_denied")
 
+    @full_run_only
     def test_a_token_for_another_audience_is_explained(self):
         self.start(audience="another")
         self.sign_on("ann")

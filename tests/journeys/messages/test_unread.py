@@ -4,7 +4,7 @@ import unittest
 
 import confluent_kafka as rdkafka
 import records
-from stage import SOON, TOPICS, Stage, metric, receive, wait_for
+from stage import SOON, TOPICS, Stage, full_run_only, metric, receive, wait_for
 
 VALUES = [f"value {number}" for number in range(30)]
 
@@ -56,6 +56,7 @@ class Unread(unittest.TestCase):
         group.commit(offsets=[rdkafka.TopicPartition("t", 0, 25)], asynchronous=False)
         wait_for(lambda: 15 < records.watermarks(on, "t")[0] <= 25)
 
+    @full_run_only
     def test_a_kafka_group_holds_a_partition_that_was_empty_at_its_last_commit(self):
         on = self.on
         on.admin("topics create-partitioned-topic t -p 2")
@@ -89,6 +90,7 @@ class Unread(unittest.TestCase):
         wait_for(lambda: records.watermarks(on, "busy")[0])
         self.assertEqual(on.payloads("rare"), VALUES)
 
+    @full_run_only
     def test_a_stopped_group_holds_a_topic_in_which_it_has_not_committed_yet(self):
         on = self.on
         for topic in ("busy", "rare"):
@@ -107,6 +109,7 @@ class Unread(unittest.TestCase):
         wait_for(lambda: records.watermarks(on, "busy")[0])
         self.assertEqual(on.payloads("rare"), VALUES)
 
+    @full_run_only
     def test_a_stopped_group_holds_partitions_that_were_unused_added_or_deleted(self):
         on = self.on
         on.admin("topics create-partitioned-topic t -p 2")

@@ -14,7 +14,6 @@ from stage import ROOT, SOON, wait_for
 
 SHIPPED = ROOT / "deploy/monitoring"
 RULES = (SHIPPED / "alerts.yaml").read_text()
-IS_FULL = bool(os.environ.get("MAGNETAR_TEST_FULL"))
 LISTENERS = "--kafka-port 0 --amqp-port 0 --rocketmq-port 0"
 
 

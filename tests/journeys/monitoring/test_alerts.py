@@ -17,7 +17,6 @@ import unittest
 import confluent_kafka as rdkafka
 import yaml
 from monitoring.prometheus import (
-    IS_FULL,
     LISTENERS,
     RULES,
     Prometheus,
@@ -25,7 +24,7 @@ from monitoring.prometheus import (
     kafka_settings,
     quick_rules,
 )
-from stage import BINARY, ROOT, SOON, TOPICS, Stage, wait_for
+from stage import BINARY, IS_FULL, ROOT, SOON, TOPICS, Stage, wait_for
 
 ALERTS = {rule["alert"].removeprefix("Magnetar"): rule for group in yaml.safe_load(RULES)["groups"] for rule in group["rules"]}
 QUICK = "--journal-segment 8MiB --journal-limit 16MiB --lost-bookie-delay 1 --session-timeout 3"

@@ -7,7 +7,6 @@ import unittest
 
 import confluent_kafka as rdkafka
 from monitoring.prometheus import (
-    IS_FULL,
     LISTENERS,
     SHIPPED,
     Prometheus,
@@ -15,7 +14,7 @@ from monitoring.prometheus import (
     kafka_settings,
     quick_rules,
 )
-from stage import SOON, TOPICS, Stage, receive, wait_for
+from stage import IS_FULL, SOON, TOPICS, Stage, receive, wait_for
 
 CLUSTER_ONLY = "Only the bookies of a cluster export this metric."
 # A file system in memory is neither slow nor full, whatever this machine's disk is.

@@ -9,14 +9,13 @@ import urllib.request
 
 import confluent_kafka as rdkafka
 from monitoring.prometheus import (
-    IS_FULL,
     LISTENERS,
     Prometheus,
     amqp_channel,
     kafka_settings,
 )
 from releases.test_upgrade import released_binary
-from stage import BINARY, SOON, Stage, metric, wait_for
+from stage import BINARY, IS_FULL, SOON, Stage, metric, wait_for
 
 PATHS = ("/metrics/summary", "/metrics/")
 DEFAULT = "persistent://public/default/"

@@ -17,7 +17,7 @@ import records
 from confluent_kafka import admin
 from load import Load
 from s3 import KEY, S3, SECRET
-from stage import SOON, TOPICS, Stage, metric, receive, scrape, wait_for
+from stage import SOON, TOPICS, Stage, full_run_only, metric, receive, scrape, wait_for
 
 KILLS = 200 if os.environ.get("MAGNETAR_TEST_FULL") else 6
 ONE_COPY = "--ensemble 1 --write-quorum 1 --ack-quorum 1"
@@ -224,6 +224,7 @@ class Offloading(unittest.TestCase):
             with outage:
                 self.assertEqual(on.backlog("t", "s"), len(VALUES))
 
+    @full_run_only
     def test_a_large_read_on_a_silent_connection_ends_after_the_ordinary_timeout(self):
         self.stores += "&timeout=3s"
         on = self.start(is_cluster=False)
@@ -368,6 +369,7 @@ class Offloading(unittest.TestCase):
         self.assertNotIn(SECRET, shown + (on.folder / "log").read_text())
 
     @unittest.skipUnless(os.environ.get("MAGNETAR_OFFLOADER") and os.environ.get("MAGNETAR_JAVA"), "tests/run sets it up")
+    @full_run_only
     def test_apaches_offloader_reads_our_objects_and_we_read_its(self):
         on = self.start(is_cluster=False)
         values = [random.randbytes(random.choice([1, 100, 200_000])) for _ in range(300)]

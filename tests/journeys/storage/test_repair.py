@@ -10,7 +10,7 @@ import urllib.request
 from base64 import b64encode
 
 import certificates
-from stage import SOON, Stage, metric, scrape, wait_for
+from stage import SOON, Stage, full_run_only, metric, scrape, wait_for
 
 QUICK = "--journal-segment 8MiB --journal-limit 16MiB --session-timeout 3 --open-ledger-grace 2"
 DISKS = ("one", "two")
@@ -127,6 +127,7 @@ class Repair(unittest.TestCase):
         self.start_bookie(0, (*DISKS, "three"))
         self.read_without_bookies_1_and_2()
 
+    @full_run_only
     def test_any_number_of_corrupt_entries_is_repaired(self):
         on = self.start()
         self.store(30_000)
@@ -188,6 +189,7 @@ class Repair(unittest.TestCase):
         on.bookie(etcd, "b1", flags)
         on.run(f"bookie forget b0 --force {etcd}")
 
+    @full_run_only
     def test_large_entries_that_follow_small_ones_are_copied_at_the_first_attempt(self):
         on = self.enterContext(Stage())
         etcd = on.etcd()

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Number of fixed seeds in every test run. `FRESH_SEEDS` random ones are run in addition.
+/// Number of fixed seeds in every test run. A full run adds `FRESH_SEEDS` random ones.
 const FIXED_SEEDS: u64 = 250;
 const FRESH_SEEDS: u64 = 150;
 
@@ -33,6 +33,7 @@ fn nothing_acknowledged_is_lost_whatever_fails() {
 }
 
 #[test]
+#[ignore = "only `tests/run full` runs it"]
 fn nothing_acknowledged_is_lost_under_seeds_never_seen_before() {
     let from = OsRandom.next_u64() >> 1;
     assert_clean(&Campaign::run(from..from + FRESH_SEEDS, THREADS, || false));

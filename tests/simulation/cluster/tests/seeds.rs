@@ -2,6 +2,10 @@
 
 use std::process::Command;
 
+fn is_full_run() -> bool {
+    std::env::var_os("MAGNETAR_TEST_FULL").is_some()
+}
+
 /// Runs the program, and returns its output if it succeeded.
 fn simulate(arguments: &[&str]) -> String {
     let output =
@@ -19,7 +23,8 @@ fn summary(arguments: &[&str]) -> String {
 #[test]
 fn a_seed_gives_the_same_trace_in_another_process_and_with_logging() {
     let mut summaries = Vec::new();
-    for seed in ["1", "2", "4", "10"] {
+    let seeds: &[&str] = if is_full_run() { &["1", "2", "4", "10"] } else { &["1", "2"] };
+    for &seed in seeds {
         let first = summary(&["run", seed]);
         assert_eq!(summary(&["run", seed, "--log", "debug"]), first, "seed {seed}");
         assert!(!summaries.contains(&first), "different seeds give different traces");
@@ -29,7 +34,7 @@ fn a_seed_gives_the_same_trace_in_another_process_and_with_logging() {
 
 #[test]
 fn no_guarantee_is_violated_under_fixed_seeds() {
-    let seeds = if std::env::var_os("MAGNETAR_TEST_FULL").is_some() { "1000" } else { "20" };
+    let seeds = if is_full_run() { "1000" } else { "12" };
     let report = simulate(&["search", "--seeds", seeds, "--minutes", "600", "--jobs", "1"]);
     assert!(report.starts_with(&format!("0 of {seeds} seeds failed")), "{report}");
 }
@@ -41,7 +46,7 @@ fn a_larger_cluster_keeps_its_messages_and_rereplicates_them_after_it_loses_a_ra
 }
 
 fn run_scenario(scenario: &str, full_seeds: u64) {
-    let seeds = if std::env::var_os("MAGNETAR_TEST_FULL").is_some() { full_seeds } else { 3 };
+    let seeds = if is_full_run() { full_seeds } else { 1 };
     for seed in 0..seeds {
         let result = summary(&[scenario, &seed.to_string()]);
         assert!(result.starts_with("passed ") && !result.contains("messages=0 "), "seed {seed}: {result}");

@@ -18,8 +18,10 @@ use world::{Kind, Tally, World};
 /// Number of steps in one schedule, enough for several generations of consumers and a dozen seeks.
 const STEPS: u64 = 1_000;
 
-/// Number of schedules per subscription kind with fixed seeds. `FRESH` more use new seeds in every run.
+/// Number of schedules per subscription kind with fixed seeds. The default run has only the first `SAMPLE`, and
+/// `tests/run full` adds `FRESH` schedules with new seeds.
 const FIXED: u64 = 800;
+const SAMPLE: u64 = 200;
 const FRESH: u64 = 200;
 
 /// Runs schedules over one kind of subscription. Seeds differ between kinds, so that no two run the same schedule.
@@ -31,10 +33,12 @@ fn run(kind: Kind) {
     let fixed = kind as u64 * FIXED;
     let fresh = (SystemClock::default().unix_ms() << 8 | kind as u64) << 16;
     let mut all = Tally::default();
-    for seed in (fixed..fixed + FIXED).chain(fresh..fresh + FRESH) {
+    let is_full_run = std::env::var_os("MAGNETAR_TEST_FULL").is_some();
+    let count = if is_full_run { FIXED + FRESH } else { SAMPLE };
+    for seed in (fixed..fixed + FIXED).chain(fresh..).take(count as usize) {
         all += schedule(kind, seed);
     }
-    println!("{kind:?}: {} steps, {all:?}", STEPS * (FIXED + FRESH));
+    println!("{kind:?}: {} steps, {all:?}", STEPS * count);
     assert!(all.is_complete(kind), "{kind:?}: some kind of event never occurred: {all:?}");
 }
 

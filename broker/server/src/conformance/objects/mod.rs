@@ -27,7 +27,7 @@ use super::site::{ACME, ACME_ADMIN, Key, TestBroker, until, within_timeout};
 use super::tenants::{Bystander, assert_all_is_released};
 use super::websocket::WebSocket;
 
-/// A tenant must be able to create at least this many objects of each kind.
+/// A tenant must be able to create at least this many objects of each kind with its whole share.
 const OBJECTS_MIN: usize = 8;
 /// Number of programs that create objects at the same time. They share the writes of the bookie's journal.
 const CREATORS: usize = 16;
@@ -35,6 +35,11 @@ const CREATORS: usize = 16;
 const OBJECTS_PER_ROUND: usize = 8;
 /// The number of objects for each connection, if the protocol has no limit for it.
 const ANY: usize = usize::MAX;
+
+/// The default run starts every case with seven eighths of these shares taken, and so creates fewer objects. Only
+/// `tests/run full` then measures the heap of a whole share.
+const MOSTLY_TAKEN_BY_DEFAULT: [Purpose; 5] =
+    [Purpose::Definitions, Purpose::Clients, Purpose::Groups, Purpose::Transactions, Purpose::Topics];
 
 /// The time to add a subscription grows with those of its topic, so they are spread over many.
 const SUBSCRIPTIONS_PER_TOPIC: usize = 100;
@@ -219,6 +224,8 @@ async fn exhaust<D: Driver>(create: Create<D>, per_connection: usize, taken: &[P
     let accounts = &site.broker.service().accounts;
     let take =
         |purpose: &Purpose| accounts.of_tenant("acme").charge(*purpose, accounts.share(*purpose) / 8 * 7);
+    let is_full_run = std::env::var_os("MAGNETAR_TEST_FULL").is_some();
+    let taken = if is_full_run { taken } else { &MOSTLY_TAKEN_BY_DEFAULT };
     let taken = Vec::from_iter(taken.iter().map(take));
     let mut bystander = Bystander::<D>::start(&site).await;
     let creator = |index| Creator { first_number: index * 1_000_000, ..Creator::new(create, per_connection) };
@@ -240,7 +247,7 @@ async fn exhaust<D: Driver>(create: Create<D>, per_connection: usize, taken: &[P
     println!("refused after {created} objects: {refusal:?}");
     // Most of Kafka's responses have no field for a reason, so the account must show it.
     assert!(matches!(refusal, Failure::Exhausted(_)) || is_acme_at_a_limit(&site));
-    assert!(created >= OBJECTS_MIN);
+    assert!(created >= if is_full_run { OBJECTS_MIN } else { OBJECTS_MIN / 8 });
     bystander.assert_served(&site).await;
     drop((creators, bystander, taken));
     assert_all_is_released(site).await;
