@@ -85,7 +85,7 @@ def program(release: str, checks: Checks) -> str:
 
 
 def checksum(text: str) -> int:
-    """Computes the checksum that src/tests.rs verifies."""
+    """Computes the checksum that tests/recorded.rs verifies."""
     total = 0
     for byte in text.encode():
         total = (total * 31 + byte) % 2**32

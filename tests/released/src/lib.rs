@@ -4,25 +4,18 @@
 //! compiling when one of them changes. Nothing calls the code. `docs/reference/rust-interface.md` explains how to read a
 //! failure and how to record a release.
 
-// The test build skips the generated modules, so that they are not type-checked twice.
-#[cfg(not(test))]
 #[rustfmt::skip]
 #[allow(warnings, clippy::all, reason = "generated")]
 mod release_0b170d4;
-#[cfg(not(test))]
 #[rustfmt::skip]
 #[allow(warnings, clippy::all, reason = "generated")]
 mod release_6abd530;
-#[cfg(not(test))]
 #[rustfmt::skip]
 #[allow(warnings, clippy::all, reason = "generated")]
 mod release_bb1f8bf0;
-#[cfg(not(test))]
 #[rustfmt::skip]
 #[allow(warnings, clippy::all, reason = "generated")]
 mod release_ec3e3f6;
-#[cfg(test)]
-mod tests;
 
 /// Stands for a value of any type.
 pub fn any<T>() -> T {

@@ -6,10 +6,10 @@ const DIFFERENCES: &str = include_str!("../differences.txt");
 
 /// Each release with its generated module and the number of its accepted differences. The numbers must not grow.
 const RELEASES: [(&str, &str, usize); 4] = [
-    ("ec3e3f6", include_str!("release_ec3e3f6.rs"), 62),
-    ("0b170d4", include_str!("release_0b170d4.rs"), 0),
-    ("6abd530", include_str!("release_6abd530.rs"), 0),
-    ("bb1f8bf0", include_str!("release_bb1f8bf0.rs"), 0),
+    ("ec3e3f6", include_str!("../src/release_ec3e3f6.rs"), 62),
+    ("0b170d4", include_str!("../src/release_0b170d4.rs"), 0),
+    ("6abd530", include_str!("../src/release_6abd530.rs"), 0),
+    ("bb1f8bf0", include_str!("../src/release_bb1f8bf0.rs"), 0),
 ];
 
 #[test]
