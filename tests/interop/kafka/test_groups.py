@@ -36,9 +36,9 @@ def string(word):
     return struct.pack(">h", len(word)) + word.encode()
 
 
-def commit_v2(peer, group, topic, offset, retention_ms=-1):
+def commit_v2(peer, group, topic, offset):
     """Returns the error code."""
-    head = string(group) + struct.pack(">i", -1) + string("") + struct.pack(">qi", retention_ms, 1)
+    head = string(group) + struct.pack(">i", -1) + string("") + struct.pack(">qi", -1, 1)
     return int.from_bytes(peer.ask(frame(8, 2, head + string(topic) + struct.pack(">iiq", 1, 0, offset) + string("")))[-2:])
 
 

@@ -1,5 +1,6 @@
 //! Tests what consumers get, and what a queue remembers about its deliveries.
 
+use magnetar_proto_amqp::{Method, basic};
 use serde_json::json;
 
 use crate::client::{Channel, assert_closed, numbers, start};
@@ -19,7 +20,8 @@ fn a_held_message_stays_with_its_client_across_a_move_and_its_acknowledgement_co
     broker.unload("work");
     assert_eq!([get(&channel), get(&channel)], [Some(("waiting".into(), false)), None]);
     channel.acknowledge(acknowledged.tag);
-    channel.requeue(requeued.tag);
+    let requeue_all = basic::Nack { delivery_tag: requeued.tag, multiple: true, requeue: true };
+    channel.send(Method::Basic(basic::AMQPMethod::Nack(requeue_all)));
     assert_eq!([get(&channel), get(&channel)], [Some(("requeued".into(), true)), None]);
 }
 
@@ -120,8 +122,8 @@ fn a_policy_changes_the_timeout_of_a_running_consumer() {
     channel.consume("work");
     let policy = json!({ "pattern": ".", "definition": { "consumer-timeout": 1 } });
     assert_eq!(broker.http("PUT", "/api/policies/%2F/p", policy).status, 201);
-    // A connection without heartbeats reads the settings of its queues at this interval.
-    broker.pass_seconds(30);
+    // A connection without heartbeats reads the settings of its queues every 30 s.
+    broker.pass_seconds(31);
     channel.publish_all("work", &["held"]);
     assert_closed(channel.reply(), 406, "timed out");
 }

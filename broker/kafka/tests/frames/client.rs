@@ -190,6 +190,13 @@ impl Client {
         last_code(&self.call(Api::OffsetCommit, 2, body))
     }
 
+    /// Commits the offset 1 in partition 0, with a retention time of its own.
+    #[track_caller]
+    pub(crate) fn commit_for(&mut self, group: &str, topic: &str, retention_ms: i64) -> Result<(), Code> {
+        let head = Body::default().string(group).i32(-1).string("").i64(retention_ms);
+        last_code(&self.call(Api::OffsetCommit, 2, head.first_partition(topic).i64(1).string("")))
+    }
+
     /// Returns a group's offset in partition 0, which is -1 if it has none.
     #[track_caller]
     pub(crate) fn committed(&mut self, group: &str, topic: &str) -> Outcome {

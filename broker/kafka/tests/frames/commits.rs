@@ -78,7 +78,7 @@ fn a_new_group_with_a_control_character_is_refused() {
 fn the_empty_group_id_holds_offsets_and_has_no_members() {
     let (_broker, mut client) = start();
     assert_eq!(client.find_coordinator(""), Ok(()));
-    assert_eq!(client.commit("", "t", 1, ""), Ok(()));
+    assert_eq!(client.commit_for("", "t", 3_600_000), Ok(()));
     assert_eq!(client.committed("", "t"), Ok(1));
     let group = || Body::default().string("");
     for (api, body) in [
