@@ -43,8 +43,9 @@ pub fn run_suite(folder: &str, suite: &str, needs: Result<(), String>) -> Result
     let report = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{report}");
     for line in report.lines() {
-        if line.contains(" ... skipped ") && !line.contains(LONG_RUN) {
-            println!("SKIPPED {folder} {suite}: {line}");
+        if line.contains(" ... skipped ") {
+            let verdict = if line.contains(LONG_RUN) { "LEFT OUT" } else { "SKIPPED" };
+            println!("{verdict} {folder} {suite}: {line}");
         }
     }
     println!("RAN {folder} {suite}");

@@ -96,6 +96,14 @@ class WithOtherProtocols(Case):
         wait_for(lambda: len(inbox.poll()) + len(late) + self.count(ch, dead) == 4)
         self.assertEqual(self.drain(ch, dead), ["unwanted"])
 
+    def test_a_delayed_exchange_delivers_to_a_stock_client(self):
+        channel = self.channel()
+        channel.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
+        channel.queue_bind(queue := self.queue(channel), "later")
+        for body, delay_ms in (("late", 3_600_000), ("soon", 100)):
+            self.send(channel, "", [body], "later", headers={"x-delay": delay_ms})
+        self.assertEqual(Inbox(channel, queue).bodies(1), ["soon"])
+
     def test_a_stream_on_an_older_topic_deletes_nothing_that_a_kafka_group_holds(self):
         on, ch = self.on, self.channel()
         on.admin("topics create events")

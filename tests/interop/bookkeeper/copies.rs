@@ -14,7 +14,6 @@ const SETTINGS: &str = "ledgerStorageClass=org.apache.bookkeeper.bookie.storage.
 
 /// Guards against re-replication retrying each ledger forever without copying it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "only `tests/run full` runs it"]
 async fn a_bookie_is_drained_onto_apache_bookies_that_cannot_list_entries() -> Result<()> {
     let (java, program) = match brokers::programs() {
         Ok(programs) => programs,

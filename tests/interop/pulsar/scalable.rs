@@ -57,7 +57,6 @@ fn a_producer_that_is_busy_at_each_change_gets_all_its_receipts() -> Result<()> 
 }
 
 #[test]
-#[ignore = "only `tests/run full` runs it"]
 fn a_message_in_chunks_that_a_change_cuts_off_holds_nothing_up() -> Result<()> {
     on_a_standalone(&["chunks"])
 }

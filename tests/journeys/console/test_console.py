@@ -8,7 +8,7 @@ import urllib.parse
 
 import pulsar
 from playwright.sync_api import expect, sync_playwright
-from stage import ROOT, SOON, Case, Stage, full_run_only, receive, wait_for
+from stage import ROOT, SOON, Case, Stage, receive, wait_for
 
 MARKUP = '"></textarea></pre><img id=planted src=x onerror=alert(1)>'
 
@@ -50,7 +50,6 @@ class Console(Case):
     def press(self, name, role="button"):
         self.page.get_by_role(role, name=name, exact=True).click()
 
-    @full_run_only
     def test_every_page_fits_a_wide_light_and_a_narrow_dark_screen(self):
         for name, (path, text) in {
             "overview": ("", "Largest backlogs"),

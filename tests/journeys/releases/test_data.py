@@ -204,7 +204,11 @@ class ThisBuild(SinceBb1f8bf0, Sample):
         return {}
 
 
-class FormatVersion(unittest.TestCase):
+class Samples(unittest.TestCase):
+    def test_every_sample_has_its_class(self):
+        tested = {f"{case.release}.tar.zst" for case in Sample.__subclasses__() if case.release}
+        self.assertEqual({path.name for path in sample.SAMPLES.iterdir()}, tested)
+
     def test_released_data_keeps_its_format_version_until_the_upgrade_is_finalised(self):
         new = self.enterContext(Stage()).broker()
         old = self.enterContext(Stage())
