@@ -90,6 +90,11 @@ impl LinuxAio {
         let write = self.write.insert(Write { bytes, is_submitted: false });
         // The kernel performs a write through the page cache within the call, which would block.
         let Some(descriptor) = file.descriptor().filter(|_| file.is_direct()) else { return false };
+        // gVisor's `io_submit` ignores `RWF_DSYNC` and reports success, but its `pwritev2` refuses the flag. The answer
+        // depends on the file system, so each file must have shown that it accepts the flag.
+        if !file.has_accepted_sync_flag() {
+            return false;
+        }
         let mut block = ControlBlock {
             rw_flags: (ReadWriteFlags::DSYNC | ReadWriteFlags::NOWAIT).bits(),
             opcode: IOCB_CMD_PWRITE,

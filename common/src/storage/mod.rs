@@ -184,6 +184,12 @@ pub trait File: Send + Sync + 'static {
     fn is_direct(&self) -> bool {
         false
     }
+    /// Returns whether the kernel has accepted `RWF_DSYNC` in a [`write_durably_at`](Self::write_durably_at) on this
+    /// handle. Only then may an asynchronous write rely on that flag.
+    #[doc(hidden)]
+    fn has_accepted_sync_flag(&self) -> bool {
+        false
+    }
     /// Returns the file descriptor, for callers that do asynchronous IO or map the file. Returns `None` for
     /// an in-memory file.
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {

@@ -135,24 +135,8 @@ impl File for fs::File {
         FileExt::write_all_at(self, bytes, offset)
     }
 
-    fn write_durably_at(&self, mut bytes: &[u8], mut offset: u64) -> io::Result<()> {
-        while !bytes.is_empty() {
-            let written =
-                match rustix::io::pwritev2(self, &[io::IoSlice::new(bytes)], offset, ReadWriteFlags::DSYNC) {
-                    Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                    Ok(written) => written,
-                    Err(Errno::INTR) => continue,
-                    // The file system does not support `RWF_DSYNC`, and nothing was written.
-                    Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
-                        File::write_all_at(self, bytes, offset)?;
-                        return fs::File::sync_data(self);
-                    }
-                    Err(error) => return Err(error.into()),
-                };
-            bytes = &bytes[written..];
-            offset += written as u64;
-        }
-        Ok(())
+    fn write_durably_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        write_durably(self, bytes, offset).map(drop)
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -205,11 +189,36 @@ impl File for fs::File {
     }
 }
 
+/// Writes `bytes` durably, and returns whether the kernel has accepted `RWF_DSYNC` for that.
+fn write_durably(file: &fs::File, mut bytes: &[u8], mut offset: u64) -> io::Result<bool> {
+    let mut is_flag_accepted = false;
+    while !bytes.is_empty() {
+        let written =
+            match rustix::io::pwritev2(file, &[io::IoSlice::new(bytes)], offset, ReadWriteFlags::DSYNC) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(written) => written,
+                Err(Errno::INTR) => continue,
+                // The file system does not support `RWF_DSYNC`, and nothing was written.
+                Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
+                    File::write_all_at(file, bytes, offset)?;
+                    file.sync_data()?;
+                    return Ok(false);
+                }
+                Err(error) => return Err(error.into()),
+            };
+        is_flag_accepted = true;
+        bytes = &bytes[written..];
+        offset += written as u64;
+    }
+    Ok(is_flag_accepted)
+}
+
 /// A file opened for direct IO. It falls back to the page cache permanently if the file system rejects direct
 /// IO.
 struct DirectFile {
     file: fs::File,
     direct: AtomicBool,
+    has_accepted_sync_flag: AtomicBool,
 }
 
 impl DirectFile {
@@ -219,7 +228,11 @@ impl DirectFile {
             Err(Errno::INVAL) => false,
             Err(error) => return Err(error.into()),
         };
-        Ok(DirectFile { file, direct: AtomicBool::new(direct) })
+        Ok(DirectFile {
+            file,
+            direct: AtomicBool::new(direct),
+            has_accepted_sync_flag: AtomicBool::new(false),
+        })
     }
 
     /// Runs `access`, and retries it through the page cache if the file system accepted `O_DIRECT` but
@@ -247,7 +260,9 @@ impl File for DirectFile {
     }
 
     fn write_durably_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.access(|| File::write_durably_at(&self.file, bytes, offset))
+        let is_flag_accepted = self.access(|| write_durably(&self.file, bytes, offset))?;
+        self.has_accepted_sync_flag.store(is_flag_accepted, Ordering::Relaxed);
+        Ok(())
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -276,6 +291,10 @@ impl File for DirectFile {
 
     fn is_direct(&self) -> bool {
         self.direct.load(Ordering::Relaxed)
+    }
+
+    fn has_accepted_sync_flag(&self) -> bool {
+        self.has_accepted_sync_flag.load(Ordering::Relaxed)
     }
 
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {

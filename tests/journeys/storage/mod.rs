@@ -35,3 +35,8 @@ fn offloaded_ledgers_are_read_and_deleted_like_all_others() -> Result<()> {
 fn a_backup_restores_messages_positions_and_definitions() -> Result<()> {
     run("storage/backup", etcd::program().and(variable("MAGNETAR_SEAWEEDFS")).map(drop))
 }
+
+#[test]
+fn the_journal_is_synced_on_a_kernel_that_refuses_the_sync_flag() -> Result<()> {
+    run("storage/sync", Ok(()))
+}
