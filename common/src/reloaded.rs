@@ -33,7 +33,7 @@ pub(crate) struct Reloadable<T, E> {
     paths: Vec<PathBuf>,
     make: Box<Parser<T, E>>,
     /// The current value, and the file contents that it was parsed from.
-    pub(crate) made: Mutex<(Vec<File>, T)>,
+    made: Mutex<(Vec<File>, T)>,
 }
 
 impl<T: Clone, E: From<FileReadError> + Display> Reloadable<T, E> {

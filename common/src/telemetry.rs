@@ -3,6 +3,7 @@
 //! Lines pass through a bounded queue. If standard error is not read, lines are dropped and the process never
 //! blocks. Lines that one call site repeats too often are counted instead of written (see [`repeats`]).
 
+mod certificates;
 mod json;
 #[doc(hidden)]
 pub mod process;

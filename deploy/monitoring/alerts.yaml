@@ -45,6 +45,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses over 80 % of its file descriptors"
           description: "Further connections will be rejected. Raise the limit on open files, or add servers."
+      - alert: MagnetarCertificateExpiring
+        # A short-lived certificate that is renewed after two thirds of its lifetime raises no alert. Unreadable dates do.
+        expr: magnetar_certificate_expiry_seconds unless (magnetar_certificate_expiry_seconds > 14 * 86400 or magnetar_certificate_expiry_seconds > magnetar_certificate_lifetime_seconds / 4 or magnetar_certificate_expiry_seconds <= 0)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate {{ $labels.file }} of {{ $labels.instance }} expires soon"
+          description: "Replace the file; the process needs no restart. If you already have, its log says why the new one is not used."
+      - alert: MagnetarCertificateExpired
+        expr: magnetar_certificate_expiry_seconds <= 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The certificate {{ $labels.file }} of {{ $labels.instance }} has expired"
+          description: "New TLS connections can fail. Replace the file; the process needs no restart."
       - alert: MagnetarBookieReadOnly
         expr: bookie_SERVER_STATUS < 1
         for: 2m

@@ -72,6 +72,13 @@ impl Settings {
             }
             _ => anyhow::bail!("--metadata-user and --metadata-password-file must be given together"),
         };
+        let tls = self.tls_files()?.as_ref().map(EtcdTls::read).transpose()?;
+        let password_file = self.password_file.clone();
+        Ok(EtcdConfig { user, password_file, tls, ..EtcdConfig::parse(url)? })
+    }
+
+    /// Returns the paths of the TLS files, or `None` if TLS is off.
+    pub(crate) fn tls_files(&self) -> anyhow::Result<Option<TlsClientConfig>> {
         let identity = match (&self.certificate, &self.key) {
             (None, None) => None,
             (Some(certificate), Some(key)) => {
@@ -79,13 +86,11 @@ impl Settings {
             }
             _ => anyhow::bail!("--metadata-cert and --metadata-key must be given together"),
         };
-        let tls = match &self.authority {
-            Some(ca) => Some(EtcdTls::read(&TlsClientConfig { ca: ca.clone(), identity })?),
+        match &self.authority {
+            Some(ca) => Ok(Some(TlsClientConfig { ca: ca.clone(), identity })),
             None if identity.is_some() => anyhow::bail!("--metadata-cert needs --metadata-ca"),
-            None => None,
-        };
-        let password_file = self.password_file.clone();
-        Ok(EtcdConfig { user, password_file, tls, ..EtcdConfig::parse(url)? })
+            None => Ok(None),
+        }
     }
 
     /// Adds the flag and the URL to the error of a failed connection.
@@ -106,7 +111,8 @@ pub(crate) async fn connect(
     env: &Environment,
 ) -> anyhow::Result<SharedMetadata> {
     let config = settings.config(role)?;
-    let (store, version) = open(&config, env).await.map_err(|error| settings.explain(error))?;
+    let (store, version) =
+        open(&config, settings.tls_files()?, env).await.map_err(|error| settings.explain(error))?;
     version.check_supported().map_err(anyhow::Error::msg)?;
     Ok(store)
 }
@@ -126,7 +132,7 @@ pub(crate) async fn join(
     let mut backoff = WAIT_BACKOFF;
     loop {
         let config = settings.config(role)?;
-        let error = match open(&config, env).await {
+        let error = match open(&config, settings.tls_files()?, env).await {
             Ok((store, version)) => {
                 version.check_supported().map_err(anyhow::Error::msg)?;
                 match cluster::initialize(&store, &*env.random).await {
@@ -147,9 +153,11 @@ pub(crate) async fn join(
 
 async fn open(
     config: &EtcdConfig,
+    tls_files: Option<TlsClientConfig>,
     env: &Environment,
 ) -> Result<(SharedMetadata, FormatVersion), MetadataError> {
-    let store: SharedMetadata = Arc::new(EtcdStore::connect(config, env.clock.clone()).await?);
+    let store: SharedMetadata =
+        Arc::new(EtcdStore::connect_with_files(config, tls_files, env.clock.clone()).await?);
     let version = format_version::read(&store).await?;
     Ok((store, version))
 }

@@ -1,6 +1,7 @@
 //! Tests an etcd that is full, slow, partitioned from its peers or restored from a backup, and expired etcd
-//! tokens.
+//! tokens and certificates.
 
+mod certificates;
 mod logins;
 mod members;
 mod outage;

@@ -5,10 +5,12 @@
 mod certificate;
 mod client;
 mod files;
+mod in_use;
 
 pub use certificate::Certificate;
 pub(super) use client::server_name;
 pub use client::{TlsClient, TlsClientConfig, TlsIdentity, system_authorities};
+pub(crate) use in_use::{FileKind, certificates_in_use};
 
 use std::io;
 use std::path::PathBuf;
@@ -21,8 +23,9 @@ use tokio_rustls::rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use tokio_rustls::rustls::{self, ServerConfig};
 
 use self::files::OwnCertificate;
+use self::in_use::TlsFiles;
 use super::{Link, Stream};
-use crate::reloaded::{File, Reloadable};
+use crate::reloaded::File;
 
 /// The paths of a server's TLS files. They are reread for each handshake, so replacing one needs no restart.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,7 +85,7 @@ pub struct Offer {
 }
 
 /// A TLS acceptor for established connections. All connections of a server port share one.
-pub struct TlsServer(Reloadable<Arc<ServerConfig>, TlsError>);
+pub struct TlsServer(TlsFiles<ServerConfig>);
 
 impl TlsServer {
     /// Loads the TLS files with the default options. Blocks on file IO.
@@ -93,8 +96,11 @@ impl TlsServer {
     /// Loads the TLS files like [`load`](Self::load), with port-specific options.
     pub fn offering(config: TlsConfig, offer: Offer) -> Result<Self, TlsError> {
         let TlsConfig { certificate, key, client_ca } = config;
-        let paths = [certificate, key].into_iter().chain(client_ca).collect();
-        Ok(Self(Reloadable::load(paths, move |files| settings(files, offer))?))
+        let mut files = vec![(certificate, FileKind::Certificate), (key, FileKind::Key)];
+        if let Some(client_ca) = client_ca {
+            files.push((client_ca, FileKind::Authorities));
+        }
+        Ok(Self(TlsFiles::load(files, move |files| settings(files, offer))?))
     }
 
     /// Returns an acceptor with a new, self-signed certificate. It encrypts, but does not prove the server's identity.
@@ -103,7 +109,7 @@ impl TlsServer {
         let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).map_err(io::Error::other)?;
         let files = [made.cert.pem(), made.signing_key.serialize_pem()]
             .map(|pem| File { path: PathBuf::new(), bytes: pem.into_bytes() });
-        Reloadable::load(Vec::new(), move |_| settings(&files, offer)).map(Self).map_err(io::Error::other)
+        TlsFiles::load(Vec::new(), move |_| settings(&files, offer)).map(Self).map_err(io::Error::other)
     }
 
     /// Performs the server side of the TLS handshake. The caller must apply its own timeout. Dropping the
@@ -188,15 +194,11 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let config = written(dir.path(), None);
         let server = TlsServer::load(config.clone()).expect("usable");
-        let used = |server: &TlsServer| server.0.made.lock().0[0].bytes.clone();
-        let first = used(&server);
+        let first = server.0.current();
         let key = std::fs::read_to_string(&config.key).expect("read");
-        let second = written(dir.path(), Some(&key));
-        server.0.current();
-        assert_eq!(used(&server), first);
+        written(dir.path(), Some(&key));
+        assert!(Arc::ptr_eq(&server.0.current(), &first));
         written(dir.path(), None);
-        server.0.current();
-        assert_eq!(used(&server), std::fs::read(&second.certificate).expect("read"));
-        assert_ne!(used(&server), first);
+        assert!(!Arc::ptr_eq(&server.0.current(), &first));
     }
 }

@@ -1,4 +1,4 @@
-//! Reports the resources of this process under the names that Prometheus's client libraries use.
+//! Reports the resources of this process under the names that Prometheus's client libraries use, and its certificates.
 
 use std::fmt::Write;
 
@@ -37,7 +37,7 @@ pub fn metrics(is_open_metrics: bool) -> String {
             _ = writeln!(text, "# HELP {family} {help}.\n# TYPE {family} {kind}\n{name} {value}");
         }
     }
-    text
+    text + &super::certificates::metrics()
 }
 
 fn start_time() -> Option<f64> {

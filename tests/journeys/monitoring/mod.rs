@@ -25,3 +25,8 @@ fn a_healthy_system_fills_each_panel_and_raises_no_alert() -> Result<()> {
 fn both_metrics_endpoints_have_lags_and_queue_lengths() -> Result<()> {
     run("monitoring/metrics", etcd::program().and(variable("MAGNETAR_PROMETHEUS")).map(drop))
 }
+
+#[test]
+fn the_metrics_have_the_expiry_of_each_certificate_in_use() -> Result<()> {
+    run("monitoring/certificates", etcd::program().map(drop))
+}

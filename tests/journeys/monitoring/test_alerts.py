@@ -16,6 +16,7 @@ import unittest
 
 import confluent_kafka as rdkafka
 import yaml
+from certificates import self_signed
 from monitoring.prometheus import (
     LISTENERS,
     RULES,
@@ -28,6 +29,7 @@ from stage import BINARY, IS_FULL, ROOT, SOON, TOPICS, Stage, wait_for
 
 ALERTS = {rule["alert"].removeprefix("Magnetar"): rule for group in yaml.safe_load(RULES)["groups"] for rule in group["rules"]}
 QUICK = "--journal-segment 8MiB --journal-limit 16MiB --lost-bookie-delay 1 --session-timeout 3"
+TLS = "--tls-cert own.pem --tls-key own.pem --tls-client-ca ca.pem --broker-tls-port 0 --https-port 0"
 # This machine's own disk can raise these alerts at any time. test_dashboards.py uses a file system in memory.
 OF_THE_MACHINE = {"DiskFilling", "StandaloneDiskFilling", "SlowJournal", "SlowPublishing"}
 # This name needs each escape of the text format that a topic's name can have.
@@ -217,6 +219,19 @@ class Scenarios:
             self.expect("LedgersSkipped", namespace="public/default")
             self.prometheus.watch([self.on.process], bookies)
 
+    @causes("CertificateExpiring", "CertificateExpired")
+    def certificates_are_not_renewed(self):
+        (self.on.folder / "own.pem").write_text(self_signed(10, days_old=80))
+        (self.on.folder / "ca.pem").write_text(self_signed(-1, days_old=90))
+        self.expect("CertificateExpiring", file="own.pem")
+        self.expect("CertificateExpired", file="ca.pem")
+        self.renew_certificates()
+
+    def renew_certificates(self):
+        """Writes short-lived certificates with a third of their lifetime left, which must raise no alert."""
+        for name in ("own.pem", "ca.pem"):
+            (self.on.folder / name).write_text(self_signed(1, days_old=2))
+
     @causes("NoBroker")
     def the_brokers_vanish(self):
         self.prometheus.watch([])
@@ -267,7 +282,8 @@ class Cluster(Scenarios, unittest.TestCase):
         self.on = on = self.enterContext(Stage())
         self.etcd = on.etcd()
         self.bookies = [on.bookie(self.etcd, f"b{number}", QUICK) for number in range(3)]
-        on.broker(f"broker {self.etcd} {LISTENERS} --lease 120 --object-store store")
+        self.renew_certificates()
+        on.broker(f"broker {self.etcd} {LISTENERS} {TLS} --lease 120 --object-store store")
         self.start_prometheus(self.bookies)
 
     def storage_process(self):
@@ -346,6 +362,7 @@ class Cluster(Scenarios, unittest.TestCase):
         a_disk_fills_up,
         Scenarios.files_run_out,
         Scenarios.a_ledger_vanishes,
+        Scenarios.certificates_are_not_renewed,
         Scenarios.the_brokers_vanish,
         a_bookie_dies,
         etcd_dies,
@@ -359,11 +376,12 @@ class Standalone(Scenarios, unittest.TestCase):
 
     def setUp(self):
         self.on = self.enterContext(Stage())
+        self.renew_certificates()
         self.start()
         self.start_prometheus()
 
     def start(self):
-        self.on.broker(f"standalone --data-dir data --bookies 4 {LISTENERS} --object-store store")
+        self.on.broker(f"standalone --data-dir data --bookies 4 {LISTENERS} {TLS} --object-store store")
 
     def storage_process(self):
         return self.on.process
@@ -420,6 +438,7 @@ class Standalone(Scenarios, unittest.TestCase):
         entries_are_damaged,
         a_disk_fills_up,
         Scenarios.a_ledger_vanishes,
+        Scenarios.certificates_are_not_renewed,
         Scenarios.the_brokers_vanish,
         the_process_dies,
     )

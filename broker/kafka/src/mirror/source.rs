@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -98,6 +99,8 @@ fn whole_name(pattern: Option<&str>, flag: &str) -> Result<Option<Regex>, Stall>
 pub(super) struct Source {
     pub(super) settings: Settings,
     environment: Environment,
+    /// The TLS client, once its files have been loaded. It follows them, and keeps their expiry in the metrics.
+    tls: Mutex<Option<Arc<TlsClient>>>,
     /// At most one idle connection to each broker.
     idle: Mutex<BTreeMap<String, Connection>>,
     /// The addresses of the brokers that the source has named last.
@@ -217,20 +220,37 @@ impl Connection {
 
 impl Source {
     pub(super) fn new(environment: Environment, settings: Settings) -> Source {
-        Source { settings, environment, idle: Mutex::default(), brokers: Mutex::default() }
+        Source {
+            settings,
+            environment,
+            tls: Mutex::default(),
+            idle: Mutex::default(),
+            brokers: Mutex::default(),
+        }
     }
 
-    async fn connect(&self, address: &str) -> Result<Connection, Stall> {
-        let settings = self.settings.clone();
-        let mut stream = self.environment.network.connect(address).await?;
-        if settings.tls {
+    /// Returns the TLS client, or `None` if the source is reached without TLS.
+    fn tls(&self) -> Result<Option<Arc<TlsClient>>, Stall> {
+        let mut tls = self.tls.lock();
+        if self.settings.tls && tls.is_none() {
+            let settings = self.settings.clone();
             let ca = settings.tls_ca.or_else(system_authorities);
             let ca = ca.ok_or_else(|| stall("this broker has no trusted certificates; give a CA file"))?;
             let identity = settings
                 .tls_cert
                 .zip(settings.tls_key)
                 .map(|(certificate, key)| TlsIdentity { certificate, key });
-            stream = TlsClient::load(TlsClientConfig { ca, identity })?.connect(stream, address).await?;
+            *tls = Some(Arc::new(TlsClient::load(TlsClientConfig { ca, identity })?));
+        }
+        Ok(tls.clone())
+    }
+
+    async fn connect(&self, address: &str) -> Result<Connection, Stall> {
+        let settings = self.settings.clone();
+        let tls = self.tls()?;
+        let mut stream = self.environment.network.connect(address).await?;
+        if let Some(tls) = tls {
+            stream = tls.connect(stream, address).await?;
         }
         let versions =
             BTreeMap::from([(ApiVersionsRequestData::API as i16, ApiVersionsRequestData::VERSIONS)]);

@@ -76,8 +76,7 @@ impl fmt::Debug for Link {
 
 impl Link {
     /// Connects to the cluster, logs in if etcd requires it, and reads the current revision.
-    pub(super) async fn connect(config: &EtcdConfig, clock: SharedClock) -> Result<Self> {
-        let members = Members::new(config)?;
+    pub(super) async fn connect(config: &EtcdConfig, members: Members, clock: SharedClock) -> Result<Self> {
         let channel = Channel::Custom(BoxCloneSyncService::new(members.clone()));
         // With this option, a member that is partitioned from the leader fails requests and watches at once
         // instead of hanging.

@@ -6,7 +6,8 @@
 
 use super::super::{MetadataError, Result};
 use super::config::EtcdConfig;
-use etcd_client::{Certificate, Identity, TlsOptions};
+use super::tls;
+use crate::net::tls::TlsClientConfig;
 use futures::future::BoxFuture;
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher as _, Hasher as _};
@@ -40,18 +41,20 @@ pub(super) struct Member(usize);
 
 impl Members {
     /// Creates a lazy channel to each member without connecting. Must be called in a tokio runtime.
-    pub(super) fn new(config: &EtcdConfig) -> Result<Self> {
-        let tls = tls(config)?;
+    pub(super) fn new(config: &EtcdConfig, tls_files: Option<TlsClientConfig>) -> Result<Self> {
+        check_schemes(&config.endpoints, tls_files.is_some() || config.tls.is_some())?;
+        let client = tls::client(config, tls_files);
+        let client = client.map_err(|error| MetadataError::Refused(format!("etcd: {error}")))?.map(Arc::new);
         let channel = |url: &String| -> std::result::Result<Channel, tonic::transport::Error> {
-            let mut endpoint = Endpoint::from_shared(url.clone())?
+            let endpoint = Endpoint::from_shared(url.clone())?
                 .connect_timeout(CONNECT_TIMEOUT)
                 .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
                 .keep_alive_timeout(KEEPALIVE_TIMEOUT)
                 .keep_alive_while_idle(false);
-            if let Some(tls) = &tls {
-                endpoint = endpoint.tls_config(tls.clone())?;
-            }
-            Ok(endpoint.connect_lazy())
+            Ok(match &client {
+                Some(client) => tls::channel(endpoint, Arc::clone(client)),
+                None => endpoint.connect_lazy(),
+            })
         };
         let all = config.endpoints.iter().map(channel).collect::<std::result::Result<Vec<_>, _>>();
         let all = all.map_err(|error| MetadataError::Refused(format!("etcd: {error}")))?;
@@ -90,25 +93,19 @@ impl Service<Request<Body>> for Members {
     }
 }
 
-fn tls(config: &EtcdConfig) -> Result<Option<TlsOptions>> {
-    let secure = config.endpoints.iter().filter(|endpoint| endpoint.starts_with("https://")).count();
+fn check_schemes(endpoints: &[String], has_tls: bool) -> Result<()> {
+    let secure = endpoints.iter().filter(|endpoint| endpoint.starts_with("https://")).count();
     let refused = |reason: &str| Err(MetadataError::Refused(format!("etcd: {reason}")));
-    if config.endpoints.is_empty() {
+    if endpoints.is_empty() {
         return refused("no endpoint is configured");
     }
-    if config.tls.is_some() && secure < config.endpoints.len() {
+    if has_tls && secure < endpoints.len() {
         return refused("TLS is configured, so all endpoints must use https://");
     }
-    if config.tls.is_none() && secure > 0 {
+    if !has_tls && secure > 0 {
         return refused("https:// endpoints need a CA certificate; see --metadata-ca");
     }
-    Ok(config.tls.as_ref().map(|tls| {
-        let settings = TlsOptions::new().ca_certificate(Certificate::from_pem(&tls.authority));
-        match &tls.identity {
-            Some((certificate, key)) => settings.identity(Identity::from_pem(certificate, key)),
-            None => settings,
-        }
-    }))
+    Ok(())
 }
 
 #[cfg(test)]
@@ -118,7 +115,7 @@ mod tests {
     #[tokio::test]
     async fn concurrent_failures_of_a_member_cause_one_failover() {
         let urls = ["a", "b", "c"].map(|host| format!("http://{host}:1"));
-        let members = Members::new(&EtcdConfig::new(urls.to_vec())).expect("members");
+        let members = Members::new(&EtcdConfig::new(urls.to_vec()), None).expect("members");
         let first = members.current();
         members.fail_over(first);
         let second = members.current();

@@ -13,7 +13,9 @@ mod login;
 mod members;
 mod range;
 mod space;
+mod tls;
 mod transaction;
+mod version;
 mod watch;
 
 pub use config::{EtcdConfig, EtcdTls, EtcdUrlError, EtcdUser};
@@ -24,6 +26,7 @@ use super::tree::check_key;
 use super::watch::Watch;
 use super::{MetadataError, MetadataStore, Result};
 use crate::clock::SharedClock;
+use crate::net::tls::TlsClientConfig;
 use crate::shutdown::Signal;
 use combiner::{Combiner, Part, Sending, wrong_response};
 use etcd_client::{KvClient, ResponseHeader, TxnOpResponse, TxnResponse};
@@ -52,7 +55,19 @@ impl EtcdStore {
     /// Must be called in a tokio runtime with time and IO enabled.
     #[crate::boxed]
     pub async fn connect(config: &EtcdConfig, clock: SharedClock) -> Result<Self> {
-        let link = Link::connect(config, clock).await?;
+        Self::connect_with_files(config, None, clock).await
+    }
+
+    /// Connects like [`connect`](Self::connect). If `tls_files` are given, they take the place of [`EtcdConfig::tls`], and
+    /// are reread for each new connection.
+    #[doc(hidden)]
+    #[crate::boxed]
+    pub async fn connect_with_files(
+        config: &EtcdConfig,
+        tls_files: Option<TlsClientConfig>,
+        clock: SharedClock,
+    ) -> Result<Self> {
+        let link = Link::connect(config, members::Members::new(config, tls_files)?, clock).await?;
         let closed = Signal::new();
         let runtime = tokio::runtime::Handle::current();
         let watched = link.clone();

@@ -1,4 +1,4 @@
-//! Extracts the common name and expiry time from a certificate.
+//! Extracts the common name and the period of validity from a certificate.
 
 use std::path::Path;
 
@@ -33,6 +33,24 @@ impl Certificate {
         Some(Self {
             name: most_specific_common_name(signed.subject())?,
             expires_ms: signed.validity().not_after.to_unix_duration().as_secs().saturating_mul(1000),
+        })
+    }
+}
+
+/// The period in which a certificate is valid, in seconds since the Unix epoch. Periods are ordered by their end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Validity {
+    pub(crate) end_s: u64,
+    pub(crate) start_s: u64,
+}
+
+impl Validity {
+    pub(super) fn parse(der: &[u8]) -> Option<Self> {
+        let certificate = x509_cert::Certificate::from_der(der).ok()?;
+        let validity = certificate.tbs_certificate().validity();
+        Some(Self {
+            end_s: validity.not_after.to_unix_duration().as_secs(),
+            start_s: validity.not_before.to_unix_duration().as_secs(),
         })
     }
 }

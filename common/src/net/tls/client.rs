@@ -11,9 +11,10 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 
 use super::TlsError;
 use super::files::OwnCertificate;
+use super::in_use::{FileKind, TlsFiles};
 use crate::key_files::encode_pem;
 use crate::net::Stream;
-use crate::reloaded::{File, Reloadable};
+use crate::reloaded::File;
 
 /// The paths of a client's TLS files. They are reread for each handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,13 +89,39 @@ pub struct TlsIdentity {
 }
 
 /// A TLS connector for established connections. All connections of a client share one.
-pub struct TlsClient(pub(in crate::net) Reloadable<Arc<ClientConfig>, TlsError>);
+pub struct TlsClient(pub(in crate::net) TlsFiles<ClientConfig>);
 
 impl TlsClient {
     /// Loads the client's TLS files. Blocks on file IO.
     pub fn load(config: TlsClientConfig) -> Result<Self, TlsError> {
-        let identity = config.identity.into_iter().flat_map(|identity| [identity.certificate, identity.key]);
-        Ok(Self(Reloadable::load([config.ca].into_iter().chain(identity).collect(), settings)?))
+        Self::offering(config, None)
+    }
+
+    /// Loads the files like [`load`](Self::load), for connections that negotiate `protocol` through ALPN.
+    pub(crate) fn offering(
+        config: TlsClientConfig,
+        protocol: Option<&'static [u8]>,
+    ) -> Result<Self, TlsError> {
+        let mut files = vec![(config.ca, FileKind::Authorities)];
+        if let Some(TlsIdentity { certificate, key }) = config.identity {
+            files.extend([(certificate, FileKind::Certificate), (key, FileKind::Key)]);
+        }
+        TlsFiles::load(files, move |files| settings(files, protocol)).map(Self)
+    }
+
+    /// Returns a connector like [`offering`](Self::offering), from PEM texts that never change. `identity` is a
+    /// certificate and its key.
+    pub(crate) fn from_pem(
+        authorities: Vec<u8>,
+        identity: Option<(Vec<u8>, Vec<u8>)>,
+        protocol: Option<&'static [u8]>,
+    ) -> Result<Self, TlsError> {
+        let mut files = vec![File { path: "<authorities>".into(), bytes: authorities }];
+        if let Some((certificate, key)) = identity {
+            files.push(File { path: "<certificate>".into(), bytes: certificate });
+            files.push(File { path: "<key>".into(), bytes: key });
+        }
+        TlsFiles::load(Vec::new(), move |_| settings(&files, protocol)).map(Self)
     }
 
     /// Performs the client side of the TLS handshake. `address` is `host:port`, and the server's certificate
@@ -113,17 +140,18 @@ impl TlsClient {
 
 /// Builds the client configuration from `files`: the server CAs, and optionally the client's certificate and
 /// key, in that order.
-fn settings(files: &[File]) -> Result<Arc<ClientConfig>, TlsError> {
+fn settings(files: &[File], protocol: Option<&[u8]>) -> Result<Arc<ClientConfig>, TlsError> {
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()?
         .with_root_certificates(files[0].authorities()?);
-    let client = match files {
+    let mut client = match files {
         [_, certificate, key] => {
             let own = OwnCertificate::parse(certificate, key)?;
             builder.with_client_auth_cert(own.chain, own.key)?
         }
         _ => builder.with_no_client_auth(),
     };
+    client.alpn_protocols.extend(protocol.map(Vec::from));
     Ok(Arc::new(client))
 }
 
