@@ -8,7 +8,7 @@ use tokio::task::block_in_place;
 
 use super::admin::AdminUrl;
 use crate::admin::Rest;
-use crate::doctor::{Finding, cluster, machine};
+use crate::doctor::{Finding, cluster, etcd_versions, machine};
 use crate::login::Login;
 use crate::metadata::Settings;
 use crate::output;
@@ -58,7 +58,14 @@ impl Args {
                 .try_for_each(&mut report)
         })?;
         let etcd = Settings::from(self.metadata);
-        if etcd.url.is_some() { report(cluster::etcd(&etcd).await) } else { Ok(()) }
+        if etcd.url.is_some() {
+            let (reads, versions) = tokio::join!(cluster::etcd(&etcd), etcd_versions::check(&etcd));
+            report(reads)?;
+            for finding in versions {
+                report(finding)?;
+            }
+        }
+        Ok(())
     }
 }
 

@@ -4,6 +4,7 @@
 //! temporary file and a broker's health check topic.
 
 pub(crate) mod cluster;
+pub(crate) mod etcd_versions;
 pub(crate) mod machine;
 
 use std::fmt;

@@ -29,3 +29,8 @@ fn files_and_settings_are_read_as_people_write_them() -> Result<()> {
 fn the_rest_api_agrees_with_its_openapi_description() -> Result<()> {
     run("tools/openapi", Ok(()))
 }
+
+#[test]
+fn doctor_checks_the_version_of_each_etcd_member() -> Result<()> {
+    run("tools/etcd_versions", etcd::program().map(drop))
+}
