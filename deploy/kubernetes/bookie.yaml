@@ -37,7 +37,8 @@ spec:
   podManagementPolicy: Parallel
   # The pod in rollout.yaml deletes each outdated pod when that is safe.
   updateStrategy: {type: OnDelete, rollingUpdate: null}
-  minReadySeconds: 10
+  # The next pod is stopped only after DNS caches, which can last 30 s, have this pod's new address.
+  minReadySeconds: 35
   selector:
     matchLabels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: bookie}
   template:

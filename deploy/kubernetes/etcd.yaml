@@ -52,7 +52,8 @@ spec:
   podManagementPolicy: Parallel
   # The pod in rollout.yaml deletes each outdated pod when that is safe.
   updateStrategy: {type: OnDelete, rollingUpdate: null}
-  minReadySeconds: 10
+  # The next pod is stopped only after DNS caches, which can last 30 s, have this pod's new address.
+  minReadySeconds: 35
   selector:
     matchLabels: {app.kubernetes.io/name: etcd}
   template:
@@ -110,8 +111,9 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
+          # A full member still serves reads and leases. The rollout would stop one that is not ready without waiting.
           readinessProbe:
-            httpGet: {path: /health, port: metrics}
+            httpGet: {path: "/health?exclude=NOSPACE", port: metrics}
             periodSeconds: 5
           # This path does not depend on other pods, so an outage of etcd restarts nothing.
           livenessProbe:

@@ -209,6 +209,15 @@ class ChartTest(unittest.TestCase):
         self.assertEqual(bookie["livenessProbe"]["failureThreshold"], 12)
         self.assertNotIn("livenessProbe", broker)
 
+    def test_a_rollout_waits_longer_than_dns_caches_keep_an_address(self):
+        def waits(objects):
+            return [each["spec"]["minReadySeconds"] for each in of_kind(objects, "StatefulSet")]
+
+        self.assertEqual(waits(self.rendered["default"]), [35] * 3)
+        # `helm upgrade --reuse-values` from an older chart leaves the value unset.
+        for value, seconds in ((90, 90), (None, 35)):
+            self.assertEqual(waits(render({"rollout": {"minReadySeconds": value}})), [seconds] * 3)
+
     def test_previous_replicas_names_the_bookies_to_remove_without_a_cluster(self):
         self.assertEqual(of_kind(self.rendered["default"], "Job"), [])
         for tool in ("drain", "forget"):

@@ -310,6 +310,19 @@ class OptionalTls(Deployment):
         self.assert_delivers("private", f"pulsar+ssl://magnetar.{DOMAIN}:6651", f"https://magnetar.{DOMAIN}:8443")
 
 
+class FullEtcd(unittest.TestCase):
+    def test_a_member_whose_database_is_full_stays_ready(self):
+        # The rollout would stop a member that is not ready without waiting for the others.
+        pods = self.enterContext(Pods(render(SMALL_CLUSTER | {"etcd": {"replicas": 1, "settings": {"quota-backend-bytes": 1}}})))
+        etcd = pods.pods["magnetar-etcd-0"]
+        # The bookie's first write raises the alarm.
+        for pod in (etcd, pods.pods["magnetar-bookie-0"]):
+            pod.process = pods.launch(pod, pod.spec["containers"][0])
+        wait_for(lambda: "database is full" in pods.log("magnetar-bookie-0"), lambda: pods.log("magnetar-bookie-0"))
+        wait_for(lambda: "NOSPACE" in pods.log(etcd.name), lambda: pods.log(etcd.name))
+        self.assertTrue(pods.is_ready(etcd))
+
+
 class WithoutEtcd(unittest.TestCase):
     def setUp(self):
         values = SMALL_CLUSTER | {"etcd": {"replicas": 1, "tlsSecretName": "etcd-tls"}}

@@ -119,6 +119,9 @@ rollout:
   enabled: true
   # The default is the image of the brokers. Name a newer image here if theirs is older than this chart.
   image: ""
+  # How long every pod must have been ready before the next one is stopped. A restarted pod has a new address, so this must
+  # exceed the time for which your DNS caches keep the old one. That is 30 s with CoreDNS's usual settings.
+  minReadySeconds: 35
   resources:
     requests: {cpu: 10m, memory: 64Mi}
     limits: {memory: 1Gi}
@@ -206,6 +209,7 @@ bookie:
 
 etcd:
   # The host:port of every member of an existing etcd. While this list is empty, the chart runs its own etcd.
+  # An existing etcd must be 3.5.7 or later, or 3.4.23 or later within 3.4.
   endpoints: []
   # Name of a Secret with ca.crt, tls.crt and tls.key. It enables mutual TLS, for an existing etcd or for the chart's own.
   tlsSecretName: ""
@@ -217,7 +221,7 @@ etcd:
 
   # The remaining values configure the chart's own etcd. The number of members cannot be changed after installation.
   replicas: 3
-  # The liveness probe needs etcd 3.5.3 or later. With an older one, it fails whenever etcd has no quorum.
+  # Use etcd 3.5.7 or later. Earlier versions of 3.5 can crash under load, and the liveness probe needs 3.5.
   image: gcr.io/etcd-development/etcd:v3.5.21
   storage: {size: 8Gi, storageClass: ""}
   # Lets only the pods of this release connect to etcd.

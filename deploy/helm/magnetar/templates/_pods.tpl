@@ -123,7 +123,7 @@ The path for liveness must not depend on other pods, or an outage of etcd would 
 {{- $port := index . 2 -}}
 {{- $request := dict "path" (last .) "port" $port -}}
 readinessProbe:
-  httpGet: {path: {{ index . 3 }}, port: {{ $port }}}
+  httpGet: {path: {{ index . 3 | quote }}, port: {{ $port }}}
   periodSeconds: 5
 {{- if dig "enabled" true $own }}
 {{- $defaults := dict "httpGet" $request "periodSeconds" 10 "timeoutSeconds" 5 "failureThreshold" 6 }}
@@ -131,6 +131,11 @@ livenessProbe: {{ merge (omit $own "enabled") $defaults | toJson }}
 # A start has no time limit, because a restart shortens neither the wait for etcd nor the replay of a journal.
 startupProbe: {{ dict "httpGet" $request "periodSeconds" 2 "timeoutSeconds" 5 "failureThreshold" 2147483647 | toJson }}
 {{- end }}
+{{- end -}}
+
+{{/* Returns rollout.minReadySeconds, which `helm upgrade --reuse-values` from an older chart leaves unset. */}}
+{{- define "magnetar.minReadySeconds" -}}
+{{- dig "minReadySeconds" 35 (.Values.rollout | default dict) | int -}}
 {{- end -}}
 
 {{/*

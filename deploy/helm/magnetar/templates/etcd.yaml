@@ -59,7 +59,7 @@ spec:
   podManagementPolicy: Parallel
   {{- with $strategy }}
   updateStrategy: {{ toJson . }}
-  minReadySeconds: 10
+  minReadySeconds: {{ include "magnetar.minReadySeconds" $ }}
   {{- end }}
   selector:
     matchLabels:
@@ -87,7 +87,8 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
-          {{- include "magnetar.probes" (concat $component (list "metrics" "/health" "/health?serializable=true&exclude=NOSPACE&exclude=CORRUPT")) | nindent 10 }}
+          {{- /* A full member still serves reads and leases. The rollout would stop one that is not ready without waiting. */}}
+          {{- include "magnetar.probes" (concat $component (list "metrics" "/health?exclude=NOSPACE" "/health?serializable=true&exclude=NOSPACE&exclude=CORRUPT")) | nindent 10 }}
           resources: {{ toJson $etcd.resources }}
           volumeMounts:
             - {name: data, mountPath: /data}

@@ -55,7 +55,7 @@ spec:
   podManagementPolicy: Parallel
   {{- with $strategy }}
   updateStrategy: {{ toJson . }}
-  minReadySeconds: 10
+  minReadySeconds: {{ include "magnetar.minReadySeconds" $ }}
   {{- end }}
   selector:
     matchLabels:
