@@ -9,6 +9,7 @@ mod content;
 mod dice;
 mod history;
 mod plan;
+mod progress;
 mod recovery;
 mod run;
 mod scale;
@@ -55,6 +56,9 @@ enum Command {
         /// List every failing seed, and shrink none.
         #[arg(long)]
         keep_going: bool,
+        /// The command that runs each seed.
+        #[arg(long, default_value = "run")]
+        scenario: search::Scenario,
     },
     /// Removes steps from a failing seed's plan while it still fails, and prints the shortest run.
     Shrink { seed: u64 },
@@ -79,6 +83,16 @@ enum Command {
         #[arg(long, default_value = "off")]
         log: Targets,
     },
+    /// Runs one seed with a lasting fault of the network, and checks that clients are served meanwhile.
+    Progress {
+        seed: u64,
+        /// The fault, in place of the seed's own.
+        #[arg(long)]
+        fault: Option<progress::LastingFault>,
+        /// The log lines to print, for example `info`.
+        #[arg(long, default_value = "off")]
+        log: Targets,
+    },
     /// Runs a large cluster through a few events, and prints the load on the metadata store.
     Scale {
         /// The number of brokers and of namespaces. There are three times as many bookies.
@@ -96,14 +110,15 @@ enum Command {
 fn main() -> ExitCode {
     match Command::parse() {
         Command::Run { seed, without, log } => run::run(seed, &without.into_iter().collect(), log),
-        Command::Search { from, seeds, minutes, jobs, keep_going } => {
+        Command::Search { from, seeds, minutes, jobs, keep_going, scenario } => {
             let time_limit = Duration::from_secs(minutes.saturating_mul(60));
-            search::search(from..from.saturating_add(seeds), time_limit, jobs.get(), keep_going)
+            search::search(scenario, from..from.saturating_add(seeds), time_limit, jobs.get(), keep_going)
         }
         Command::Scale { brokers, topics, log } => run::run_large(brokers.into(), topics, log),
         Command::Replicate { seed, log } => run::run_two_sites(seed, log, two_sites::replication::run),
         Command::Mirror { seed, log } => run::run_two_sites(seed, log, two_sites::mirror::run),
         Command::Recover { seed, log } => run::run_recovery(seed, log),
+        Command::Progress { seed, fault, log } => run::run_progress(seed, fault, log),
         Command::Shrink { seed } => search::shrink(seed),
     }
 }

@@ -18,6 +18,7 @@ use crate::clients::{Context, Phase};
 use crate::cluster::{Cluster, Site};
 use crate::history::History;
 use crate::plan::{Action, Plan, StepId, StorePlan};
+use crate::progress::{self, LastingFault};
 use crate::world::{self, Host, World, now, running_host};
 use crate::{scale, scenario, system_calls};
 
@@ -103,6 +104,18 @@ pub(crate) fn run_recovery(seed: u64, log: Targets) -> ExitCode {
     simulate(seed, &Arc::new(plan), log, Duration::ZERO, move |context| async move {
         let figures = crate::recovery::run(context).await;
         println!("{PASSED} seconds={} {figures}", now().as_secs());
+    });
+    ExitCode::SUCCESS
+}
+
+/// Runs the scenario of a lasting fault, and prints its figures.
+pub(crate) fn run_progress(seed: u64, fault: Option<LastingFault>, log: Targets) -> ExitCode {
+    let fault = fault.unwrap_or_else(|| LastingFault::of_seed(seed));
+    let plan = Arc::new(progress::plan(seed, fault));
+    println!("{fault:?} in {:?}", plan.cluster);
+    simulate(seed, &plan, log, Duration::ZERO, move |context| async move {
+        let figures = progress::run(&context, fault).await;
+        println!("{PASSED} seconds={} faults=1 {figures}", now().as_secs());
     });
     ExitCode::SUCCESS
 }

@@ -21,13 +21,24 @@ const IDLE_SPEED_MIN: u32 = 100;
 /// The figures that a run reports if it passes.
 const FIGURES: [&str; 7] = ["seconds", "suspended", "messages", "commits", "operations", "events", "faults"];
 
+/// The commands of which many seeds can be searched.
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Scenario {
+    Run,
+    Progress,
+}
+
 /// The output of one run.
 struct Report(String);
 
 impl Report {
     fn of(seed: u64, left_out: &BTreeSet<StepId>) -> Self {
+        Self::of_command(seed, arguments(seed, left_out))
+    }
+
+    fn of_command(seed: u64, arguments: Vec<String>) -> Self {
         let mut child = Command::new(std::env::current_exe().expect("this program has a path"))
-            .args(arguments(seed, left_out))
+            .args(arguments)
             .stdout(Stdio::piped())
             .spawn()
             .expect("this program can start itself");
@@ -81,7 +92,13 @@ struct Totals {
 }
 
 /// Runs `seeds` until they or the time are used up. Without `keep_going`, stops at the first failure and shrinks it.
-pub(crate) fn search(seeds: Range<u64>, time_limit: Duration, jobs: usize, keep_going: bool) -> ExitCode {
+pub(crate) fn search(
+    scenario: Scenario,
+    seeds: Range<u64>,
+    time_limit: Duration,
+    jobs: usize,
+    keep_going: bool,
+) -> ExitCode {
     let clock = SystemClock::default();
     let seeds = Mutex::new(seeds);
     let totals = Mutex::new(Totals::default());
@@ -91,7 +108,10 @@ pub(crate) fn search(seeds: Range<u64>, time_limit: Duration, jobs: usize, keep_
     };
     let work = || {
         while let Some(seed) = next_seed() {
-            let report = Report::of(seed, &BTreeSet::new());
+            let report = match scenario {
+                Scenario::Run => Report::of(seed, &BTreeSet::new()),
+                Scenario::Progress => Report::of_command(seed, vec!["progress".into(), seed.to_string()]),
+            };
             let mut totals = totals.lock();
             totals.runs += 1;
             for (sum, name) in totals.figures.iter_mut().zip(FIGURES) {
@@ -122,7 +142,7 @@ pub(crate) fn search(seeds: Range<u64>, time_limit: Duration, jobs: usize, keep_
     );
     match failed_seeds.first() {
         None => ExitCode::SUCCESS,
-        Some(_) if keep_going => ExitCode::FAILURE,
+        Some(_) if keep_going || scenario != Scenario::Run => ExitCode::FAILURE,
         Some(seed) => shrink(*seed),
     }
 }

@@ -9,6 +9,7 @@ pub(crate) mod http_producer;
 pub(crate) mod kafka;
 pub(crate) mod pulsar;
 pub(crate) mod rocketmq;
+pub(crate) mod route;
 mod transactions;
 
 use std::sync::Arc;
@@ -67,7 +68,7 @@ impl Context {
 
 /// A failure after which a client reconnects. The text is only for the log.
 #[derive(Debug)]
-struct Retry(String);
+pub(crate) struct Retry(String);
 
 impl<E: std::error::Error> From<E> for Retry {
     fn from(error: E) -> Self {

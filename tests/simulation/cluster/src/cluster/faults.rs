@@ -94,6 +94,10 @@ impl Cluster {
                 self.metadata.lose_responses(duration);
                 sleep(duration).await;
             }
+            Fault::SilenceWatches { node, duration } => {
+                self.metadata.silence_watches(self.host(node), duration);
+                sleep(duration).await;
+            }
             Fault::FillDisk { bookie, duration } => {
                 let disk = self.bookies[bookie].state.lock().disk.clone();
                 disk.set_free(dice.pick(&[0, 4 << 10]));

@@ -71,6 +71,11 @@ pub(crate) enum Fault {
     LoseMetadataResponses {
         duration: Duration,
     },
+    /// The server's watches get no events, while its requests to the metadata store are served.
+    SilenceWatches {
+        node: Node,
+        duration: Duration,
+    },
     FillDisk {
         bookie: usize,
         duration: Duration,

@@ -4,6 +4,7 @@
 //! are delayed like all other traffic. A request can take effect after its caller has timed out or died, and a lease
 //! expires when its holder stops renewing it.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::Range;
 use std::sync::Arc;
@@ -38,6 +39,8 @@ pub(crate) struct MetadataServer {
     runtime: Handle,
     /// Until this time a third of all responses are lost.
     lossy_until: Mutex<Duration>,
+    /// The time until which the watches of each host get no events, although its requests are served.
+    silent_until: Mutex<BTreeMap<IpAddr, Duration>>,
 }
 
 impl MetadataServer {
@@ -51,6 +54,7 @@ impl MetadataServer {
             world: Arc::clone(world),
             runtime: Handle::current(),
             lossy_until: Mutex::default(),
+            silent_until: Mutex::default(),
         })
     }
 
@@ -61,6 +65,17 @@ impl MetadataServer {
     /// Makes some requests fail after they have taken effect.
     pub(crate) fn lose_responses(&self, duration: Duration) {
         extend(&mut self.lossy_until.lock(), duration);
+    }
+
+    /// Holds back the events of a host's watches, as a member of etcd does whose disk hangs.
+    pub(crate) fn silence_watches(&self, host: &Host, duration: Duration) {
+        extend(self.silent_until.lock().entry(host.address).or_default(), duration);
+    }
+
+    /// Returns the time at which a watch event arrives at a host if it is sent now.
+    fn arrival_of_event(&self, host: &Host) -> Duration {
+        let silent_until = self.silent_until.lock().get(&host.address).copied().unwrap_or_default();
+        self.world.arrival(self.host.address, host.address).max(silent_until)
     }
 }
 
@@ -130,7 +145,7 @@ impl Client {
                 }
                 // Where time moves in steps, a delay for each event would limit a watch to one event in each step.
                 if std::mem::take(&mut has_waited) || server.world.step_min.is_zero() {
-                    sleep_until(server.world.arrival(server.host.address, host.address)).await;
+                    sleep_until(server.arrival_of_event(&host)).await;
                 }
                 let bytes = match &event {
                     WatchEvent::Changed { key, .. } | WatchEvent::Deleted { key } => {

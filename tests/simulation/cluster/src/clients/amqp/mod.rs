@@ -6,6 +6,7 @@
 pub(crate) mod consumer;
 pub(crate) mod numbers;
 pub(crate) mod publisher;
+pub(crate) mod route;
 
 use bytes::BufMut;
 use magnetar_proto_amqp::frame::{self, Frame, PROTOCOL_HEADER};

@@ -26,11 +26,16 @@ impl Connection {
             mandatory: true,
             immediate: false,
         };
+        self.publish_body(publish, &[number]);
+    }
+
+    pub(super) fn publish_body(&mut self, publish: basic::Publish, body: &[u8]) {
         self.send(Method::Basic(basic::AMQPMethod::Publish(publish)));
         let output = &mut self.socket.output;
-        frame::put_header(output, CHANNEL, 1, &Properties::default().encode());
-        frame::put_body_head(output, CHANNEL, 1);
-        output.put_slice(&[number, frame::END]);
+        frame::put_header(output, CHANNEL, body.len() as _, &Properties::default().encode());
+        frame::put_body_head(output, CHANNEL, body.len());
+        output.put_slice(body);
+        output.put_u8(frame::END);
     }
 
     /// Returns the delivery tag and the number of the next message, if there is one.
@@ -46,7 +51,7 @@ impl Connection {
         Ok(Some((found.delivery_tag, body[0])))
     }
 
-    async fn expect_success(&mut self) -> Result<(), Retry> {
+    pub(super) async fn expect_success(&mut self) -> Result<(), Retry> {
         match in_time(self.next_frame()).await? {
             Frame::Method(_, Method::Basic(basic::AMQPMethod::Ack(_)) | Method::Tx(_)) => Ok(()),
             other => Err(Retry(format!("{other:?}"))),

@@ -7,6 +7,7 @@ pub(crate) mod member;
 pub(crate) mod plain;
 pub(crate) mod producer;
 mod records;
+pub(crate) mod route;
 pub(crate) mod transactor;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};

@@ -57,7 +57,7 @@ pub(crate) struct Producer<'a> {
 }
 
 impl Partition<'_> {
-    async fn to_leader(self) -> Result<Connection, Retry> {
+    pub(super) async fn to_leader(self) -> Result<Connection, Retry> {
         Connection::to_leader_of(self.context, self.topic, self.number, false).await
     }
 
@@ -79,36 +79,74 @@ impl Partition<'_> {
         let mut leader = self.to_leader().await?;
         let mut log = Log::default();
         loop {
-            let partition = FetchPartition {
-                partition: self.number as i32,
-                fetch_offset: log.end,
-                partition_max_bytes: 1 << 20,
-                ..Default::default()
-            };
-            let request = FetchRequestData {
-                max_wait_ms: 500,
-                min_bytes: 1,
-                isolation_level: READ_COMMITTED,
-                topics: vec![FetchTopic {
-                    topic: text(self.topic),
-                    partitions: vec![partition],
-                    ..Default::default()
-                }],
-                ..Default::default()
-            };
-            let response = leader
-                .request(Api::Fetch, &request, FetchRequestData::write, FetchResponseData::read)
-                .await?;
-            let data = only(only(response.responses)?.partitions)?;
-            succeeded(data.error_code)?;
-            let fetched = records::parse(data.records.unwrap_or_default())
-                .expect("a fetch must return only what was sent");
+            let (fetched, high_watermark) = self.fetch(&mut leader, log.end).await?;
             log.records.extend(fetched.messages.into_iter().filter(|(offset, _)| *offset >= log.end));
             log.end = log.end.max(fetched.end);
-            if log.end >= data.high_watermark {
+            if log.end >= high_watermark {
                 return Ok(log);
             }
         }
+    }
+
+    /// Returns some committed records from `offset` on, and the high watermark.
+    pub(super) async fn fetch(
+        self,
+        leader: &mut Connection,
+        offset: i64,
+    ) -> Result<(records::Fetched, i64), Retry> {
+        let partition = FetchPartition {
+            partition: self.number as i32,
+            fetch_offset: offset,
+            partition_max_bytes: 1 << 20,
+            ..Default::default()
+        };
+        let request = FetchRequestData {
+            max_wait_ms: 500,
+            min_bytes: 1,
+            isolation_level: READ_COMMITTED,
+            topics: vec![FetchTopic {
+                topic: text(self.topic),
+                partitions: vec![partition],
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        let response =
+            leader.request(Api::Fetch, &request, FetchRequestData::write, FetchResponseData::read).await?;
+        let data = only(only(response.responses)?.partitions)?;
+        succeeded(data.error_code)?;
+        let fetched =
+            records::parse(data.records.unwrap_or_default()).expect("a fetch must return only what was sent");
+        Ok((fetched, data.high_watermark))
+    }
+
+    /// Stores a batch, and returns its first offset.
+    pub(super) async fn append(
+        self,
+        leader: &mut Connection,
+        kind: Kind,
+        transactional_id: Option<Text>,
+        batch: Bytes,
+    ) -> Result<i64, Retry> {
+        let partition =
+            PartitionProduceData { index: self.number as i32, records: Some(batch), ..Default::default() };
+        let topic = TopicProduceData {
+            name: text(self.topic),
+            partition_data: vec![partition],
+            ..Default::default()
+        };
+        let request = ProduceRequestData {
+            transactional_id,
+            acks: -1,
+            timeout_ms: 20_000,
+            topic_data: vec![topic],
+            ..Default::default()
+        };
+        let response =
+            leader.request(kind, &request, ProduceRequestData::write, ProduceResponseData::read).await?;
+        let receipt = only(only(response.responses)?.partition_responses)?;
+        succeeded(receipt.error_code)?;
+        Ok(receipt.base_offset)
     }
 
     pub(crate) async fn group_offset(self) -> Option<i64> {
@@ -207,27 +245,7 @@ impl<'a> Producer<'a> {
             Some(_) => (TRANSACTIONAL_PRODUCE, records::transactional(batch)),
             None => (Api::Produce.into(), batch),
         };
-        let partition = PartitionProduceData {
-            index: self.partition.number as i32,
-            records: Some(batch),
-            ..Default::default()
-        };
-        let topic = TopicProduceData {
-            name: text(self.partition.topic),
-            partition_data: vec![partition],
-            ..Default::default()
-        };
-        let request = ProduceRequestData {
-            transactional_id,
-            acks: -1,
-            timeout_ms: 20_000,
-            topic_data: vec![topic],
-            ..Default::default()
-        };
-        let response =
-            leader.request(kind, &request, ProduceRequestData::write, ProduceResponseData::read).await?;
-        let receipt = only(only(response.responses)?.partition_responses)?;
-        succeeded(receipt.error_code)?;
-        Ok((receipt.base_offset..).zip(contents.into_iter().map(|content| content.message)).collect())
+        let base_offset = self.partition.append(&mut leader, kind, transactional_id, batch).await?;
+        Ok((base_offset..).zip(contents.into_iter().map(|content| content.message)).collect())
     }
 }

@@ -6,6 +6,7 @@ mod entries;
 pub(crate) mod plain;
 pub(crate) mod producer;
 pub(crate) mod reader;
+pub(crate) mod route;
 pub(crate) mod segments;
 mod transaction;
 pub(crate) mod transactor;

@@ -66,7 +66,7 @@ pub(crate) async fn produce(context: &Context, dice: &Dice, topic: &str, prefix:
     stored
 }
 
-async fn subscribe(
+pub(super) async fn subscribe(
     context: &Context,
     topic: &str,
     name: &str,

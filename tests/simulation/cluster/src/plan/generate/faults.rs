@@ -20,6 +20,7 @@ enum Kind {
     MetadataOutage,
     ResetConnections,
     LoseMetadataResponses,
+    SilenceWatches,
     FillDisk,
     FailSync,
     InterruptWriter,
@@ -27,7 +28,7 @@ enum Kind {
 }
 
 /// Each kind with its share of the faults in a seed that enables it.
-const KINDS: [(usize, Kind); 14] = [
+const KINDS: [(usize, Kind); 15] = [
     (1, Kind::Kill),
     (1, Kind::PowerCut),
     (1, Kind::PowerCutOfMany),
@@ -38,6 +39,7 @@ const KINDS: [(usize, Kind); 14] = [
     (1, Kind::MetadataOutage),
     (1, Kind::ResetConnections),
     (1, Kind::LoseMetadataResponses),
+    (1, Kind::SilenceWatches),
     (1, Kind::FillDisk),
     (1, Kind::FailSync),
     (2, Kind::InterruptWriter),
@@ -179,6 +181,7 @@ impl Generator {
                 with: dice.pick(&[Node::Clients, Node::Bookie(bookie)]),
             },
             Kind::LoseMetadataResponses => Fault::LoseMetadataResponses { duration },
+            Kind::SilenceWatches => Fault::SilenceWatches { node, duration },
             Kind::FillDisk => Fault::FillDisk { bookie, duration },
             Kind::FailSync => Fault::FailSync { bookie },
             Kind::InterruptWriter => Fault::InterruptWriter {

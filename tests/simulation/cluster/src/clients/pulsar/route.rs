@@ -1,0 +1,64 @@
+//! Sends numbered messages through a topic in Pulsar's protocol.
+
+use std::convert::Infallible;
+
+use magnetar_proto_pulsar::api::command_ack::AckType;
+use magnetar_proto_pulsar::{Command, api, entry};
+
+use super::plain::subscribe;
+use super::{Connection, unexpected};
+use crate::clients::route::{Received, Route};
+use crate::clients::{Context, Retry, in_time};
+
+pub(crate) const SUBSCRIPTION: &str = "numbers";
+
+pub(crate) struct PulsarRoute<'a> {
+    pub(crate) context: &'a Context,
+    pub(crate) topic: String,
+}
+
+pub(crate) struct Producer(Connection);
+
+impl Route for PulsarRoute<'_> {
+    type Producer = Producer;
+
+    async fn connect(&self) -> Result<Producer, Retry> {
+        let mut connection = Connection::to_owner(self.context, &self.topic).await?;
+        let request = api::CommandProducer { topic: self.topic.clone(), ..Default::default() };
+        match connection.request(request).await? {
+            Command::ProducerSuccess(_) => Ok(Producer(connection)),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    async fn send(&self, Producer(connection): &mut Producer, sequence_id: u64) -> Result<(), Retry> {
+        let metadata = api::MessageMetadata {
+            producer_name: "numbers".into(),
+            sequence_id,
+            publish_time: self.context.cluster.clients.unix_ms(),
+            ..Default::default()
+        };
+        let entry = entry::build(&metadata, sequence_id.to_string().as_bytes());
+        connection.send_entry(api::CommandSend { sequence_id, ..Default::default() }, &entry);
+        match in_time(connection.receive()).await?.command {
+            Command::SendReceipt(_) => Ok(()),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    async fn consume(&self, received: &Received) -> Result<Infallible, Retry> {
+        let mut connection = subscribe(self.context, &self.topic, SUBSCRIPTION, false).await?;
+        loop {
+            let frame = connection.receive().await?;
+            let Command::Message(command) = frame.command else { return Err(unexpected(&frame.command)) };
+            let payload = entry::split(&frame.payload.unwrap_or_default())?.payload;
+            let number = String::from_utf8_lossy(&payload).parse()?;
+            received.send_modify(|numbers| _ = numbers.insert(number));
+            connection.send(api::CommandAck {
+                ack_type: AckType::Cumulative as i32,
+                message_id: vec![command.message_id],
+                ..Default::default()
+            });
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Checks that clients are served during a fault, and not only after it. A violated rule panics, which fails the run.
+//!
+//! - While one broker is cut off and the others are healthy, every message must reach its consumer within the lease plus
+//!   [`GRACE`] from its first attempt.
+//! - While all brokers lack the metadata store, the same holds for clients that were at work before.
+//! - While all brokers lack the bookies, no bundle may move.
+
+mod changes;
+mod faults;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::{join, join_all, join4};
+use magnetar_common::layout;
+use magnetar_common::metadata::MetadataStore;
+use serde_json::{Value, json};
+
+pub(crate) use self::faults::LastingFault;
+use crate::clients::Context;
+use crate::clients::amqp::route::AmqpRoute;
+use crate::clients::kafka::plain::Partition;
+use crate::clients::kafka::route::KafkaRoute;
+use crate::clients::pulsar::route::{PulsarRoute, SUBSCRIPTION};
+use crate::clients::route::{Received, Route, Sender, keep_consuming};
+use crate::dice::Dice;
+use crate::plan::Plan;
+use crate::world::{now, sleep, sleep_until, within};
+
+const NAMESPACE: &str = "public/default";
+/// The time beyond the lease in which a topic must be served again.
+const GRACE: Duration = Duration::from_secs(15);
+const TOPICS_PER_PROTOCOL: usize = 3;
+const START_TIME: Duration = Duration::from_secs(10);
+const WARM_UP_TIME: Duration = Duration::from_secs(15);
+/// The time after the fault in which the rules still hold, because its end can do harm too.
+const RECOVERY_TIME: Duration = Duration::from_secs(20);
+
+/// Returns the plan of a seed, with the machines that the fault needs.
+pub(crate) fn plan(seed: u64, fault: LastingFault) -> Plan {
+    let mut plan = Plan::generate(seed);
+    // The brokers serve AMQP only if the plan has a queue. The scenario creates none of the plan's topics.
+    plan.topics[0].is_queue = true;
+    let cluster = &mut plan.cluster;
+    cluster.is_alone = false;
+    // Two brokers that lose each other have the same fault, and neither can tell that it should step aside.
+    cluster.brokers = cluster.brokers.max(if fault == LastingFault::Brokers { 3 } else { 2 });
+    if fault == LastingFault::MetadataOfAll {
+        // A new ledger needs the metadata store.
+        cluster.ledger_entries_max = 50_000;
+        cluster.ledger_age_max = Duration::from_secs(3_600);
+    }
+    plan
+}
+
+/// The messages of one route, each of which is sent after the previous one has arrived.
+#[derive(Clone, Copy)]
+struct Trips<'a> {
+    dice: &'a Dice,
+    end: Duration,
+    timeout: Duration,
+    /// Whether producers may connect anew for each message. An old owner then makes no write that could fail.
+    may_reconnect: bool,
+}
+
+impl Trips<'_> {
+    /// Returns the time that each message has taken.
+    async fn through(self, name: String, route: impl Route) -> Vec<Duration> {
+        let received = Received::default();
+        let reconnects = self.may_reconnect && self.dice.percent(50);
+        let send = async {
+            let mut sender = Sender::new(&route, self.dice);
+            let mut numbers = received.subscribe();
+            let mut times = Vec::new();
+            while now() < self.end {
+                let number = times.len() as u64;
+                let began = now();
+                let mut step = "no receipt";
+                let trip = async {
+                    sender.send(number).await;
+                    step = "a receipt but no delivery";
+                    numbers.wait_for(|numbers| numbers.contains(&number)).await.is_ok()
+                };
+                let has_arrived = within(self.timeout, trip).await.is_some();
+                assert!(
+                    has_arrived,
+                    "{name} must be served, but a message of {began:.1?} has {step} after {:?}",
+                    self.timeout
+                );
+                times.push(now() - began);
+                if reconnects {
+                    sender.disconnect();
+                }
+                sleep(self.dice.millis(0..=2_000)).await;
+            }
+            times
+        };
+        tokio::select! {
+            biased;
+            times = send => times,
+            never = keep_consuming(&route, self.dice, &received) => match never {},
+        }
+    }
+}
+
+/// Returns the number of messages, the longest time that one has taken and the number of moves, as text.
+pub(crate) async fn run(context: &Context, fault: LastingFault) -> String {
+    let dice = &Dice::new(context.cluster.world.dice.seed());
+    sleep(START_TIME).await;
+    let kafka_topics = Vec::from_iter((0..TOPICS_PER_PROTOCOL).map(|number| format!("kafka-{number}")));
+    set_up(context, &kafka_topics).await;
+
+    let fault_at = now() + WARM_UP_TIME + dice.millis(0..=2_000);
+    let end = fault_at + fault.duration() + RECOVERY_TIME;
+    let mut timeout = context.plan.cluster.lease + GRACE;
+    if fault == LastingFault::BookiesOfAll {
+        timeout += fault.duration();
+    }
+    let trips = Trips { dice, end, timeout, may_reconnect: !fault.is_common() };
+    let mut routes = Vec::new();
+    for (number, topic) in kafka_topics.iter().enumerate() {
+        let group = (number > 0 || fault.is_common()).then_some(number);
+        let kafka = KafkaRoute { partition: Partition { context, topic, number: 0 }, group };
+        routes.push(trips.through(topic.clone(), kafka).boxed());
+        let topic = format!("persistent://{NAMESPACE}/pulsar-{number}");
+        routes.push(trips.through(topic.clone(), PulsarRoute { context, topic }).boxed());
+        let queue = queue(context, number);
+        routes.push(trips.through(queue.name.clone(), queue).boxed());
+    }
+    let inject = async {
+        sleep_until(fault_at).await;
+        fault.inject(context, dice).await;
+    };
+    let schedule = changes::Schedule {
+        change_at: fault_at + dice.millis(0..=dice.pick(&[500, 8_000])),
+        last_message_at: fault_at + Duration::from_secs(30),
+        read_at: end,
+    };
+    let changes = async {
+        if !fault.is_common() {
+            join(changes::remove_ttl(context, dice, schedule), changes::bind_queue(context, dice, schedule))
+                .await;
+        }
+    };
+    let (times, moves, (), ()) =
+        join4(join_all(routes), count_moves(context, fault_at, end), inject, changes).await;
+    if fault == LastingFault::BookiesOfAll {
+        assert_eq!(moves, 0, "no bundle may move for a fault that all brokers have");
+    }
+    let times = times.concat();
+    let longest_ms = times.iter().max().map_or(0, Duration::as_millis);
+    format!("messages={} longest_ms={longest_ms} moves={moves}", times.len())
+}
+
+fn queue(context: &Context, number: usize) -> AmqpRoute<'_> {
+    AmqpRoute { context, namespace: NAMESPACE, name: format!("amqp-{number}") }
+}
+
+async fn set_up(context: &Context, kafka_topics: &[String]) {
+    changes::set_up(context).await;
+    for (number, kafka_topic) in kafka_topics.iter().enumerate() {
+        context.demand("PUT", &format!("persistent/{NAMESPACE}/{kafka_topic}/partitions"), &json!(1)).await;
+        let retention = json!({ "retentionTimeInMinutes": -1, "retentionSizeInMB": -1 });
+        context.demand("POST", &format!("persistent/{NAMESPACE}/{kafka_topic}/retention"), &retention).await;
+        let topic = format!("persistent/{NAMESPACE}/pulsar-{number}");
+        context.demand("PUT", &topic, &Value::Null).await;
+        context.demand("PUT", &format!("{topic}/subscription/{SUBSCRIPTION}"), &Value::Null).await;
+        let queue = queue(context, number);
+        queue.declare().await;
+        queue.bind().await;
+    }
+}
+
+/// Returns how often a bundle has got another owner between the two times.
+async fn count_moves(context: &Context, from: Duration, until: Duration) -> usize {
+    sleep_until(from).await;
+    let mut owners = BTreeMap::new();
+    let mut moves = 0;
+    while now() < until {
+        let records = context.cluster.metadata.store.scan(layout::BUNDLE_OWNERS, None, usize::MAX).await;
+        for (bundle, value) in records.expect("the store is open") {
+            let record: Value = serde_json::from_slice(&value.bytes).expect("an ownership record is JSON");
+            let owner = record["httpUrl"].to_string();
+            moves += usize::from(owners.insert(bundle, owner.clone()).is_some_and(|former| former != owner));
+        }
+        sleep(Duration::from_millis(500)).await;
+    }
+    moves
+}
