@@ -40,7 +40,7 @@ impl<'a, R: Route> Sender<'a, R> {
 
     pub(crate) async fn send(&mut self, number: u64) {
         while let Err(retry) = self.attempt(number).await {
-            retry.back_off(self.dice).await;
+            back_off(retry, self.dice).await;
         }
     }
 
@@ -79,6 +79,12 @@ impl<'a, R: Route> Sender<'a, R> {
 pub(crate) async fn keep_consuming(route: &impl Route, dice: &Dice, received: &Received) -> Infallible {
     loop {
         let Err(retry) = route.consume(received).await;
-        retry.back_off(dice).await;
+        back_off(retry, dice).await;
     }
+}
+
+/// Waits only briefly, because the next attempt goes to a random broker, where a real client would go to another one.
+pub(super) async fn back_off(Retry(reason): Retry, dice: &Dice) {
+    tracing::debug!("a client reconnects: {reason}");
+    sleep(dice.millis(10..=200)).await;
 }

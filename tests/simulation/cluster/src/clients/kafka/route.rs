@@ -9,7 +9,7 @@ use magnetar_test_history::Message;
 use super::plain::Partition;
 use super::{Connection, records, succeeded};
 use crate::clients::Retry;
-use crate::clients::route::{Received, Route};
+use crate::clients::route::{Received, Route, back_off};
 use crate::content::Content;
 use crate::plan::StepId;
 
@@ -23,6 +23,22 @@ pub(crate) struct Producer(Connection);
 
 /// The first of the new groups, which is above those that routes keep.
 const FIRST_NEW_GROUP: StepId = 100;
+
+impl KafkaRoute<'_> {
+    /// Commits an offset and reads it back. The second request writes nothing by itself.
+    async fn commit(&self, kept: &mut Option<Connection>, group: StepId, offset: i64) -> Result<(), Retry> {
+        let Partition { context, topic, number } = self.partition;
+        let mut coordinator = match kept.take() {
+            Some(coordinator) => coordinator,
+            None => Connection::to_coordinator(context, group).await?,
+        };
+        succeeded(coordinator.commit(group, None, topic, number, offset).await?)?;
+        let committed = coordinator.committed_offset(group, topic, number).await?;
+        assert!(committed.is_some(), "a group must find the offset that it has committed");
+        *kept = self.group.map(|_| coordinator);
+        Ok(())
+    }
+}
 
 impl Route for KafkaRoute<'_> {
     type Producer = Producer;
@@ -39,7 +55,6 @@ impl Route for KafkaRoute<'_> {
     }
 
     async fn consume(&self, received: &Received) -> Result<Infallible, Retry> {
-        let Partition { context, topic, number: partition } = self.partition;
         let mut leader = self.partition.to_leader().await?;
         let mut kept_coordinator = None;
         let mut offset = 0;
@@ -50,14 +65,9 @@ impl Route for KafkaRoute<'_> {
             }
             offset = fetched.end;
             let group = self.group.unwrap_or(FIRST_NEW_GROUP + offset as StepId);
-            let mut coordinator = match kept_coordinator.take() {
-                Some(coordinator) => coordinator,
-                None => Connection::to_coordinator(context, group).await?,
-            };
-            succeeded(coordinator.commit(group, None, topic, partition, offset).await?)?;
-            let committed = coordinator.committed_offset(group, topic, partition).await?;
-            assert!(committed.is_some(), "a group must find the offset that it has committed");
-            kept_coordinator = self.group.map(|_| coordinator);
+            while let Err(retry) = self.commit(&mut kept_coordinator, group, offset).await {
+                back_off(retry, &self.partition.context.cluster.world.dice).await;
+            }
             let numbers = fetched.messages.iter().map(|(_, message)| message.number);
             received.send_modify(|received| received.extend(numbers));
         }
