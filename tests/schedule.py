@@ -50,6 +50,7 @@ LONG = (
     "journeys::console::every_action",
     "journeys::messages::unread",
     "journeys::monitoring::prometheus",
+    "journeys::network::",
     "journeys::replication::replicated",
     "journeys::storage::",
     "journeys::tools::any_broker",

@@ -253,6 +253,7 @@ impl Bookie {
         let ports = http.into_iter().chain(grpc).collect();
         let server = Server::start(
             identity.bookie.clone(),
+            metadata.clone(),
             shards.clone(),
             wire_limits(&config),
             tls,

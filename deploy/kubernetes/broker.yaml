@@ -114,13 +114,13 @@ spec:
             periodSeconds: 5
           # This path does not depend on other pods, so an outage of etcd restarts nothing.
           livenessProbe:
-            httpGet: {path: /status.html, port: http}
+            httpGet: {path: "/status.html?alive=true", port: http}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           # A start has no time limit, because a restart would not shorten it.
           startupProbe:
-            httpGet: {path: /status.html, port: http}
+            httpGet: {path: "/status.html?alive=true", port: http}
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 2147483647

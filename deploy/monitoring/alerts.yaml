@@ -24,6 +24,13 @@ groups:
         annotations:
           summary: "Broker {{ $labels.instance }} cannot read from the metadata store"
           description: "No topic can be opened or moved, and no ledger can be created. Check etcd and the network to it."
+      - alert: MagnetarBrokerUnfit
+        expr: magnetar_broker_lacks == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Broker {{ $labels.instance }} lacks the {{ $labels.lack }}"
+          description: "Its topics move if another broker has what it lacks. Check its network and its flags."
       - alert: MagnetarSlowPublishing
         expr: histogram_quantile(0.99, rate(magnetar_publish_latency_seconds_bucket[5m])) > 0.5
         for: 5m

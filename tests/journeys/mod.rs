@@ -5,6 +5,7 @@ mod access;
 mod console;
 mod messages;
 mod monitoring;
+mod network;
 mod releases;
 mod replication;
 mod storage;

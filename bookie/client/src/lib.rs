@@ -12,6 +12,7 @@ mod client;
 mod compat;
 mod config;
 mod connection;
+mod contacts;
 mod draft;
 mod ensemble_change;
 mod error;
@@ -36,6 +37,8 @@ mod writer;
 pub use bad_replicas::{BadReplica, BadReplicaReport};
 pub use client::{Client, LedgerOptions};
 pub use config::ClientConfig;
+#[doc(hidden)]
+pub use contacts::{Contacts, Reach};
 pub use draft::Draft;
 pub use error::{AppendError, LedgerError};
 pub use info::DiskSpace;

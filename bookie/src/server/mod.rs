@@ -17,6 +17,7 @@ mod stepped;
 mod tally;
 mod v2;
 mod v3;
+mod witness;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +25,7 @@ use std::time::Duration;
 use magnetar_common::budget::ByteBudget;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::identity::Authenticator;
+use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::Listener;
 use magnetar_common::net::tls::TlsServer;
 use magnetar_common::open_files::RejectionCounter;
@@ -38,6 +40,7 @@ use self::long_poll::LongPolls;
 use self::outbound::Outbound;
 use self::read_queue::ReadQueue;
 pub(crate) use self::stepped::{Call, SteppedServer};
+use self::witness::Witness;
 use crate::shards::Shards;
 
 /// Delay after a failed accept, so that a persistent error does not cause a busy loop.
@@ -65,6 +68,7 @@ pub(crate) struct Tls {
 pub(crate) struct Shared {
     /// The bookie's id. A simulated server has none.
     bookie: Option<BookieId>,
+    witness: Option<Arc<Witness>>,
     shards: Shards,
     clock: SharedClock,
     limits: Limits,
@@ -88,6 +92,7 @@ impl Shared {
     fn new(shards: Shards, limits: Limits, tls: Option<Tls>, clock: SharedClock) -> Self {
         Shared {
             bookie: None,
+            witness: None,
             shards,
             clock,
             limits,
@@ -126,13 +131,16 @@ impl Server {
     /// Starts serving connections from `listener` until the server is closed.
     pub(crate) fn start(
         bookie: BookieId,
+        metadata: SharedMetadata,
         shards: Shards,
         limits: Limits,
         tls: Option<Tls>,
         listener: Box<dyn Listener>,
         clock: SharedClock,
     ) -> Self {
-        let shared = Arc::new(Shared { bookie: Some(bookie), ..Shared::new(shards, limits, tls, clock) });
+        let witness = Some(Witness::new(metadata, clock.clone()));
+        let shared =
+            Arc::new(Shared { bookie: Some(bookie), witness, ..Shared::new(shards, limits, tls, clock) });
         let accepting = tokio::spawn(accept(shared.clone(), listener));
         Server { shared, accepting }
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::extract::OriginalUri;
 use axum::response::NoContent;
+use magnetar_broker_core::fitness::Stance;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_message::schemas::Strategy;
 use magnetar_common::bundles::BundleRange;
@@ -99,10 +100,11 @@ async fn list_of_cluster(
     Ok(list(service).await)
 }
 
-/// Handles the readiness probe, which checks only the metadata store. Bookies are not checked, because a
-/// broker that can still deliver must keep its clients so that backlogs drain. `/brokers/health` reports
-/// whether messages can be stored.
+/// Handles the readiness probe, which fails if this broker has stepped aside or cannot read the metadata store. It passes
+/// while all brokers lack the bookies, because a broker that can still deliver must keep its clients so that backlogs drain.
+/// `/brokers/health` reports whether messages can be stored.
 async fn ready(service: Service) -> AdminResult<&'static str> {
+    super::fitness::fail_if_aside(&service, &[Stance::HandingOver, Stance::Relaying, Stance::Closed])?;
     match service.store.cluster(&service.config.cluster).await? {
         Some(_) => Ok("ok"),
         None => Err(AdminError::not_found(format!("the record of cluster {}", service.config.cluster))),

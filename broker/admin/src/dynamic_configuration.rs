@@ -26,10 +26,12 @@ async fn values(service: Service) -> AdminResult<Json<BTreeMap<String, String>>>
 
 async fn write(service: Service, InPath((name, value)): InPath<(String, String)>) -> AdminResult<NoContent> {
     service.store.set_broker_setting(&name, Some(&value)).await?;
+    service.confirm_policies().await?;
     Ok(NoContent)
 }
 
 async fn remove(service: Service, InPath(name): InPath<String>) -> AdminResult<NoContent> {
     service.store.set_broker_setting(&name, None).await?;
+    service.confirm_policies().await?;
     Ok(NoContent)
 }

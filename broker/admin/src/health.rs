@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use magnetar_broker_core::client::{ClientError, Consumer, ConsumerOptions, Producer, ProducerEvent};
+use magnetar_broker_core::fitness::Stance;
 use magnetar_broker_core::namespace::heartbeat_of;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_message::Format;
@@ -54,6 +55,7 @@ async fn health(
     service: Service,
     Extension(check): Extension<Arc<HealthCheck>>,
 ) -> AdminResult<&'static str> {
+    crate::fitness::fail_if_aside(&service, &[Stance::Relaying, Stance::Closed])?;
     match check.check(&service).await {
         Ok(()) => Ok("ok"),
         Err(reason) => Err(AdminError::new(StatusCode::SERVICE_UNAVAILABLE, reason)),

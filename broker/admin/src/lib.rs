@@ -31,6 +31,7 @@ mod error;
 mod extract;
 mod failure_domains;
 mod fan_out;
+mod fitness;
 mod forwarding;
 mod guard;
 mod header_names;
@@ -97,7 +98,7 @@ use magnetar_broker_core::service::BrokerService;
 use error::AdminError;
 pub use guard::LatestSession;
 pub use kafka_groups::KafkaGroup;
-use routes::Requirement::{Login, Metrics, Public};
+use routes::Requirement::{Login, Metrics};
 use routes::{Routes, get, undescribed};
 pub use similar::HINTS;
 
@@ -208,7 +209,7 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
         .route("/metrics/", get(Metrics, metrics::scrape))
         .route("/metrics/summary", get(Metrics, metrics::scrape_summary))
         .route(openapi::PATH, get(Login, openapi::serve))
-        .route("/status.html", get(Public, || async { "OK" }))
+        .merge(fitness::routes())
         .wrapped(|router| {
             router
                 .fallback(protocols::fallback)

@@ -69,10 +69,11 @@ async fn overview(
     };
     let stores = object_stores::reports(&service, other_brokers(&service, &params));
     let summary = cluster_summary(service.clone(), uri, params);
-    let (summary, storage, replicas, stores, old) =
-        join5(summary, storage, service.recent_replicas(), stores, super::transactions::alerts(&service))
-            .await;
-    Ok(Json(Overview::new(summary?.0, storage, &replicas, &stores, old)))
+    let further = join(super::fitness::alerts(&service), super::transactions::alerts(&service));
+    let (summary, storage, replicas, stores, (mut further, of_transactions)) =
+        join5(summary, storage, service.recent_replicas(), stores, further).await;
+    further.extend(of_transactions);
+    Ok(Json(Overview::new(summary?.0, storage, &replicas, &stores, further)))
 }
 
 async fn failing_stores(service: Service) -> Json<Vec<String>> {

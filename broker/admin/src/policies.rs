@@ -174,6 +174,7 @@ impl Level {
             Level::Topic(topic) => {
                 service.store.update_topic_policies(topic, edit).await?;
                 service.apply_policies_now(topic.namespace(), Some(topic)).await;
+                service.confirm_policies().await?;
                 Ok(NoContent)
             }
         }
@@ -364,6 +365,7 @@ async fn remove_all(service: Service, Topic(topic): Topic, params: Params) -> Ad
         *own = Map::from_iter(id.map(|id| (OWN_PROPERTY.to_owned(), json!({ "id": id }))));
     };
     service.store.update_topic_policies(&topic, keep_only_id).await?;
+    service.confirm_policies().await?;
     Ok(NoContent)
 }
 
@@ -496,6 +498,7 @@ pub(super) async fn change(
     };
     service.store.update_namespace(name, apply).await?;
     service.apply_policies_now(name, None).await;
+    service.confirm_policies().await?;
     Ok(NoContent)
 }
 

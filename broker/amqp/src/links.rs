@@ -28,7 +28,8 @@ use crate::queue::{
 };
 use crate::topology::{Home, Queue};
 
-/// Time after which publishes and requests fail if their queue stays unavailable. Consumers wait without a limit.
+/// Time after which publishes and requests fail if their queue stays unavailable. Consumers wait without a limit, unless this
+/// broker cannot reach the queue's broker for that long: their client may then have better luck at another one.
 const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of a request to a queue that is available. It covers a purge that reads a long backlog.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -54,6 +55,8 @@ pub(crate) enum LinkEvent<T> {
     Reopened(u64),
     /// The queue with this id no longer exists.
     Ended(u64),
+    /// The broker of a queue with consumers has been unreachable for too long.
+    Unreachable(Exception),
 }
 
 enum Attachment {
@@ -100,6 +103,8 @@ impl Settled {
 struct Outage {
     since: Duration,
     failed_at: Duration,
+    /// The last failure that had another cause than an unreachable broker, or else the first failure.
+    reached_at: Duration,
     backoff: Backoff,
 }
 
@@ -375,8 +380,11 @@ impl<T> Links<T> {
         let now = self.amqp.service.clock.now();
         let mut outage = match link.outage.filter(|outage| now < outage.failed_at + RECOVERY_TIME) {
             Some(outage) => Outage { failed_at: now, ..outage },
-            None => Outage { since: now, failed_at: now, backoff: FOLLOW_BACKOFF },
+            None => Outage { since: now, failed_at: now, reached_at: now, backoff: FOLLOW_BACKOFF },
         };
+        if !matches!(closed, Closed::Unreachable(_)) {
+            outage.reached_at = now;
+        }
         let unavailable =
             |code: Code| code.because(format_args!("{} is unavailable: {closed}", link.queue.describe()));
         let (outcome, error) = match closed {
@@ -387,11 +395,14 @@ impl<T> Links<T> {
                 Outcome::Failed(unavailable(Code::PreconditionFailed)),
                 unavailable(Code::PreconditionFailed),
             ),
-            Closed::Retry(_) => {
+            Closed::Retry(_) | Closed::Unreachable(_) => {
                 (Outcome::Failed(unavailable(Code::InternalError)), unavailable(Code::InternalError))
             }
         };
-        let is_final = !matches!(closed, Closed::Retry(_));
+        if link.consumers > 0 && now >= outage.reached_at + UNAVAILABLE_TIMEOUT {
+            self.ready.push_back(LinkEvent::Unreachable(error.clone()));
+        }
+        let is_final = !matches!(closed, Closed::Retry(_) | Closed::Unreachable(_));
         let gives_up = is_final || now >= outage.since + UNAVAILABLE_TIMEOUT;
         // The parts of a transaction are never repeated, because they may have taken effect.
         for (_, (_, note)) in
@@ -476,6 +487,7 @@ async fn attach(
     Ok(Attachment::Remote(amqp.tunnel_to(&broker).open_link(open, move |answer| match answer {
         Ok(Answer::OfQueue(event)) => sink.send(event),
         Ok(Answer::Refreshed) => {}
-        Err(broken) => sink.send(Event::Closed(Closed::Retry(broken.reason))),
+        Err(broken) if broken.is_refused => sink.send(Event::Closed(Closed::Retry(broken.reason))),
+        Err(broken) => sink.send(Event::Closed(Closed::Unreachable(broken.reason))),
     })))
 }

@@ -43,7 +43,7 @@ impl Host {
         Ok(())
     }
 
-    /// Returns the queues for a message, by this broker's copy of the bindings.
+    /// Returns the queues for a message, by this broker's copy of the bindings. Waits while that copy may be outdated.
     pub(crate) async fn route(
         &self,
         exchange: &str,
@@ -51,6 +51,9 @@ impl Host {
         properties: &Properties,
         headers: &Table,
     ) -> Result<Route, Exception> {
+        if !self.amqp.service.may_route() {
+            Box::pin(self.amqp.service.wait_until_routable()).await?;
+        }
         let found = self.amqp.state.topology.exchange(&self.namespace, exchange);
         let found = found.ok_or_else(|| names::not_found("exchange", exchange, &self.namespace))?;
         if found.record.internal {

@@ -16,6 +16,7 @@ pub mod config;
 pub mod controller;
 pub mod coordinator;
 pub mod deletion;
+pub mod fitness;
 pub mod inspection;
 pub mod jobs;
 pub mod losses;

@@ -321,6 +321,7 @@ impl Context {
             if outcome.is_ok() && !validate_only {
                 // Each attempt starts from the record that it replaces, so that no concurrent change is lost.
                 self.service.store.update_topic_policies(&topic, |own| outcome = change(own)).await?;
+                self.service.confirm_policies().await?;
                 self.warn_of_durability(&topic).await;
             }
             outcome

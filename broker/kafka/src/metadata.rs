@@ -294,7 +294,12 @@ impl Context {
             }
         };
         prepared.map_err(|error| KafkaError::new(Code::CoordinatorNotAvailable, error))?;
-        let owner = self.owners(vec![topic]).await.pop().flatten();
+        // The groups of a running coordinator go on during an outage of the metadata store.
+        let owner = if kind == KEY_TYPE_GROUP && self.service.ownership.is_held(&topic) {
+            Some(self.service.advertised.http_url.as_str().into())
+        } else {
+            self.owners(vec![topic]).await.pop().flatten()
+        };
         Ok(owner.and_then(|owner| self.nodes().remove(&*owner)).ok_or(Code::CoordinatorNotAvailable)?)
     }
 }

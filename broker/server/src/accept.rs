@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
+use magnetar_broker_core::fitness::Stance;
 use magnetar_broker_core::protocol::{ConnectionHandler, Protocol};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::net::tls::TlsServer;
@@ -87,6 +88,10 @@ impl Acceptor {
     }
 
     fn enter(&self) -> Option<GateGuard> {
+        // The HTTP ports stay open, because operators and other brokers ask this broker what it lacks.
+        if self.protocol.is_some() && self.service.fitness.stance() == Stance::Closed {
+            return None;
+        }
         let connections_max = self.service.config.max_connections;
         if self.gate.inside() < connections_max {
             return Some(self.gate.enter());
@@ -167,6 +172,9 @@ impl Acceptor {
     }
 
     async fn serve(self: Arc<Self>, stream: Stream, link: Link, deadline: Duration, _slot: GateGuard) {
+        if let Some(protocol) = &self.protocol {
+            self.service.fitness.note_use(protocol.name());
+        }
         if !self.service.access.is_on() {
             link.admitted.give();
         }

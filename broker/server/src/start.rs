@@ -11,7 +11,7 @@ use magnetar_broker_core::config::{BrokerConfig, Membership};
 use magnetar_broker_core::deletion::{ResumeDeletions, delete_unused};
 use magnetar_broker_core::jobs;
 use magnetar_broker_core::namespace::{
-    Cluster, ClusterData, ClusterSettings, Owner, PolicyCache, StoreError, bootstrap, follow_policies,
+    Cluster, ClusterData, ClusterSettings, Owner, PolicyCache, StoreError, bootstrap,
 };
 use magnetar_broker_core::protocol::Registration;
 use magnetar_broker_core::service::loader::Loader;
@@ -20,14 +20,13 @@ use magnetar_broker_core::service::{
     policy_store, tenant_limits,
 };
 use magnetar_broker_core::transactions;
-use magnetar_broker_core::{controller, unloaded};
+use magnetar_broker_core::{controller, fitness, unloaded};
 use magnetar_broker_kafka::KafkaProtocol;
 use magnetar_broker_log::managed_ledger::MlEnv;
 use magnetar_broker_log::offload::Tier;
 use magnetar_broker_rocketmq::RocketMqProtocol;
 use magnetar_broker_topic::accounts::Accounts;
 use magnetar_broker_topic::meters::Meters;
-use magnetar_broker_topic::policies::PolicySource;
 use magnetar_broker_topic::{ProducerNames, ResourceGroups, TailBudget, TopicEnv, TopicLimits};
 use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_common::identity::sign_on::SignOn;
@@ -176,6 +175,7 @@ impl Broker {
             replicators: Some(entries.clone()),
             group_offsets: Some(entries.clone()),
             backup_hold: Arc::clone(&backup_hold),
+            policies_validity: Arc::default(),
             tier: tier.clone(),
             meters: Some(Arc::clone(&meters)),
             groups: Arc::clone(&groups),
@@ -203,7 +203,7 @@ impl Broker {
             authenticator,
             peer_tls,
         );
-        service.ledgers = Some(ledgers);
+        service.ledgers = Some(ledgers.clone());
         service.tier = tier;
         service.sign_on = sign_on;
         service.meters = meters;
@@ -212,14 +212,10 @@ impl Broker {
         service.protocols = protocols;
         let service = Arc::new(service);
         entries.belongs_to(&service);
-        let following = follow_policies(
-            Arc::clone(&service.metadata),
-            Arc::clone(&service.topics),
-            Arc::clone(&service.policies) as Arc<dyn PolicySource>,
-            service.policies.changes().clone(),
-            Arc::clone(&service.clock),
-        );
-        let following = tokio::spawn(following);
+        if service.cluster.is_some() {
+            service.distrust_view();
+        }
+        let following = tokio::spawn(service.follow_policies());
         let stop_accepting = Signal::new();
         let connections = Gate::new();
         let http_connections = Gate::new();
@@ -231,7 +227,9 @@ impl Broker {
         record_types.extend(ports.of_protocols.iter().flat_map(|(protocol, _)| protocol.records()));
         let following_records = {
             let service = Arc::clone(&service);
-            tokio::spawn(async move { service.records.follow(record_types, &service.clock).await })
+            tokio::spawn(async move {
+                service.records.follow(record_types, &service.fitness.view.watches, &service.clock).await
+            })
         };
         let mut accepting = Vec::new();
         for (protocol, bound) in ports.of_protocols {
@@ -275,6 +273,7 @@ impl Broker {
         tokio::spawn(transactions::run(Arc::clone(&service), stop.clone()));
         tokio::spawn(controller::run_maintenance(Arc::clone(&service), stop.clone()));
         if let Some(cluster) = &service.cluster {
+            fitness::start(&service, cluster, &ledgers, stop).await;
             // Once this broker is registered, other brokers redirect clients to it.
             let peers = Arc::new(service.peers.clone());
             let registered = cluster.register(&service.topics, peers).await;

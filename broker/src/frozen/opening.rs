@@ -57,6 +57,7 @@ impl From<TopicEnv> for inner::TopicEnv {
             replicators: None,
             group_offsets: None,
             backup_hold: Default::default(),
+            policies_validity: Default::default(),
             tier: None,
             meters: None,
         }

@@ -181,9 +181,8 @@ impl Topic {
     /// clients repeat unconfirmed acknowledgements.
     async fn close_storage(mut self, closing_since: Duration) {
         let (upkeep, parts) = self.upkeep_parts();
-        let read_by_all = parts
-            .slowest_durable()
-            .filter(|_| upkeep.is_read_by_all(&parts) && !parts.base.is_held_for_backup());
+        let read_by_all =
+            parts.slowest_durable().filter(|_| upkeep.is_read_by_all(&parts) && parts.base.may_trim());
         // Closing deletes the current ledger only if it is the topic's only ledger.
         let read_by_all = read_by_all.filter(|slowest| {
             let ml = self.base.log.stored().ok().filter(|ml| ml.ledgers().len() == 1);

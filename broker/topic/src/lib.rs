@@ -52,6 +52,7 @@ mod timer;
 pub mod timestamp;
 pub mod transactions;
 mod upkeep;
+mod validity;
 mod why;
 
 pub use admin::is_reserved_property;
@@ -98,6 +99,7 @@ pub use subscription::{
 pub use timeline::Timeline;
 pub use timer::Timer;
 pub use upkeep::{AtRest, GroupOffsets, READER_GRACE_PERIOD};
+pub use validity::Validity;
 pub use why::Why;
 
 /// Name of the cursor that stores the producers' sequence ids for deduplication.

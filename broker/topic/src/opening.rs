@@ -70,6 +70,8 @@ pub struct TopicEnv {
     /// The offsets of consumer groups. Without them, groups hold no messages.
     pub group_offsets: Option<Arc<dyn GroupOffsets>>,
     pub backup_hold: Arc<BackupHold>,
+    /// The time until which the topics may remove messages by the policies that they have.
+    pub policies_validity: Arc<crate::Validity>,
     /// The broker's object stores, if it has any.
     pub tier: Option<Arc<Tier>>,
     /// The broker's measurements, to which topics add their own.

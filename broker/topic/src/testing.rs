@@ -71,6 +71,7 @@ impl World {
             replicators: None,
             group_offsets: None,
             backup_hold: Default::default(),
+            policies_validity: Default::default(),
             tier: None,
             meters: None,
             groups: Arc::default(),

@@ -77,6 +77,10 @@ impl<T: Interceptor> MetadataStore for T {
         self.on_watch_deletions(keys)
     }
 
+    fn sync_watches<'a>(&'a self, prefixes: &'a [&'a str]) -> StoreFuture<'a, ()> {
+        self.inner().sync_watches(prefixes)
+    }
+
     fn grant_lease(&self, ttl: Duration) -> StoreFuture<'_, Lease> {
         self.inner().grant_lease(ttl)
     }

@@ -80,6 +80,12 @@ pub trait MetadataStore: Send + Sync + 'static {
         self.watch(watch::common_prefix(&keys))
     }
 
+    /// Returns once the watches of exactly these prefixes have queued every change that was complete before the call. The
+    /// default suits a store that queues the events of a change before it confirms the change.
+    fn sync_watches<'a>(&'a self, _prefixes: &'a [&'a str]) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// Grants a lease, which is kept alive in the background until it is dropped or lost.
     fn grant_lease(&self, ttl: Duration) -> BoxFuture<'_, Result<Lease>>;
 

@@ -21,7 +21,7 @@ const SLOW_ETCD: Duration = Duration::from_millis(100);
 /// Checks that a broker responds. If none does, returns a failure when `is_expected` is set and a warning
 /// otherwise.
 pub(crate) fn reach(rest: &Rest, is_expected: bool) -> Result<(), Finding> {
-    let Err(error) = rest.text("/status.html") else { return Ok(()) };
+    let Err(error) = rest.text("/status.html?alive=true") else { return Ok(()) };
     let finding = Finding::new("broker", error);
     let fix = "start a broker, for example with `magnetar standalone`";
     Err(if is_expected { finding.fail(fix) } else { finding.warn_if(true, fix) })

@@ -346,10 +346,11 @@ class Cluster(Scenarios, unittest.TestCase):
         self.expect("LedgersLackCopies")
         self.bookies[2] = self.on.bookie(self.etcd, "b2", QUICK)
 
-    @causes("MetadataStoreDown", "ReplicasUnknown", "ServerErrors")
+    @causes("MetadataStoreDown", "ReplicasUnknown", "ServerErrors", "BrokerUnfit")
     def etcd_dies(self):
         self.on.etcd_process.kill()
         self.expect("MetadataStoreDown", "ReplicasUnknown", "ServerErrors", meanwhile=self.requester(TOPICS))
+        self.expect("BrokerUnfit", lack="metadata")
 
     SCENARIOS = (
         Scenarios.clients_misbehave,
@@ -372,7 +373,7 @@ class Cluster(Scenarios, unittest.TestCase):
 @unittest.skipUnless(IS_FULL, "only `tests/run full` runs it")
 class Standalone(Scenarios, unittest.TestCase):
     # A standalone exports no metrics of its bookies, and its metadata store is a part of its process.
-    IMPOSSIBLE = frozenset({"BookieReadOnly", "DiskFilling", "DiskFailed", "DamagedEntries", "SlowJournal", "MetadataStoreDown", "ReplicasUnknown"})
+    IMPOSSIBLE = frozenset({"BookieReadOnly", "DiskFilling", "DiskFailed", "DamagedEntries", "SlowJournal", "MetadataStoreDown", "ReplicasUnknown", "BrokerUnfit"})
 
     def setUp(self):
         self.on = self.enterContext(Stage())

@@ -156,6 +156,9 @@ pub(super) fn info(shared: &Shared, header: &BkPacketHeader, requested: i64) -> 
     if let Some(is_own) = shared.bookie.as_ref().and_then(|own| bookie_check::is_meant_for(requested, own)) {
         return response::info(header, if is_own { Code::Ok } else { bookie_check::MISMATCH }, None, None);
     }
+    if let Some((witness, question)) = shared.witness.as_ref().zip(bookie_check::Question::of(requested)) {
+        return response::info(header, Code::Ok, Some(witness.answer(question) as i64), None);
+    }
     let metrics = shared.shards.metrics();
     let begun = metrics.now();
     // All shards have their ledgers on the same disks.

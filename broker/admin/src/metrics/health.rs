@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use magnetar_broker_core::fitness::{Lack, Stance};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::meters::{BOUNDS_MICROS, Latencies};
 use magnetar_common::layout;
@@ -39,6 +40,11 @@ struct ErrorLabels {
 struct UnreadLabels {
     namespace: String,
     policy: &'static str,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct LackLabels {
+    lack: String,
 }
 
 #[derive(Debug)]
@@ -84,6 +90,26 @@ pub(super) fn register(registry: &mut Registry, service: &BrokerService, probe: 
         up,
     );
     registry.register("magnetar_metadata_read_seconds", "Duration of that read", seconds);
+
+    let lacks = Family::<LackLabels, Gauge>::default();
+    for lack in service.fitness_report().lacks {
+        lacks.get_or_create(&LackLabels { lack: lack.label().to_owned() }).set(1);
+    }
+    for lack in [Lack::Metadata, Lack::Bookies, Lack::Brokers] {
+        drop(lacks.get_or_create(&LackLabels { lack: lack.label().to_owned() }));
+    }
+    registry.register(
+        "magnetar_broker_lacks",
+        "1 for each thing that the broker needs and does not have",
+        lacks,
+    );
+    let aside = Gauge::<i64>::default();
+    aside.set((service.fitness.stance() != Stance::Serving).into());
+    registry.register(
+        "magnetar_broker_aside",
+        "1 if the broker leaves its work to a fitter one, otherwise 0",
+        aside,
+    );
 
     let meters = &service.meters;
     registry.register(

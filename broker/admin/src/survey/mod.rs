@@ -36,10 +36,10 @@ impl Overview {
         storage: Storage,
         replicas: &Result<Census, String>,
         stores: &[object_stores::Report],
-        transactions: Vec<Alert>,
+        further: Vec<Alert>,
     ) -> Overview {
         let mut alerts = alerts::of(&summary, &storage, replicas, stores);
-        alerts.extend(transactions);
+        alerts.extend(further);
         let health = match &alerts[..] {
             [] => "All is well: every broker and bookie is responding, and no topic is blocked or throttled."
                 .to_owned(),

@@ -176,9 +176,10 @@ impl Amqp {
     fn refresh_and_answer(&self, key: String, answer: Answer) -> Served<Calls> {
         let service = Arc::clone(&self.service);
         Served::Answer(Box::pin(async move {
-            // The record store reports a failure and retries.
-            let _ = service.records.refresh(&key).await;
-            answer
+            match service.records.refresh(&key).await {
+                Ok(()) => answer,
+                Err(error) => Answer::OfQueue(Event::Closed(Closed::Retry(error.to_string()))),
+            }
         }))
     }
 }

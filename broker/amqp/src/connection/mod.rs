@@ -268,13 +268,13 @@ impl Connection {
                 self.is_disconnected = exchanged.is_err();
                 exchanged?;
             }
-            event = self.links.next() => self.on_link_event(event),
+            event = self.links.next() => self.on_link_event(event)?,
             Some(reply) = self.replies.recv(), if takes_replies => self.on_direct_reply(&reply),
             () = self.unsent.wait_for_room(), if needs_memory => {}
         }
         for _ in 0..EVENTS_PER_TURN {
             let Some(event) = self.links.next().now_or_never() else { break };
-            self.on_link_event(event);
+            self.on_link_event(event)?;
         }
         Ok(done)
     }
@@ -319,7 +319,7 @@ impl Connection {
         Ok((link, reply?))
     }
 
-    fn on_link_event(&mut self, event: LinkEvent<Sent>) {
+    fn on_link_event(&mut self, event: LinkEvent<Sent>) -> Handled {
         match event {
             LinkEvent::Published(sent, outcome) => self.on_published(sent, outcome),
             LinkEvent::Delivered { link, consumer, epoch, delivery } => {
@@ -334,7 +334,9 @@ impl Connection {
                     self.cancel_by_server(consumer);
                 }
             }
+            LinkEvent::Unreachable(error) => return Err(error.into()),
         }
+        Ok(())
     }
 
     fn on_tick(&mut self, is_reading: bool) -> Handled {

@@ -249,6 +249,10 @@ impl Connection {
         charge: Option<Arc<RequestCharge>>,
     ) -> Handled {
         self.method = MethodId::PUBLISH;
+        if !self.host.amqp.service.may_route() {
+            let service = Arc::clone(&self.host.amqp.service);
+            Box::pin(self.while_serving(service.wait_until_routable())).await?.map_err(Exception::from)?;
+        }
         let publisher = self.exchange_permit(&message.exchange).await?;
         let address = self.channels[&number].requester.as_ref().map(|(_, address)| &*address.text);
         let publication = self.host.prepare(message, &self.opened.user, address).await?;

@@ -74,7 +74,7 @@ impl Amqp {
         for _ in 0..ATTEMPTS_MAX {
             let parent = self.read_destination::<T>(namespace, new).await?.ok_or_else(not_found)?;
             if records.add_part(namespace, &parent, &key, new).await? {
-                self.refresh_others(&key).await;
+                self.refresh_others(&key).await?;
                 return Ok(());
             }
         }
@@ -116,7 +116,7 @@ impl Amqp {
         // A broker that has missed the destination's last change would still find the binding embedded there.
         for key in [binding.destination.key(namespace), binding.key(namespace)] {
             self.service.records.refresh(&key).await?;
-            self.refresh_others(&key).await;
+            self.refresh_others(&key).await?;
         }
         Ok(removed > 0)
     }

@@ -38,7 +38,7 @@ impl Host {
     async fn replace<T: Record>(&self, name: &str, wanted: Option<T>) -> Result<bool, Exception> {
         let key = key_of::<T>(&self.namespace, name);
         if Box::pin(self.amqp.service.records.repair(&self.namespace, &key, wanted.as_ref())).await? {
-            self.amqp.refresh_others(&key).await;
+            self.amqp.refresh_others(&key).await?;
             return Ok(true);
         }
         let mut existed = false;

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::join_all;
-use magnetar_broker_core::calls::Broken;
-use magnetar_broker_core::config::Membership;
+use magnetar_broker_core::calls::{Broken, Contract};
 use magnetar_broker_core::namespace::Owner;
 use magnetar_broker_core::records::Record;
 use magnetar_common::metadata::{Lease, LeaseId};
@@ -15,15 +13,12 @@ use magnetar_common::topic_name::NamespaceName;
 use parking_lot::Mutex;
 
 use crate::Amqp;
+use crate::calls::{Answer, Calls, Request};
 use crate::exception::Exception;
 use crate::topology::{Bindable, BindingRecord, ExchangeRecord, Home, Queue, QueueRecord, is_part_of};
 
 /// Delay before the removal of an earlier process's queues is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-const PEER_TIMEOUT_MIN: Duration = Duration::from_secs(20);
-/// Time after which a change asks a broker again, unless that broker has left the cluster.
-const PEER_CALL_TIMEOUT: Duration = Duration::from_secs(2);
-const PEER_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The time to live of the records of a broker's queues in memory. It outlasts an outage of the metadata store, and
 /// [`RemoveDeadQueues`](super::RemoveDeadQueues) removes the queues of a failed broker sooner.
 const LEASE_TTL: Duration = Duration::from_secs(3_600);
@@ -79,26 +74,18 @@ impl Amqp {
     ) -> Result<bool, Exception> {
         let is_changed = self.service.records.change(namespace, key, lease, change).await?;
         // A record that was already as wanted is refreshed too, because its writer may not have finished that.
-        self.refresh_others(key).await;
+        self.refresh_others(key).await?;
         Ok(is_changed)
     }
 
-    /// Returns when every broker routes by the current record, has ended or has left the cluster, or after two leases.
-    /// A broker that is still registered then has reached the metadata store since the change, so its watch has reported it.
-    pub(super) async fn refresh_others(&self, key: &str) {
-        let Membership::Cluster { lease } = self.service.config.membership else { return };
-        let timeout = lease.saturating_mul(2).max(PEER_TIMEOUT_MIN);
+    /// Returns when no broker routes by an earlier form of the record any more.
+    pub(super) async fn refresh_others(&self, key: &str) -> Result<(), Exception> {
         let refresh = |broker: Owner| async move {
-            while self.broker_at(&broker.http_url).is_some() {
-                let request = crate::calls::Request::Refresh { key: key.to_owned() };
-                let answer = self.within(PEER_CALL_TIMEOUT, self.tunnel_to(&broker).call(request)).await;
-                if matches!(answer, Some(Ok(_) | Err(Broken { is_refused: true, .. }))) {
-                    return;
-                }
-                self.service.clock.sleep(PEER_RETRY_DELAY).await;
-            }
+            let request = Request::Refresh { key: key.to_owned() };
+            let answer = self.tunnel_to(&broker).call(request).await;
+            matches!(answer, Ok(Answer::Refreshed) | Err(Broken { is_refused: true, .. }))
         };
-        self.within(timeout, join_all(self.other_brokers().into_iter().map(refresh))).await;
+        Ok(Box::pin(self.service.confirm_with(Calls::ANNOUNCEMENT, refresh)).await?)
     }
 
     /// Returns the bindings that lead to a queue or an exchange, by this broker's copies.

@@ -176,6 +176,9 @@ pub(crate) enum Closed {
     /// The queue has moved or is unavailable.
     #[error("{0}")]
     Retry(String),
+    /// The queue's broker does not respond to this one. No broker sends this to another.
+    #[error("{0}")]
+    Unreachable(String),
     /// A client or the queue's own rules have deleted the queue.
     #[error("the queue was deleted")]
     Deleted,

@@ -180,6 +180,9 @@ impl Publisher {
         let mut letter =
             DeadLetter::new(original, decoded.recent_deaths, source.name(), *exit, target, now_ms);
         letter.blind_keys = decoded.blind_keys.filter(|_| target.routing_key.is_none());
+        if !self.amqp.service.may_route() {
+            return Err("this broker's copy of the bindings may be outdated".into());
+        }
         let mut route = match self.amqp.state.topology.exchange(source.namespace(), &letter.message.exchange)
         {
             Some(exchange) => {

@@ -374,8 +374,8 @@ impl Task {
     pub(super) fn review(&mut self, status: QueueStatus) -> Result<(), Closed> {
         let now = self.amqp.service.clock.now();
         self.review_from = Some(now);
-        if status.leaving > 0 {
-            // The dead letters would be lost with the queue.
+        if status.leaving > 0 || !self.amqp.service.may_route() {
+            // The dead letters would be lost with the queue, or the policy that lets it expire may have changed.
             self.review_from = Some(now + RETRY_DELAY);
         } else if self.expires_at().is_some_and(|at| at <= now) {
             self.delete_at.get_or_insert(now);

@@ -95,7 +95,7 @@ impl BrokerRecord {
         self.last_stats.values().map(bundle_load).sum::<f64>() + unused as f64 * BUNDLE_LOAD
     }
 
-    /// Returns a record with this broker's id and addresses, and all other fields from `report`.
+    /// Returns a record with this broker's id, addresses and announcements, and all other fields from `report`.
     pub(crate) fn with_load_of(&self, report: &BrokerRecord) -> BrokerRecord {
         BrokerRecord {
             broker_id: self.broker_id.clone(),
@@ -104,6 +104,7 @@ impl BrokerRecord {
             web_service_url_tls: self.web_service_url_tls.clone(),
             pulsar_service_url_tls: self.pulsar_service_url_tls.clone(),
             advertised_listeners: self.advertised_listeners.clone(),
+            protocols: self.protocols.clone(),
             ..report.clone()
         }
     }

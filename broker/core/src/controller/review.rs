@@ -74,7 +74,13 @@ pub(super) async fn review(
     let active = record.layout.active().len();
     let has_sealed = active < record.layout.segments.len();
     if has_sealed && service.clock.now() >= history.collect_at {
-        let again = collect(service, topic, policies.retention, &mut history.collect_pause).await?;
+        // The retention is read after the check, so that it is at least as new as the valid view.
+        let again = if service.fitness.view.policies.holds_at(service.clock.now()) {
+            let retention = service.policies.of(topic).await?.retention;
+            collect(service, topic, retention, &mut history.collect_pause).await?
+        } else {
+            PAUSE_MIN
+        };
         history.collect_at = service.clock.now() + again;
     }
     scaled?;

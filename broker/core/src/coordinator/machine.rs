@@ -26,6 +26,12 @@ pub trait StateMachine: Sized + Send + 'static {
     /// Gives a new machine the accounts to which it charges its state.
     fn set_accounts(&mut self, _accounts: Accounts) {}
 
+    /// Returns the key of a tombstone that changes nothing. A machine that has one keeps serving while its broker has no
+    /// lease: each request then writes the tombstone, which fails if another broker has taken the shard over.
+    fn idle_key() -> Option<Bytes> {
+        None
+    }
+
     fn shared(&self) -> Self::Shared;
 
     /// Starts the tasks that do IO on the machine's behalf. They must end when the machine is dropped.

@@ -65,7 +65,8 @@ impl<M: StateMachine> Coordinators<M> {
     pub async fn get(&self, service: &Arc<BrokerService>, shard: u32) -> Result<Coordinator<M>, Unavailable> {
         let shard = &self.shards[shard as usize];
         if !service.ownership.is_owned(&shard.topic) {
-            return Err(Unavailable::NotCoordinator);
+            let may_go_on = service.ownership.is_held(&shard.topic) && M::idle_key().is_some();
+            return shard.serving().filter(|_| may_go_on).ok_or(Unavailable::NotCoordinator);
         }
         let coordinator = self.get_or_start(service, shard, IfMissing::Create);
         if !coordinator.loaded.is_given() {
@@ -80,8 +81,7 @@ impl<M: StateMachine> Coordinators<M> {
 
     /// Returns the coordinators that are serving requests now, without starting any.
     pub fn running(&self) -> Vec<Coordinator<M>> {
-        let latest = self.shards.iter().filter_map(|shard| shard.coordinator.lock().clone());
-        latest.filter(|coordinator| coordinator.loaded.is_given() && !coordinator.has_stopped()).collect()
+        self.shards.iter().filter_map(Shard::serving).collect()
     }
 
     /// Runs a coordinator for each existing shard as soon as this broker acquires the shard's bundle, so that
@@ -155,8 +155,10 @@ impl<M: StateMachine> Coordinators<M> {
                 let handle = service.topics.get_or_load_for(name, false, Purpose::Publish).await?;
                 let connection = service.new_client_id();
                 let clock = Arc::clone(&service.clock);
+                let cluster = service.cluster.clone();
+                let has_lease = move || cluster.as_ref().is_none_or(|cluster| cluster.is_in_session());
                 drop(service);
-                task::run(machine, handle, connection, queue, loaded, clock).await
+                task::run(machine, handle, connection, queue, loaded, has_lease, clock).await
             };
             let outcome: Result<(), Failure> = run.await;
             if let Err(error) = outcome {
@@ -169,6 +171,13 @@ impl<M: StateMachine> Coordinators<M> {
 }
 
 impl<M: StateMachine> Shard<M> {
+    fn serving(&self) -> Option<Coordinator<M>> {
+        self.coordinator
+            .lock()
+            .clone()
+            .filter(|coordinator| coordinator.loaded.is_given() && !coordinator.has_stopped())
+    }
+
     /// Resolves when the shard may have been created: a request has started its coordinator here, or its
     /// bundle has moved to another broker.
     async fn wait_for_creation(&self, service: &BrokerService) {

@@ -41,6 +41,7 @@ pub(super) async fn run<M: StateMachine>(
     connection: ConnectionId,
     mut requests: mpsc::Receiver<Request<M>>,
     loaded: Signal,
+    has_lease: impl Fn() -> bool,
     clock: SharedClock,
 ) -> Result<(), Failure> {
     // The topic must assign indexes before the first append.
@@ -61,6 +62,9 @@ pub(super) async fn run<M: StateMachine>(
     let mut timer = Timer::new(clock.clone());
     loop {
         let outbox = machine.outbox();
+        if outbox.records.is_empty() && !outbox.answers.is_empty() && !has_lease() {
+            outbox.records.extend(M::idle_key().map(|key| (key, None)));
+        }
         for entry in keyed::encode(std::mem::take(&mut outbox.records), outbox.now_ms) {
             appended += 1;
             producer.send(appended, entry).await;

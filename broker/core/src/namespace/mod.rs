@@ -62,7 +62,7 @@ pub use policies::{
     Policies, TenantInfo,
 };
 pub use policy_cache::PolicyCache;
-pub(crate) use policy_watch::refresh_policies;
+pub(crate) use policy_watch::{POLICY_PREFIXES, refresh_policies};
 pub use policy_watch::{follow_policies, follow_with};
 pub use records::PolicyChanges;
 pub(crate) use records::check_depth;

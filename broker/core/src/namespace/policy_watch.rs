@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{Fuse, FusedFuture};
-use magnetar_broker_topic::Handle;
 use magnetar_broker_topic::policies::{PolicyError, PolicySource};
+use magnetar_broker_topic::{Handle, Validity};
 use magnetar_common::clock::SharedClock;
 use magnetar_common::layout;
 use magnetar_common::metadata::{SharedMetadata, Watch, WatchEvent};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
+use tokio::task::unconstrained;
 
 use super::marks::MARKS;
 use super::records::PolicyChanges;
@@ -31,6 +32,23 @@ const CHANGED_NAMESPACES_MAX: usize = 4096;
 
 /// Maximum number of topics that get a changed policy before the request that changed it is answered.
 const APPLIED_AT_ONCE_MAX: usize = 64;
+
+/// The prefixes of the keys from which topics get their policies. The last one only marks deletions.
+pub(crate) const POLICY_PREFIXES: [&str; 6] = [
+    layout::POLICIES,
+    layout::LOCAL_POLICIES,
+    TOPIC_POLICIES,
+    layout::DYNAMIC_CONFIGURATION,
+    layout::RESOURCE_GROUPS,
+    MARKS,
+];
+
+/// A step in bringing the loaded topics up to date.
+enum Step {
+    Update(AffectedTopics),
+    /// All earlier steps together make the topics' policies valid until this time.
+    ValidUntil(Duration),
+}
 
 /// The topics that a policy change affects.
 enum AffectedTopics {
@@ -123,21 +141,22 @@ pub fn follow_with(
     on_change: impl Fn() + Send,
     clock: SharedClock,
 ) -> impl Future<Output = ()> + Send {
-    let of_namespaces = metadata.watch(layout::POLICIES);
-    let of_bookies = metadata.watch(layout::LOCAL_POLICIES);
-    let of_topics = metadata.watch(TOPIC_POLICIES);
-    let of_brokers = metadata.watch(layout::DYNAMIC_CONFIGURATION);
-    let of_groups = metadata.watch(layout::RESOURCE_GROUPS);
-    let of_deletions = metadata.watch(MARKS);
+    follow_view(metadata, topics, source, on_change, [Arc::default(), Arc::default()], clock)
+}
+
+/// `validities` are that of the watches, and that of the topics' policies, which follows it.
+fn follow_view(
+    metadata: SharedMetadata,
+    topics: Arc<TopicRegistry>,
+    source: Arc<dyn PolicySource>,
+    on_change: impl Fn() + Send,
+    validities: [Arc<Validity>; 2],
+    clock: SharedClock,
+) -> impl Future<Output = ()> + Send {
+    let watches = POLICY_PREFIXES.map(|prefix| metadata.watch(prefix));
     // Cached policies may have changed before the watches started.
     on_change();
-    run(
-        [of_namespaces, of_bookies, of_topics, of_brokers, of_groups, of_deletions],
-        topics,
-        source,
-        on_change,
-        clock,
-    )
+    run(watches, topics, source, on_change, validities, clock)
 }
 
 async fn run(
@@ -145,6 +164,7 @@ async fn run(
     topics: Arc<TopicRegistry>,
     source: Arc<dyn PolicySource>,
     on_change: impl Fn(),
+    [of_watches, of_policies]: [Arc<Validity>; 2],
     clock: SharedClock,
 ) {
     let [mut of_namespaces, mut of_bookies, mut of_topics, mut of_brokers, mut of_groups, mut of_deletions] =
@@ -153,23 +173,38 @@ async fn run(
     // Topics are updated concurrently with the watches, because a change must clear the cache immediately,
     // however long earlier updates take.
     let mut updating = Fuse::terminated();
+    let mut valid_until = Duration::ZERO;
     loop {
+        while updating.is_terminated()
+            && let Some(step) = queued.pop_front()
+        {
+            match step {
+                Step::Update(affected) => {
+                    updating = update_topics(affected, &topics, &*source, &clock).boxed().fuse()
+                }
+                Step::ValidUntil(until) => of_policies.extend(until),
+            }
+        }
+        // The validity is read first and taken last, so every event that it covers is queued before it.
+        let until = of_watches.until();
         let event = tokio::select! {
-            event = of_namespaces.next() => event,
-            event = of_bookies.next() => event,
-            event = of_topics.next() => event,
-            event = of_brokers.next() => event,
-            event = of_groups.next() => event,
-            Some(_) = of_deletions.next() => {
+            biased;
+            () = &mut updating => continue,
+            event = unconstrained(of_namespaces.next()) => event,
+            event = unconstrained(of_bookies.next()) => event,
+            event = unconstrained(of_topics.next()) => event,
+            event = unconstrained(of_brokers.next()) => event,
+            event = unconstrained(of_groups.next()) => event,
+            Some(_) = unconstrained(of_deletions.next()) => {
                 // Caches must drop a deleted topic, because the next topic of that name has another id. No
                 // policy has changed, so no topic is updated.
                 on_change();
                 continue;
             }
-            () = &mut updating => {
-                if let Some(next) = queued.pop_front() {
-                    updating = update_topics(next, &topics, &*source, &clock).boxed().fuse();
-                }
+            _ = of_watches.beyond(valid_until) => {
+                valid_until = until;
+                queued.pop_back_if(|last| matches!(last, Step::ValidUntil(_)));
+                queued.push_back(Step::ValidUntil(until));
                 continue;
             }
         };
@@ -182,13 +217,12 @@ async fn run(
         // new policies.
         on_change();
         affected.note_in(&mut topics.changed_namespaces());
-        if updating.is_terminated() {
-            updating = update_topics(affected, &topics, &*source, &clock).boxed().fuse();
-        } else if queued.len() < QUEUED_CHANGES_MAX {
-            queued.push_back(affected);
+        if queued.len() < QUEUED_CHANGES_MAX {
+            queued.push_back(Step::Update(affected));
         } else {
-            queued = VecDeque::from([AffectedTopics::All]);
+            queued = VecDeque::from([Step::Update(AffectedTopics::All)]);
         }
+        tokio::task::consume_budget().await;
     }
 }
 
@@ -208,6 +242,20 @@ async fn update_topics(
 }
 
 impl BrokerService {
+    /// Works like [`follow_policies`] for this broker, and keeps the validity of its topics' policies.
+    pub fn follow_policies(&self) -> impl Future<Output = ()> + Send + use<> {
+        let changes = self.policies.changes().clone();
+        let view = &self.fitness.view;
+        follow_view(
+            Arc::clone(&self.metadata),
+            Arc::clone(&self.topics),
+            Arc::clone(&self.policies) as Arc<dyn PolicySource>,
+            move || changes.note(),
+            [Arc::clone(&view.watches), Arc::clone(&view.policies)],
+            Arc::clone(&self.clock),
+        )
+    }
+
     /// Drops the measurements of each namespace that is deleted through any broker, until the metadata store shuts down.
     pub async fn forget_deleted_namespaces(self: Arc<Self>) {
         let mut watch = self.metadata.watch(layout::POLICIES);

@@ -7,9 +7,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use magnetar_broker_topic::Validity;
 use magnetar_common::clock::SharedClock;
-use magnetar_common::metadata::{MetadataError, Value, WatchEvent};
+use magnetar_common::metadata::{MetadataError, Value, Watch, WatchEvent};
 use tokio::sync::oneshot;
+use tokio::task::unconstrained;
 
 use super::areas::ROUTING;
 use super::record::RecordType;
@@ -43,9 +45,42 @@ struct Listing {
 }
 
 impl RecordStore {
-    /// Follows the records until the metadata store closes.
-    pub async fn follow(&self, types: Vec<RecordType>, clock: &SharedClock) {
-        let mut watch = self.metadata().watch(&format!("{ROUTING}/"));
+    /// Returns the prefix of all records.
+    pub(crate) fn prefix() -> String {
+        format!("{ROUTING}/")
+    }
+
+    /// Follows the records until the metadata store closes. `watches` is the validity of the store's watches.
+    pub async fn follow(&self, types: Vec<RecordType>, watches: &Validity, clock: &SharedClock) {
+        let mut watch = self.metadata().watch(&Self::prefix());
+        tokio::select! {
+            biased;
+            () = self.keep_validity(watches, clock) => {}
+            () = self.apply_changes(&mut watch, types, watches, clock) => {}
+        }
+    }
+
+    /// Keeps valid copies valid. They get every change in time from the broker that makes it, so a long listing or another
+    /// tenant's many changes need not stop the routing. Copies that have been invalid must catch up first. Never returns.
+    async fn keep_validity(&self, watches: &Validity, clock: &SharedClock) {
+        let mut until = Duration::ZERO;
+        loop {
+            until = watches.beyond(until).await;
+            if self.validity.holds_at(clock.now()) {
+                self.validity.extend(until);
+            } else {
+                self.requested.notify_one();
+            }
+        }
+    }
+
+    async fn apply_changes(
+        &self,
+        watch: &mut Watch,
+        types: Vec<RecordType>,
+        watches: &Validity,
+        clock: &SharedClock,
+    ) {
         let mut follower = Follower {
             store: self,
             types,
@@ -54,8 +89,11 @@ impl RecordStore {
             listing: None,
             catching_up: Vec::new(),
         };
+        // The validity of the events that have been taken from the watch.
+        let mut taken_until = Duration::ZERO;
         loop {
             if follower.is_idle() {
+                self.validity.extend(taken_until);
                 for reply in follower.catching_up.drain(..) {
                     // The caller may have stopped waiting.
                     _ = reply.send(());
@@ -69,7 +107,8 @@ impl RecordStore {
                     },
                 }
             }
-            while let Some(Some(event)) = watch.next().now_or_never() {
+            taken_until = watches.until();
+            while let Some(Some(event)) = unconstrained(watch.next()).now_or_never() {
                 follower.on_event(event);
             }
             if let Err(error) = follower.round().await {
@@ -147,7 +186,7 @@ impl Follower<'_> {
 
     /// Reads the records that follow a key, and returns the last key, or `None` at the end.
     async fn read_page(&self, after: Option<&str>) -> Result<Option<String>, MetadataError> {
-        let page = self.store.metadata().scan(&format!("{ROUTING}/"), after, PAGE_RECORDS).await?;
+        let page = self.store.metadata().scan(&RecordStore::prefix(), after, PAGE_RECORDS).await?;
         let until = page.last().map(|(key, _)| key.clone());
         let listed = BTreeSet::from_iter(page.iter().map(|(key, _)| key.as_str()));
         loop {

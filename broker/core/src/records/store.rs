@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use magnetar_broker_topic::Validity;
 use magnetar_broker_topic::accounts::{Accounts, Charge, Count, Limit, Purpose, Refused};
 use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_common::metadata::{Expect, LeaseId, MetadataError, Op, SharedMetadata, Version};
@@ -34,6 +35,8 @@ pub struct RecordStore {
     pub(super) awaited: Mutex<Vec<(String, oneshot::Sender<()>)>>,
     /// Given once all records have been read for the first time.
     pub(crate) loaded: Signal,
+    /// The time until which messages may be routed by the copies.
+    pub validity: Validity,
     may_have_parts: AtomicBool,
 }
 
@@ -88,6 +91,7 @@ impl RecordStore {
             requested: Notify::new(),
             awaited: Mutex::default(),
             loaded: Signal::new(),
+            validity: Validity::default(),
             may_have_parts: AtomicBool::new(false),
         }
     }

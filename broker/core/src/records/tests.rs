@@ -80,7 +80,9 @@ impl Site {
         let types =
             vec![counting::<List>(&totals, |list| list.numbers.len()), counting::<Number>(&totals, |_| 1)];
         let followed = Arc::clone(&store);
-        tokio::spawn(async move { followed.follow(types, &(ManualClock::new() as SharedClock)).await });
+        tokio::spawn(async move {
+            followed.follow(types, &Default::default(), &(ManualClock::new() as SharedClock)).await
+        });
         store.loaded().await;
         Site { metadata, accounts, store, totals }
     }

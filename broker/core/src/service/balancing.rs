@@ -37,7 +37,9 @@ impl Job for BalanceBundles {
     async fn round(&mut self, service: &Arc<BrokerService>) {
         let cluster = &self.cluster;
         let brokers = cluster.directory().now();
-        let view = View::of(brokers.values());
+        let ranking = cluster.ranking();
+        let fittest = ranking.fittest();
+        let view = View::of(brokers.values().filter(|broker| fittest.contains(broker.broker_id.as_str())));
         let bundles = view.brokers.values().flat_map(|bundles| bundles.keys());
         let (isolation, apart) = match try_join(cluster.isolation(), cluster.kept_apart(bundles)).await {
             Ok(read) => read,

@@ -2,16 +2,21 @@
 //! number of concurrent lookups is limited.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use axum::http::Method;
 use magnetar_common::topic_name::{TopicName, encode};
 use serde_json::Value;
 
 use super::BrokerService;
+use crate::jobs::within;
 use crate::namespace::{LOOKUPS, Located, LookupOptions, Owner, StoreError};
 
 /// Default limit on concurrent lookups, which is the same as Pulsar's.
 const LOOKUPS_MAX: usize = 50_000;
+
+/// Time after which a broker that is to assign or claim a bundle counts as unreachable. The caller may then choose again.
+const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Number of lookups in progress.
 #[derive(Default)]
@@ -66,7 +71,8 @@ impl BrokerService {
         let local = encode(topic.local());
         let scheme = topic.scheme();
         let path = format!("/lookup/v2/topic/{scheme}/{namespace}/{local}?authoritative={authoritative}");
-        let answer = self.call_broker(&broker, Method::GET, &path, "").await.ok()?;
+        let call = self.call_broker(&broker, Method::GET, &path, "");
+        let answer = within(&self.clock, ASSIGNMENT_TIMEOUT, call).await?.ok()?;
         let found: Value = serde_json::from_slice(&answer.body).ok()?;
         let url = |name: &str| found[name].as_str().filter(|url| !url.is_empty()).map(str::to_owned);
         Some(Owner {

@@ -64,6 +64,7 @@ use crate::access::Access;
 use crate::balance::{Parts, Shares};
 use crate::client::Relay;
 use crate::config::BrokerConfig;
+use crate::fitness::Fitness;
 use crate::namespace::{
     AutoCreate, Cluster, LoadTopic, NamespaceStore, Owner, Ownership, PolicyCache, SchemaRegistry,
     SingleBroker, StoreError, TopicFeeds, TopicRegistry,
@@ -96,6 +97,7 @@ pub struct BrokerService {
     pub ownership: Arc<dyn Ownership>,
     /// This broker's cluster membership, or `None` for a standalone broker.
     pub cluster: Option<Arc<Cluster>>,
+    pub fitness: Fitness,
     pub access: Access,
     /// The client for calls to other brokers.
     pub peers: peers::PeerClient,
@@ -171,7 +173,9 @@ impl BrokerService {
         let accounts = loader.accounts().cloned().unwrap_or_else(|| Accounts::new(config.memory_bytes));
         let records = RecordStore::new(store.clone(), accounts.clone());
         let clock = Arc::clone(&environment.clock);
+        let policies_validity = loader.environment().map(|env| Arc::clone(&env.policies_validity));
         BrokerService {
+            fitness: Fitness::new(policies_validity.unwrap_or_default()),
             access: Access::new(authenticator, &config, (*policies).clone(), clock, records.loaded.clone()),
             records,
             clients: clients::Clients::new(environment.random.next_u64() as u32),

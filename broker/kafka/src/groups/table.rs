@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use magnetar_broker_core::coordinator::{StateMachine, UnknownRecord};
 use magnetar_broker_topic::accounts::{Accounts, Charge, Count, Limit, Purpose};
-use magnetar_broker_topic::transactions::{Decision, Outcome};
+use magnetar_broker_topic::transactions::{Decision, Outcome, TransactionId};
 use magnetar_common::topic_name::NamespaceName;
 use magnetar_proto_kafka::Code;
 use parking_lot::Mutex;
@@ -512,6 +512,12 @@ impl StateMachine for Table {
 
     fn set_accounts(&mut self, accounts: Accounts) {
         self.accounts = accounts;
+    }
+
+    /// No client has a group in the system tenant, so no transaction has offsets pending in this one.
+    fn idle_key() -> Option<Bytes> {
+        let group = GroupName { namespace: super::STATE_TOPIC.namespace_name(), local: "idle".into() };
+        Some(records::pending_key(&group, TransactionId { coordinator: 0, number: 0 }))
     }
 
     fn shared(&self) -> Self::Shared {

@@ -364,6 +364,9 @@ impl Topic {
         if !self.base.policies.compacts() || !self.upkeep.take_compaction_check(now) {
             return;
         }
+        if !self.base.has_current_policies() {
+            return self.upkeep.retry_compaction(&self.base);
+        }
         let begun = match Box::pin(self.ensure_compaction()).await {
             Ok(()) if self.exceeds_threshold() => Box::pin(self.compact()).await,
             Ok(()) => Ok(()),

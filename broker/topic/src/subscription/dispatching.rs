@@ -70,6 +70,7 @@ impl Subscription {
     /// subscription's backlog expires. After a seek, older entries get a full TTL from the time of the seek.
     fn expired_before_ms(&self, cx: &Context<'_>) -> u64 {
         let ttl = cx.topic.policies.message_ttl.filter(|_| self.durability.is_some());
+        let ttl = ttl.filter(|_| cx.topic.env.policies_validity.holds_at(cx.now));
         let before = ttl.map_or(0, |ttl| expired_before_ms(ttl, cx.now_ms));
         if before < self.set_at_ms { 0 } else { before }
     }

@@ -27,6 +27,7 @@ use crate::compaction::{Compacted, Compaction, Summary};
 use crate::error::TopicError;
 use crate::index::Locator;
 use crate::publishing::Deduplication;
+use crate::validity;
 
 /// Minimum interval between retention reviews. The interval is a tenth of the retention time, clamped to this
 /// and `REVIEW_INTERVAL_MAX`. Each review may write the topic's metadata, and entries must expire within a minute.
@@ -178,6 +179,10 @@ impl Topic {
         if due_at > now {
             return None;
         }
+        if !self.base.has_current_policies() {
+            self.upkeep.cleaning.due_at = Some(now + validity::RETRY_DELAY);
+            return None;
+        }
         self.upkeep.cleaning.checked_at = Some(now);
         let is_too_large = std::mem::take(&mut self.upkeep.cleaning.has_grown) && self.exceeds_size();
         let expires = is_too_large || self.expiry_due_ms().is_some_and(|at| at <= now_ms);
@@ -304,6 +309,10 @@ impl Topic {
         if generation != cleaning.generation {
             return;
         }
+        if !self.base.has_current_policies() {
+            cleaning.is_stale = true;
+            return;
+        }
         let outcome = match found {
             Ok(found) => self.act_on(found).await,
             Err(error) => Err(error),
@@ -403,6 +412,10 @@ impl Topic {
 
     /// Hides the entries that are known to have expired or to be replaced by the compacted ledger.
     fn release(&mut self) {
+        if !self.base.has_current_policies() {
+            self.upkeep.cleaning.needs_plan = true;
+            return;
+        }
         // While a backup holds the log, the next check releases these entries.
         let (log, compacted) = if self.base.is_held_for_backup() { (None, None) } else { self.releasable() };
         let start = self.base.unread_start(&self.subscriptions);

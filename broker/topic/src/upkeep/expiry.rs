@@ -13,6 +13,7 @@ use super::age_search::AgeSearch;
 use super::{TopicParts, Upkeep};
 use crate::base::Base;
 use crate::error::TopicError;
+use crate::validity;
 
 /// Minimum interval between backlog age checks, which is the precision of expiry. Delivery is exact, because
 /// dispatch checks each entry.
@@ -124,6 +125,10 @@ impl Upkeep {
             return self.check_age_soon(parts.base);
         }
         if let Some(last) = found.expired.min(parts.base.readable_up_to()) {
+            if !parts.base.has_current_policies() {
+                self.age_check_at = Some(parts.base.now() + validity::RETRY_DELAY);
+                return;
+            }
             let exempt = parts.subscriptions.exempt(parts.base);
             let expired = parts.subscriptions.expire_up_to(last, &exempt, parts.base);
             parts.base.count_unread("ttl", expired);

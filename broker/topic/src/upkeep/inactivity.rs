@@ -11,6 +11,7 @@ use crate::base::Base;
 use crate::error::TopicError;
 use crate::policies::Keeps;
 use crate::subscription::Subscriptions;
+use crate::validity;
 
 /// Minimum interval before an inactive topic that was not deleted is checked again. The policy's inactivity
 /// duration applies if it is longer.
@@ -35,6 +36,8 @@ pub(super) struct Inactivity {
     checked_at: Option<Duration>,
     /// Earliest time of the next attempt to expire subscriptions.
     expire_not_before: Duration,
+    /// Earliest time of the next check of any kind, after one has found the policies too old.
+    postponed_until: Duration,
 }
 
 impl Inactivity {
@@ -98,7 +101,8 @@ impl Upkeep {
             let due = noted.map_or(since + rule.after, |noted| noted.min(since + rule.after));
             Some(again.unwrap_or_default().max(due))
         });
-        topic_check.into_iter().chain(self.next_expiry(now, base, subscriptions)).min()
+        let due = topic_check.into_iter().chain(self.next_expiry(now, base, subscriptions)).min()?;
+        Some(due.max(self.inactivity.postponed_until))
     }
 
     /// Tracks whether the topic is in use, expires unused subscriptions and reports an inactive topic to the
@@ -114,6 +118,10 @@ impl Upkeep {
             self.apply_grace_period(loaded_ms, parts);
         }
         if self.inactivity_deadline(now, parts.base, parts.subscriptions).is_none_or(|at| at > now) {
+            return;
+        }
+        if !parts.base.has_current_policies() {
+            self.inactivity.postponed_until = now + validity::RETRY_DELAY;
             return;
         }
         if self.next_expiry(now, parts.base, parts.subscriptions).is_some_and(|at| at <= now) {
@@ -167,6 +175,9 @@ impl Upkeep {
         let Some(since) = self.inactivity.unused_since.filter(|_| !parts.is_used()) else {
             return kept("it has producers or consumers connected");
         };
+        if !base.has_current_policies() {
+            return kept("its policies may have changed");
+        }
         if base.has_open_transactions() {
             return kept("a transaction is open in it");
         }

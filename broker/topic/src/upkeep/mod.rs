@@ -44,7 +44,7 @@ use super::subscription::Subscriptions;
 /// unavailable, is retried after this time.
 const TRIM_INTERVAL: Duration = Duration::from_secs(20);
 
-/// Delay of a trim that a backup holds up.
+/// Delay of a trim that a backup or an old view of the policies holds up.
 const HELD_TRIM_DELAY: Duration = Duration::from_secs(2);
 
 /// Minimum interval between checks of the backlog size against its quota.
@@ -137,7 +137,7 @@ pub(super) struct Upkeep {
     found: Option<LedgerId>,
     inactivity: Inactivity,
     cleaning: Cleaning,
-    /// Earliest time of the next trim, set while a backup runs or after the idempotent producers could not be saved.
+    /// Earliest time of the next trim, set while it is held up or after the idempotent producers could not be saved.
     trim_not_before: Option<Duration>,
     holes: holes::Holes,
 }
@@ -336,7 +336,7 @@ impl Upkeep {
 
     /// Saves the idempotent producers before their ledgers are trimmed. Returns whether the trim may proceed.
     async fn prepare_trim(&mut self, parts: &mut TopicParts<'_>) -> bool {
-        if self.truncate.is_none() && parts.base.is_held_for_backup() {
+        if self.truncate.is_none() && !parts.base.may_trim() {
             self.trim_not_before = Some(parts.base.now() + HELD_TRIM_DELAY);
             self.tidy_at = None;
             return false;

@@ -113,6 +113,10 @@ impl Upkeep {
 
     /// Evicts the entries up to `wanted`, except for those that consumers have had no chance to receive.
     fn evict(&mut self, wanted: Position, parts: &mut TopicParts<'_>) {
+        if !parts.base.has_current_policies() {
+            self.quota_due = true;
+            return;
+        }
         let now = parts.base.now();
         let readable = parts.base.readable_up_to();
         self.eviction_limit.take_if(|limit| limit.until <= now);

@@ -68,6 +68,12 @@ pub(super) struct RequestContext {
     known: ClusterView,
 }
 
+impl RequestContext {
+    pub(super) fn member(self) -> Member {
+        self.member
+    }
+}
+
 impl fmt::Debug for Link {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("Link").field("known", &self.history.known()).finish_non_exhaustive()

@@ -11,6 +11,7 @@ mod lease;
 mod link;
 mod login;
 mod members;
+mod progress;
 mod range;
 mod space;
 mod tls;
@@ -33,6 +34,7 @@ use etcd_client::{KvClient, ResponseHeader, TxnOpResponse, TxnResponse};
 use failure::Retry;
 use futures::future::BoxFuture;
 use link::Link;
+use progress::Watches;
 use std::time::Duration;
 use transaction::Plan;
 
@@ -45,6 +47,7 @@ pub struct EtcdStore {
     link: Link,
     reads: Combiner,
     writes: Combiner,
+    watches: Watches,
     closed: Signal,
     /// The runtime that runs the tasks of watches and leases, regardless of which runtime the caller uses.
     runtime: tokio::runtime::Handle,
@@ -72,15 +75,22 @@ impl EtcdStore {
         let runtime = tokio::runtime::Handle::current();
         let watched = link.clone();
         let end = closed.clone();
+        let watches = Watches::new(&link);
+        let checks = watches.clone().keep_checking(link.clone());
         runtime.spawn(async move {
             tokio::select! {
                 () = space::watch(watched) => {}
+                () = checks => {}
                 () = end.given() => {}
             }
         });
         let reads = Combiner::start(link.clone(), Retry::Always);
         let writes = Combiner::start(link.clone(), Retry::IfNotApplied);
-        Ok(Self { link, reads, writes, closed, runtime })
+        Ok(Self { link, reads, writes, watches, closed, runtime })
+    }
+
+    fn start_watch(&self, scope: watch::Scope) -> Watch {
+        watch::start(self.link.clone(), &self.watches, scope, self.closed.clone(), &self.runtime)
     }
 
     async fn commit(&self, ops: Vec<Op>) -> Result<Vec<Option<Version>>> {
@@ -176,17 +186,15 @@ impl MetadataStore for EtcdStore {
     }
 
     fn watch(&self, prefix: &str) -> Watch {
-        watch::start(
-            self.link.clone(),
-            watch::Scope::Prefix(prefix.into()),
-            self.closed.clone(),
-            &self.runtime,
-        )
+        self.start_watch(watch::Scope::Prefix(prefix.into()))
     }
 
     fn watch_deletions(&self, keys: std::ops::Range<&str>) -> Watch {
-        let scope = watch::Scope::Deletions(keys.start.into()..keys.end.into());
-        watch::start(self.link.clone(), scope, self.closed.clone(), &self.runtime)
+        self.start_watch(watch::Scope::Deletions(keys.start.into()..keys.end.into()))
+    }
+
+    fn sync_watches<'a>(&'a self, prefixes: &'a [&'a str]) -> BoxFuture<'a, Result<()>> {
+        Box::pin(self.watches.sync(&self.link, |prefix| prefixes.contains(&prefix)))
     }
 
     fn grant_lease(&self, ttl: Duration) -> BoxFuture<'_, Result<Lease>> {

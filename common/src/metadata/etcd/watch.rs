@@ -1,15 +1,19 @@
-//! Runs one watch as a task that reads etcd's watch stream. If the stream ends, the task resumes after the
-//! last change that it delivered.
+//! Runs one watch as a task that reads etcd's watch stream. If the stream ends or cannot prove that it is
+//! current, the task resumes after the last change that it delivered.
 
 use super::super::watch::{Watch, WatchEvent, Watcher, common_prefix};
 use super::failure::describe;
 use super::history::ClusterView;
 use super::link::{Link, RESPONSE_BYTES_MAX, RequestContext, with_timeout};
+use super::progress::{Progress, Watches};
 use super::range::key_of;
 use super::transaction::version_of;
 use crate::backoff::Backoff;
 use crate::shutdown::Signal;
-use etcd_client::{Error, EventType, WatchFilterType, WatchOptions, WatchResponse, WatchStream};
+use etcd_client::{
+    Error, EventType, ResponseHeader, WatchFilterType, WatchOptions, WatchResponse, WatchStream,
+};
+use futures::FutureExt;
 use std::ops::Range;
 use std::time::Duration;
 use tonic::Code;
@@ -18,11 +22,20 @@ use tonic::Code;
 const BACKOFF_MIN: Duration = Duration::from_millis(300);
 const BACKOFF_MAX: Duration = Duration::from_secs(4);
 
+/// Time for which a stream that is behind may send no event, before the watch moves to another member.
+const STALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Interval at which a stream that is still behind is asked for its revision again.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+/// Time for which a new stream is not asked for its revision. Before 3.4.31 and 3.5.13, etcd reports its newest revision even
+/// while it is still looking for the stream's missed changes, which it does every 100 ms.
+const REPLAY_TIME: Duration = Duration::from_millis(300);
+
 /// The state of the task that serves one watch.
 struct Task {
     link: Link,
     watcher: Watcher,
     scope: Scope,
+    progress: Progress,
     /// The first revision that has not been delivered yet.
     next: i64,
     /// The view of the cluster that `next` belongs to, used to detect a restore.
@@ -47,6 +60,8 @@ enum StreamEnd {
     /// The requested revision was compacted, so some changes are lost. `first` is the oldest revision that is
     /// still available.
     Compacted { first: i64 },
+    /// The store's requests have moved to another member.
+    Moved,
     /// The cluster was restored from a backup.
     Restored,
     /// The missed changes exceed the maximum response size.
@@ -56,14 +71,21 @@ enum StreamEnd {
 /// Starts a watch after the newest known revision, which runs until the watch is dropped or the store is
 /// closed. A response's revision is recorded before its caller gets it, so the watch sees every change made
 /// after this call.
-pub(super) fn start(link: Link, scope: Scope, closed: Signal, runtime: &tokio::runtime::Handle) -> Watch {
+pub(super) fn start(
+    link: Link,
+    watches: &Watches,
+    scope: Scope,
+    closed: Signal,
+    runtime: &tokio::runtime::Handle,
+) -> Watch {
     let (watcher, watch) = Watcher::new(match &scope {
         Scope::Prefix(prefix) => prefix,
         Scope::Deletions(keys) => common_prefix(&(&keys.start[..]..&keys.end[..])),
     });
     let known = link.history().known();
     let backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
-    let task = Task { link, watcher, scope, next: known.newest + 1, known, backoff };
+    let progress = watches.add(watcher.prefix(), known.newest);
+    let task = Task { link, watcher, scope, progress, next: known.newest + 1, known, backoff };
     runtime.spawn(task.run(closed));
     watch
 }
@@ -89,6 +111,7 @@ impl Task {
                 ended = self.watch_once() => ended,
             };
             match ended {
+                StreamEnd::Moved => {}
                 StreamEnd::Compacted { first } => self.resync(first),
                 StreamEnd::Restored | StreamEnd::ResponseTooLarge => {
                     self.known = history.known();
@@ -104,7 +127,14 @@ impl Task {
                             "an etcd watch was interrupted; retrying from the last delivered change"
                         );
                     }
-                    self.link.clock().sleep(self.backoff.after_failure()).await;
+                    let delay = self.link.clock().sleep(self.backoff.after_failure());
+                    self.link.clock().sleep(BACKOFF_MIN).await;
+                    // A new check has just read from etcd, so the outage is over.
+                    self.progress.wanted.mark_unchanged();
+                    tokio::select! {
+                        () = delay => {}
+                        Ok(()) = self.progress.wanted.changed() => {}
+                    }
                 }
             }
         }
@@ -125,6 +155,7 @@ impl Task {
     fn resync(&mut self, first: i64) {
         self.watcher.send(&WatchEvent::Resync);
         self.next = first;
+        self.progress.delivered.send_replace(first - 1);
     }
 
     async fn stream(&mut self) -> StreamEnd {
@@ -148,8 +179,33 @@ impl Task {
                 return StreamEnd::Broken("opening the watch timed out".into());
             }
         };
+        let clock = self.link.clock().clone();
+        let mut ask_at = clock.now() + REPLAY_TIME;
+        let mut stalled_at = None;
         loop {
-            let message = stream.message().await;
+            let now = clock.now();
+            stalled_at = self.progress.is_behind().then(|| stalled_at.unwrap_or(now + STALL_TIMEOUT));
+            if stalled_at.is_some_and(|at| at <= now) {
+                self.link.fail_over(context);
+                return StreamEnd::Broken("the etcd member is behind the cluster".into());
+            }
+            if stalled_at.is_some() && ask_at <= now {
+                ask_at = now + PROGRESS_INTERVAL;
+                // A closed stream reports its error below, and a full one is found to be stalled.
+                _ = stream.request_progress().now_or_never();
+            }
+            let message = tokio::select! {
+                biased;
+                message = stream.message() => message,
+                Ok(()) = self.progress.wanted.changed() => continue,
+                Ok(()) = self.progress.member.changed() => {
+                    if *self.progress.member.borrow() == context.member() {
+                        continue;
+                    }
+                    return StreamEnd::Moved;
+                }
+                () = async { clock.sleep(ask_at.saturating_sub(now)).await }, if stalled_at.is_some() => continue,
+            };
             // The backoff is reset only after the stream has lasted a while, because etcd confirms a watch
             // before it has read the missed changes.
             if self.link.clock().now() > opened + BACKOFF_MAX {
@@ -159,6 +215,13 @@ impl Task {
                 Ok(Some(response)) => {
                     if let Some(ended) = self.forward(&response) {
                         return ended;
+                    }
+                    if !response.events().is_empty() {
+                        stalled_at = None;
+                    }
+                    // The next check need not wait, if this stream has answered the last one.
+                    if !self.progress.is_behind() && !response.created() {
+                        ask_at = Duration::ZERO;
                     }
                 }
                 Ok(None) => return StreamEnd::Broken("the etcd member closed the watch stream".into()),
@@ -186,6 +249,9 @@ impl Task {
         }
         if !response.events().is_empty() {
             self.backoff.reset();
+        } else if !response.created() {
+            // `next` stays, because some versions of etcd let this response overtake events.
+            self.progress.advance(response.header().map_or(0, ResponseHeader::revision));
         }
         for event in response.events() {
             let Some(found) = event.kv() else { continue };
@@ -203,6 +269,7 @@ impl Task {
                 EventType::Delete => WatchEvent::Deleted { key },
             });
         }
+        self.progress.advance(self.next - 1);
         // Recording this revision allows detecting a restore to a state between the last response and this
         // change.
         self.link.history().raise(self.known, self.next - 1);

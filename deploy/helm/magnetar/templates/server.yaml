@@ -84,7 +84,7 @@ spec:
             {{- range $ports }}
             - {name: {{ .name }}, containerPort: {{ .port }}{{ with .protocol }}, protocol: {{ . }}{{ end }}}
             {{- end }}
-          {{- include "magnetar.probes" (concat $component (list "http" "/status.html" "/status.html")) | nindent 10 }}
+          {{- include "magnetar.probes" (concat $component (list "http" "/status.html" "/status.html?alive=true")) | nindent 10 }}
           resources: {{ toJson (get $.Values $role).resources }}
           {{- with $mounts }}
           volumeMounts:

@@ -3,7 +3,7 @@
 //!
 //! The lease only determines where clients are sent, because the broker that opens a topic fences its
 //! ledgers. Loaded topics therefore stay open while the metadata store is unreachable. If another broker has
-//! taken them over, their next write fails.
+//! taken them over, their next write fails, and [`crate::fitness`] finds that out without a write.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -26,6 +26,7 @@ use super::peers::Peers;
 use super::probe::Probe;
 use super::table::{Bundle, State, Table};
 use crate::balance::{BrokerRecord, Isolation, Placement};
+use crate::fitness::Condition;
 use crate::namespace::error::StoreError;
 use crate::namespace::registry::TopicRegistry;
 use crate::namespace::store::NamespaceStore;
@@ -73,6 +74,10 @@ pub struct Cluster {
     pub(super) pulse_ms: AtomicU64,
     /// Whether this broker was the leader at the last election check.
     pub(super) leading: AtomicBool,
+    /// This broker's fitness, which its registration announces. It is `None` if nothing monitors the broker.
+    pub(super) condition: parking_lot::Mutex<Option<Condition>>,
+    /// Whether this broker leaves its work to fitter ones.
+    pub(super) is_aside: AtomicBool,
     /// A counter of bundle ownership changes across the cluster.
     pub(super) owners: watch::Sender<u64>,
     /// The signal that this broker is draining and accepts no more bundles.
@@ -107,6 +112,8 @@ impl Cluster {
             session: watch::Sender::new(None),
             pulse_ms: AtomicU64::new(0),
             leading: AtomicBool::new(false),
+            condition: parking_lot::Mutex::default(),
+            is_aside: AtomicBool::new(false),
             owners: watch::Sender::new(0),
             draining: Signal::new(),
             stopped: Signal::new(),
@@ -150,7 +157,11 @@ impl Cluster {
 
     /// Returns this broker's latest load report, including per-bundle statistics.
     pub fn report(&self) -> BrokerRecord {
-        self.reported.lock().clone()
+        let mut report = self.reported.lock().clone();
+        if let Some(condition) = &*self.condition.lock() {
+            report.protocols.insert(Condition::ANNOUNCEMENT.into(), serde_json::json!(condition).to_string());
+        }
+        report
     }
 
     /// Returns the bundle boundaries of the namespaces.

@@ -1,6 +1,6 @@
 //! Tracks the registered brokers and their latest load.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,12 +8,15 @@ use futures::future::try_join_all;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::layout;
 use magnetar_common::metadata::{MetadataError, SharedMetadata, Value, Watch, WatchEvent};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::balance::BrokerRecord;
 
 /// Maximum number of brokers that are listed. A real cluster has a few hundred at most.
 const BROKERS_MAX: usize = 10_000;
+/// Maximum number of brokers that are remembered after they have left.
+const DEPARTURES_MAX: usize = 256;
 /// Delay before a failed listing is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -23,11 +26,15 @@ pub type Brokers = BTreeMap<String, BrokerRecord>;
 /// The ids of brokers with their new registrations, or with `None` if they have left.
 type Changes = Vec<(String, Option<BrokerRecord>)>;
 
+/// The brokers that have left most recently, each with the time at which that was noticed, oldest first.
+type Departures = Arc<Mutex<VecDeque<(Duration, BrokerRecord)>>>;
+
 /// A live view of the registered brokers. Clones share one background task, which ends with the last clone.
 #[derive(Clone)]
 pub struct Directory {
     brokers: watch::Receiver<Arc<Brokers>>,
     loads: watch::Sender<Brokers>,
+    departures: Departures,
 }
 
 impl Directory {
@@ -36,8 +43,9 @@ impl Directory {
         let watch = metadata.watch(layout::BROKERS);
         let (sender, brokers) = watch::channel(Arc::new(list(&metadata).await?));
         let (loads, reported) = watch::channel(Brokers::new());
-        tokio::spawn(keep_following(metadata, clock, watch, reported, sender));
-        Ok(Self { brokers, loads })
+        let departures = Departures::default();
+        tokio::spawn(keep_following(metadata, clock, watch, reported, sender, Arc::clone(&departures)));
+        Ok(Self { brokers, loads, departures })
     }
 
     /// Reads the registered brokers from the metadata store, for a decision that a lagging watch must not mislead.
@@ -58,6 +66,19 @@ impl Directory {
     pub fn now(&self) -> Arc<Brokers> {
         self.brokers.borrow().clone()
     }
+
+    /// Returns a receiver that is notified of every change to the list.
+    pub(crate) fn changes(&self) -> watch::Receiver<Arc<Brokers>> {
+        self.brokers.clone()
+    }
+
+    /// Returns the brokers that have left at or after this time, and have not come back.
+    pub(crate) fn departed_since(&self, time: Duration) -> Vec<BrokerRecord> {
+        let registered = self.now();
+        let departures = self.departures.lock();
+        let recent = departures.iter().rev().take_while(|(at, _)| *at >= time).map(|(_, record)| record);
+        recent.filter(|record| !registered.contains_key(&record.broker_id)).cloned().collect()
+    }
 }
 
 async fn keep_following(
@@ -66,7 +87,15 @@ async fn keep_following(
     mut watch: Watch,
     mut loads: watch::Receiver<Brokers>,
     sender: watch::Sender<Arc<Brokers>>,
+    departures: Departures,
 ) {
+    let note_departure = |record: &BrokerRecord| {
+        let mut departures = departures.lock();
+        if departures.len() == DEPARTURES_MAX {
+            departures.pop_front();
+        }
+        departures.push_back((clock.now(), record.clone()));
+    };
     let mut stale = false;
     let mut registered = Brokers::clone(&sender.borrow());
     loop {
@@ -86,11 +115,18 @@ async fn keep_following(
         };
         let updated = match watch.changed_keys(event, registered.len()).filter(|_| !stale) {
             Some(keys) => read(&metadata, &keys).await.map(|changes| {
+                let left = changes.iter().filter(|(_, record)| record.is_none());
+                for record in left.filter_map(|(id, _)| registered.get(id)) {
+                    note_departure(record);
+                }
                 // The published list is copied only if somebody holds it, so a change costs little in a large cluster.
                 let loads = loads.borrow();
                 sender.send_modify(|brokers| apply(changes, &loads, &mut registered, Arc::make_mut(brokers)));
             }),
             None => list(&metadata).await.map(|brokers| {
+                for record in registered.values().filter(|record| !brokers.contains_key(&record.broker_id)) {
+                    note_departure(record);
+                }
                 registered = brokers;
                 sender.send_replace(with_loads(&registered, &loads.borrow()));
             }),

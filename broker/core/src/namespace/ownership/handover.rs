@@ -16,6 +16,7 @@ use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::{Deserialize, Serialize};
 
 use super::cluster::Cluster;
+use super::probe::Response;
 use super::record::BundleOwner;
 use super::release::BundleError;
 use super::table::{Bundle, State};
@@ -99,7 +100,7 @@ impl Cluster {
             if self.table.state(bundle) == Some(State::Serving) {
                 return Ok(());
             }
-            if self.draining.is_given() {
+            if self.draining.is_given() || self.is_aside() {
                 return Err(BundleError::NotHere(name()));
             }
             let lease = self.lease()?;
@@ -185,7 +186,7 @@ impl Cluster {
         while !candidates.is_empty() {
             let picked = self.pick(bundle, load, rule.as_mut(), &candidates)?;
             if let Some(record) = brokers.get(&picked)
-                && self.probe.is_listening(&record.pulsar_service_url).await
+                && self.probe.response_of(&record.pulsar_service_url).await == Response::Accepted
             {
                 return Some(record.clone());
             }

@@ -31,7 +31,7 @@ impl Cluster {
         self.leading.load(Ordering::Acquire)
     }
 
-    /// Tries to become the leader whenever there is none, until the broker stops.
+    /// Tries to become the leader whenever there is none and this broker does not stand aside, until the broker stops.
     pub(super) async fn run_elections(self: Arc<Self>) {
         let mut changes = self.metadata.watch(layout::LEADER_BROKER);
         let mut session = self.session.subscribe();
@@ -63,7 +63,14 @@ impl Cluster {
             service_url: self.record.web_service_url.clone(),
         };
         let json = serde_json::to_vec(&record).map_err(|error| StoreError::Invalid(error.to_string()))?;
-        let expect = match self.metadata.get(key).await? {
+        let found = self.metadata.get(key).await?;
+        if self.is_aside() {
+            if let Some(found) = found.filter(|found| found.bytes == json) {
+                self.metadata.delete(key, Expect::Version(found.version)).await?;
+            }
+            return Ok(false);
+        }
+        let expect = match found {
             Some(found) if found.lease == Some(lease) => return Ok(true),
             // The key was written under this broker's previous lease.
             Some(found) if found.bytes == json => Expect::Version(found.version),

@@ -12,6 +12,7 @@ use magnetar_common::topic_name::{NamespaceName, TopicName};
 
 use super::boundaries::VersionedBundles;
 use super::cluster::Cluster;
+use super::probe::Response;
 use super::record::BundleOwner;
 use super::table::{Bundle, State};
 use super::{Located, LookupOptions, Owner, Ownership};
@@ -188,7 +189,7 @@ impl Cluster {
             self.adopt(&bundle).await?;
             return Ok(LookupStep::Retry);
         }
-        if !self.probe.is_listening(&record.native_url).await {
+        if self.probe.response_of(&record.native_url).await == Response::Refused {
             return Ok(LookupStep::Wait("its owner is down, and the owner's lease has not expired yet"));
         }
         Ok(LookupStep::Found(Located::Serves(record.owner(options.listener)?)))
@@ -229,7 +230,7 @@ impl Cluster {
     }
 
     /// Handles a lookup for a bundle without an owner. The leader chooses a broker, and that broker claims
-    /// the bundle.
+    /// the bundle. A broker that does not reach the leader chooses by itself.
     async fn place(
         &self,
         bundle: Bundle,
@@ -239,7 +240,7 @@ impl Cluster {
         if !self.draining.is_given() && !self.is_in_session() {
             return Ok(LookupStep::Wait("this broker is acquiring a new lease"));
         }
-        if options.authoritative && !self.draining.is_given() {
+        if options.authoritative && !self.draining.is_given() && !self.is_aside() {
             self.claim(&bundle, cut).await?;
             return Ok(LookupStep::Retry);
         }
@@ -247,7 +248,7 @@ impl Cluster {
         let brokers = self.directory.now();
         let other = leader.filter(|leader| leader != self.id());
         if let Some(record) = other.and_then(|leader| brokers.get(&leader))
-            && self.probe.is_listening(&record.pulsar_service_url).await
+            && self.probe.response_of(&record.pulsar_service_url).await == Response::Accepted
         {
             let broker = record.redirect_addresses(options.listener)?;
             return Ok(LookupStep::Found(Located::Ask { broker, authoritative: false }));
@@ -266,6 +267,11 @@ impl Cluster {
         let load = self.expected_load(&bundle).await?;
         let mut rule = self.anti_affinity(&bundle.0).await?;
         let name = format!("{}/{}", bundle.0, bundle.1);
+        let send_to = |record: &BrokerRecord| {
+            let broker = record.redirect_addresses(options.listener)?;
+            Ok(LookupStep::Found(Located::Ask { broker, authoritative: true }))
+        };
+        let mut unreachable = None;
         while !candidates.is_empty() {
             let picked = self.pick(&bundle, load, rule.as_mut(), &candidates);
             let Some(picked) = picked else { break };
@@ -273,33 +279,29 @@ impl Cluster {
                 self.claim(&bundle, cut).await?;
                 return Ok(LookupStep::Retry);
             }
-            let record: Option<&BrokerRecord> = brokers.get(&picked);
-            if let Some(record) = record
-                && self.probe.is_listening(&record.pulsar_service_url).await
-            {
-                let broker = record.redirect_addresses(options.listener)?;
-                return Ok(LookupStep::Found(Located::Ask { broker, authoritative: true }));
+            if let Some(record) = brokers.get(&picked) {
+                match self.probe.response_of(&record.pulsar_service_url).await {
+                    Response::Accepted => return send_to(record),
+                    Response::None => _ = unreachable.get_or_insert(record),
+                    Response::Refused => {}
+                }
             }
             self.placement().forget(&name);
             candidates.retain(|candidate| candidate.id != picked);
         }
-        Ok(LookupStep::Wait("no eligible broker is available"))
+        // The client may reach a broker that this one does not.
+        unreachable.map_or(Ok(LookupStep::Wait("no eligible broker is available")), send_to)
     }
 
-    /// Returns the brokers that the isolation policies allow to own the bundle.
+    /// Returns the fittest brokers that the isolation policies allow to own the bundle.
     pub(super) async fn candidates(&self, bundle: &Bundle) -> Result<Vec<Candidate>, StoreError> {
-        let brokers = self.directory.now();
-        let mut candidates: Vec<Candidate> = brokers.values().map(Candidate::from).collect();
-        if self.draining.is_given() {
-            candidates.retain(|candidate| candidate.id != self.id());
-        } else if !brokers.contains_key(self.id()) {
-            candidates.push(Candidate::from(&self.record));
-        }
         let isolation = self.isolation().await?;
-        let there: Vec<String> = candidates.iter().map(|candidate| candidate.id.clone()).collect();
-        let there = there.iter().map(String::as_str);
-        candidates.retain(|candidate| isolation.may(bundle.0.as_str(), &candidate.id, there.clone()));
-        Ok(candidates)
+        let brokers = self.directory.now();
+        let ranking = self.ranking();
+        let available = ranking.brokers().filter(|id| *id != self.id() || !self.draining.is_given());
+        let eligible = Self::eligible(&ranking, &isolation, &bundle.0, available);
+        let record = |id: &str| brokers.get(id).or((id == self.id()).then_some(&self.record));
+        Ok(eligible.into_iter().filter_map(record).map(Candidate::from).collect())
     }
 
     pub(super) fn placement(&self) -> parking_lot::MutexGuard<'_, Placement> {

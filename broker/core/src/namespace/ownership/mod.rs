@@ -22,6 +22,7 @@ mod session;
 #[cfg(test)]
 mod slow_store;
 mod split;
+mod stepping_aside;
 mod table;
 #[cfg(test)]
 mod tests;

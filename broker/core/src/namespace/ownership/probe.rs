@@ -10,19 +10,30 @@ use magnetar_common::clock::SharedClock;
 use magnetar_common::net::Network;
 use parking_lot::Mutex;
 
+use crate::jobs::within;
+
 /// How long a probe's result is cached.
 const RESULT_TTL: Duration = Duration::from_millis(500);
-/// Timeout for a probe. A broker that does not respond in time counts as alive, because clients may reach it
-/// over another network path.
+/// Timeout for a probe during a lookup.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Maximum number of cached probe results.
 const CACHED_MAX: usize = 1024;
+
+/// The response of a broker's machine to a connection attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Response {
+    Accepted,
+    /// No process listens at the address.
+    Refused,
+    /// This does not prove that the broker is down, because clients may reach it over another network path.
+    None,
+}
 
 /// A liveness check that connects to brokers' ports and caches the results.
 pub(super) struct Probe {
     network: Arc<dyn Network>,
     clock: SharedClock,
-    known: Mutex<HashMap<String, (Duration, bool)>>,
+    known: Mutex<HashMap<String, (Duration, Response)>>,
 }
 
 impl Probe {
@@ -30,31 +41,28 @@ impl Probe {
         Self { network, clock, known: Mutex::default() }
     }
 
-    /// Returns false only if the broker's host refuses the connection. A timeout does not prove that the
-    /// broker is down.
-    pub(super) async fn is_listening(&self, broker_url: &str) -> bool {
-        let Some((_, address)) = broker_url.split_once("://") else { return true };
-        let now = self.clock.now();
-        if let Some((at, listening)) = self.known().get(address)
-            && now.saturating_sub(*at) < RESULT_TTL
+    /// Returns the response to a recent or a new attempt.
+    pub(super) async fn response_of(&self, broker_url: &str) -> Response {
+        if let Some((at, response)) = self.known.lock().get(broker_url)
+            && self.clock.now().saturating_sub(*at) < RESULT_TTL
         {
-            return *listening;
+            return *response;
         }
-        let listening = tokio::select! {
-            connected = self.network.connect(address) => {
-                !matches!(connected, Err(error) if error.kind() == io::ErrorKind::ConnectionRefused)
-            }
-            () = self.clock.sleep(PROBE_TIMEOUT) => true,
-        };
-        let mut known = self.known();
+        let response = self.connect(broker_url, PROBE_TIMEOUT).await;
+        let mut known = self.known.lock();
         if known.len() >= CACHED_MAX {
             known.clear();
         }
-        known.insert(address.to_owned(), (self.clock.now(), listening));
-        listening
+        known.insert(broker_url.to_owned(), (self.clock.now(), response));
+        response
     }
 
-    fn known(&self) -> parking_lot::MutexGuard<'_, HashMap<String, (Duration, bool)>> {
-        self.known.lock()
+    pub(super) async fn connect(&self, broker_url: &str, timeout: Duration) -> Response {
+        let Some((_, address)) = broker_url.split_once("://") else { return Response::Accepted };
+        match within(&self.clock, timeout, self.network.connect(address)).await {
+            Some(Ok(_)) => Response::Accepted,
+            Some(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Response::Refused,
+            Some(Err(_)) | None => Response::None,
+        }
     }
 }

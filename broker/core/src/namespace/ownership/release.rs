@@ -15,7 +15,7 @@ use crate::balance::BrokerRecord;
 use crate::namespace::error::StoreError;
 
 /// Maximum number of bundles that are handed over concurrently during a drain.
-const DRAIN_CONCURRENCY: usize = 32;
+pub(super) const DRAIN_CONCURRENCY: usize = 32;
 
 /// Delay between attempts to release a bundle while the metadata store is unreachable.
 const RETRY_DELAY: Duration = Duration::from_millis(300);
@@ -65,7 +65,9 @@ impl Cluster {
         let destination = match destination {
             Some(id) => {
                 let known = self.directory.now().get(id).cloned();
-                Some(known.ok_or_else(|| BundleError::NoSuchBroker(id.to_owned()))?)
+                let known = known.ok_or_else(|| BundleError::NoSuchBroker(id.to_owned()))?;
+                self.check_destination(id)?;
+                Some(known)
             }
             None => None,
         };
@@ -76,6 +78,16 @@ impl Cluster {
                 None => Ok(()),
             },
             ReleaseOutcome::HandedOver => Ok(()),
+        }
+    }
+
+    fn check_destination(&self, broker: &str) -> Result<(), StoreError> {
+        let ranking = self.ranking();
+        match ranking.lacks(broker).first() {
+            Some(lack) if ranking.best().can_do_more_than(ranking.rank(broker)) => {
+                Err(StoreError::Invalid(format!("broker {broker} {lack}; choose another destination")))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -108,12 +120,14 @@ impl Cluster {
                 tracing::debug!(key, %error, "could not delete this broker's key while draining; it is deleted when the lease ends");
             }
         }
-        let release = |bundle: Bundle| async move {
-            if let Err(error) = self.release(&bundle, None).await {
-                tracing::warn!(namespace = %bundle.0, range = %bundle.1, %error, "could not release the bundle; it is released when the lease expires");
-            }
-        };
+        let release = |bundle| self.release_or_log(bundle);
         stream::iter(self.table.all()).for_each_concurrent(DRAIN_CONCURRENCY, release).await;
+    }
+
+    pub(super) async fn release_or_log(&self, bundle: Bundle) {
+        if let Err(error) = self.release(&bundle, None).await {
+            tracing::warn!(namespace = %bundle.0, range = %bundle.1, %error, "could not release the bundle; it is released when the lease expires");
+        }
     }
 
     /// Stops the background tasks and revokes the lease. Resolves when the lease is revoked or the attempt
@@ -207,7 +221,7 @@ impl Cluster {
         }
     }
 
-    async fn try_to_free(&self, bundle: &Bundle) -> Result<(), MetadataError> {
+    pub(super) async fn try_to_free(&self, bundle: &Bundle) -> Result<(), MetadataError> {
         let key = layout::bundle_owner(&bundle.0, bundle.1);
         let lease = *self.session.borrow();
         let Some(found) = self.metadata.get(&key).await? else { return Ok(()) };

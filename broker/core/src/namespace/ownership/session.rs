@@ -33,6 +33,19 @@ impl Cluster {
         self.session.borrow().is_some() && silent < millis(self.lease / 2)
     }
 
+    /// Returns whether this broker has a lease that it does not know to have ended.
+    pub(crate) fn has_lease(&self) -> bool {
+        self.session.borrow().is_some()
+    }
+
+    pub(crate) async fn wait_for_lease(&self) {
+        _ = self.session.subscribe().wait_for(Option::is_some).await;
+    }
+
+    pub(crate) fn lease_ttl(&self) -> Duration {
+        self.lease
+    }
+
     /// Returns the lease under which bundles are claimed. Fails with a retriable error while the broker has
     /// no valid lease.
     pub(super) fn lease(&self) -> Result<LeaseId, StoreError> {

@@ -242,13 +242,20 @@ impl Subscription {
         if !is_served && cx.now_ms >= self.queue().consumers_expected_until_ms {
             self.queue_mut().unserved_ms = cx.now_ms;
         }
+        // A policy may have set the queue's TTL and its length, so they remove nothing while it may have changed.
+        let has_limits = cx.topic.env.policies_validity.holds_at(cx.now);
+        if !has_limits {
+            self.queue_mut().wake_by(cx.now + crate::validity::RETRY_DELAY);
+        }
         let queue = self.queue();
         let due_ms = entry.time_ms().max(entry.summary.deliver_at_time.unwrap_or(0).max(0).unsigned_abs());
-        let ttl_ms = traits.ttl_ms.into_iter().chain(queue.options.message_ttl_ms).min();
+        let ttl_ms =
+            traits.ttl_ms.into_iter().chain(queue.options.message_ttl_ms.filter(|_| has_limits)).min();
         let is_new = self.dispatcher.attempts().of(message) == 0;
         let reservation = queue.reservation.filter(|_| is_new);
         let mut overflows = false;
         if queue.options.drops_head
+            && has_limits
             && !has_consumer
             && let Some(ranking) = &queue.ranking
         {

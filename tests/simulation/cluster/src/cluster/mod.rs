@@ -10,6 +10,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use magnetar_broker_core::fitness::Stance;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_log::offload::MemoryObjects;
 use magnetar_common::local_damage::LocalDamage;
@@ -135,6 +136,19 @@ impl Cluster {
             topics.map(|topic| topic.name().to_string()).collect()
         };
         self.brokers.iter().map(names).collect()
+    }
+
+    /// Returns the names of the brokers that have stepped aside.
+    pub(crate) fn brokers_aside(&self) -> Vec<&str> {
+        let is_aside = |broker: &&Arc<Server>| {
+            broker
+                .state
+                .lock()
+                .service
+                .upgrade()
+                .is_some_and(|service| service.fitness.stance() != Stance::Serving)
+        };
+        self.brokers.iter().filter(is_aside).map(|broker| broker.host.name.as_str()).collect()
     }
 
     /// Returns the names of the objects that belong to no backup.

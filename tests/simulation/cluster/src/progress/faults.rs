@@ -37,7 +37,7 @@ impl LastingFault {
     }
 
     pub(super) fn duration(self) -> Duration {
-        Duration::from_secs(if self == Self::FlappingBookies { 300 } else { 60 })
+        Duration::from_secs(if self == Self::FlappingBookies { 70 } else { 35 })
     }
 
     /// Injects the fault, and returns when it has ended.

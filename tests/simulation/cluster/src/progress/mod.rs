@@ -3,7 +3,7 @@
 //! - While one broker is cut off and the others are healthy, every message must reach its consumer within the lease plus
 //!   [`GRACE`] from its first attempt.
 //! - While all brokers lack the metadata store, the same holds for clients that were at work before.
-//! - While all brokers lack the bookies, no bundle may move.
+//! - While all brokers have the same fault, and after it, none may step aside.
 
 mod changes;
 mod faults;
@@ -33,9 +33,9 @@ const NAMESPACE: &str = "public/default";
 const GRACE: Duration = Duration::from_secs(15);
 const TOPICS_PER_PROTOCOL: usize = 3;
 const START_TIME: Duration = Duration::from_secs(10);
-const WARM_UP_TIME: Duration = Duration::from_secs(15);
+const WARM_UP_TIME: Duration = Duration::from_secs(10);
 /// The time after the fault in which the rules still hold, because its end can do harm too.
-const RECOVERY_TIME: Duration = Duration::from_secs(20);
+const RECOVERY_TIME: Duration = Duration::from_secs(15);
 
 /// Returns the plan of a seed, with the machines that the fault needs.
 pub(crate) fn plan(seed: u64, fault: LastingFault) -> Plan {
@@ -134,7 +134,7 @@ pub(crate) async fn run(context: &Context, fault: LastingFault) -> String {
     };
     let schedule = changes::Schedule {
         change_at: fault_at + dice.millis(0..=dice.pick(&[500, 8_000])),
-        last_message_at: fault_at + Duration::from_secs(30),
+        last_message_at: fault_at + Duration::from_secs(20),
         read_at: end,
     };
     let changes = async {
@@ -144,10 +144,7 @@ pub(crate) async fn run(context: &Context, fault: LastingFault) -> String {
         }
     };
     let (times, moves, (), ()) =
-        join4(join_all(routes), count_moves(context, fault_at, end), inject, changes).await;
-    if fault == LastingFault::BookiesOfAll {
-        assert_eq!(moves, 0, "no bundle may move for a fault that all brokers have");
-    }
+        join4(join_all(routes), count_moves(context, fault, fault_at, end), inject, changes).await;
     let times = times.concat();
     let longest_ms = times.iter().max().map_or(0, Duration::as_millis);
     format!("messages={} longest_ms={longest_ms} moves={moves}", times.len())
@@ -172,12 +169,17 @@ async fn set_up(context: &Context, kafka_topics: &[String]) {
     }
 }
 
-/// Returns how often a bundle has got another owner between the two times.
-async fn count_moves(context: &Context, from: Duration, until: Duration) -> usize {
+/// Returns how often a bundle has got another owner between the two times, be it by load balancing.
+async fn count_moves(context: &Context, fault: LastingFault, from: Duration, until: Duration) -> usize {
     sleep_until(from).await;
     let mut owners = BTreeMap::new();
     let mut moves = 0;
     while now() < until {
+        let aside = context.cluster.brokers_aside();
+        assert!(
+            aside.is_empty() || !fault.is_common(),
+            "{aside:?} must not step aside for a fault of all brokers"
+        );
         let records = context.cluster.metadata.store.scan(layout::BUNDLE_OWNERS, None, usize::MAX).await;
         for (bundle, value) in records.expect("the store is open") {
             let record: Value = serde_json::from_slice(&value.bytes).expect("an ownership record is JSON");

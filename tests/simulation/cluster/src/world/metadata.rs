@@ -19,6 +19,7 @@ use magnetar_common::metadata::{
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
+use tokio::task::unconstrained;
 
 use super::traffic::{Traffic, record_bytes};
 use super::{Host, World, extend, now, sleep, sleep_until, within};
@@ -59,7 +60,7 @@ impl MetadataServer {
     }
 
     pub(super) fn client(self: &Arc<Self>, host: &Arc<Host>) -> SharedMetadata {
-        Arc::new(Client { server: Arc::clone(self), host: Arc::clone(host) })
+        Arc::new(Client { server: Arc::clone(self), host: Arc::clone(host), relays: Arc::default() })
     }
 
     /// Makes some requests fail after they have taken effect.
@@ -72,10 +73,8 @@ impl MetadataServer {
         extend(self.silent_until.lock().entry(host.address).or_default(), duration);
     }
 
-    /// Returns the time at which a watch event arrives at a host if it is sent now.
-    fn arrival_of_event(&self, host: &Host) -> Duration {
-        let silent_until = self.silent_until.lock().get(&host.address).copied().unwrap_or_default();
-        self.world.arrival(self.host.address, host.address).max(silent_until)
+    fn silent_until(&self, host: &Host) -> Duration {
+        self.silent_until.lock().get(&host.address).copied().unwrap_or_default()
     }
 }
 
@@ -83,7 +82,12 @@ impl MetadataServer {
 struct Client {
     server: Arc<MetadataServer>,
     host: Arc<Host>,
+    relays: Arc<Mutex<Vec<Relay>>>,
 }
+
+/// The prefix of a watch, with the channel on which its relay is asked to report when it has no more events.
+type Relay = (String, mpsc::UnboundedSender<Flushed>);
+type Flushed = oneshot::Sender<()>;
 
 impl Client {
     /// Runs `operation` on the server, and returns its result or a timeout.
@@ -91,7 +95,7 @@ impl Client {
         &self,
         operation: impl FnOnce(MemoryStore) -> F + Send + 'static,
     ) -> BoxFuture<'static, Result<T>> {
-        let Self { server, host } = self.clone();
+        let Self { server, host, .. } = self.clone();
         let (reply, response) = oneshot::channel();
         let runtime = server.runtime.clone();
         let exchange = async move {
@@ -129,23 +133,40 @@ impl Client {
     }
 
     /// Passes the wanted events of `source` over the network.
-    fn relay(&self, mut source: Watch, is_wanted: impl Fn(&WatchEvent) -> bool + Send + 'static) -> Watch {
-        let Self { server, host } = self.clone();
+    fn relay(
+        &self,
+        prefix: &str,
+        mut source: Watch,
+        is_wanted: impl Fn(&WatchEvent) -> bool + Send + 'static,
+    ) -> Watch {
+        let Self { server, host, .. } = self.clone();
         let (sender, events) = mpsc::channel(EVENTS_MAX);
+        let (flush, mut flushes) = mpsc::unbounded_channel::<Flushed>();
+        self.relays.lock().push((prefix.to_owned(), flush));
         self.server.runtime.spawn(async move {
             let mut has_waited = true;
             loop {
                 let queued = source.next().now_or_never().flatten();
                 has_waited |= queued.is_none();
-                let Some(event) = (if queued.is_some() { queued } else { source.next().await }) else {
-                    return;
+                let next =
+                    async { if queued.is_some() { queued } else { unconstrained(source.next()).await } };
+                let event = tokio::select! {
+                    biased;
+                    event = next => event,
+                    Some(flushed) = flushes.recv() => {
+                        sleep_until(server.silent_until(&host)).await;
+                        _ = flushed.send(());
+                        continue;
+                    }
                 };
+                let Some(event) = event else { return };
                 if !is_wanted(&event) {
                     continue;
                 }
                 // Where time moves in steps, a delay for each event would limit a watch to one event in each step.
                 if std::mem::take(&mut has_waited) || server.world.step_min.is_zero() {
-                    sleep_until(server.arrival_of_event(&host)).await;
+                    sleep_until(server.world.arrival(server.host.address, host.address)).await;
+                    sleep_until(server.silent_until(&host)).await;
                 }
                 let bytes = match &event {
                     WatchEvent::Changed { key, .. } | WatchEvent::Deleted { key } => {
@@ -270,16 +291,32 @@ impl MetadataStore for Client {
     }
 
     fn watch(&self, prefix: &str) -> Watch {
-        self.relay(self.server.store.watch(prefix), |_| true)
+        self.relay(prefix, self.server.store.watch(prefix), |_| true)
     }
 
     fn watch_deletions(&self, keys: Range<&str>) -> Watch {
         let range = keys.start.to_owned()..keys.end.to_owned();
-        self.relay(self.server.store.watch_deletions(keys), move |event| match event {
+        self.relay(keys.start, self.server.store.watch_deletions(keys), move |event| match event {
             WatchEvent::Changed { .. } => false,
             WatchEvent::Deleted { key } => range.contains(key),
             WatchEvent::Resync => true,
         })
+    }
+
+    fn sync_watches<'a>(&'a self, prefixes: &'a [&'a str]) -> BoxFuture<'a, Result<()>> {
+        let mut relays = self.relays.lock();
+        relays.retain(|(_, relay)| !relay.is_closed());
+        let selected = relays.iter().filter(|(prefix, _)| prefixes.contains(&prefix.as_str()));
+        let selected = Vec::from_iter(selected.map(|(_, relay)| relay.clone()));
+        let flush = async move |_| {
+            for relay in selected {
+                let (flushed, done) = oneshot::channel();
+                _ = relay.send(flushed);
+                _ = done.await;
+            }
+            Ok(())
+        };
+        self.read(flush, |()| 0)
     }
 
     fn grant_lease(&self, ttl: Duration) -> BoxFuture<'_, Result<Lease>> {

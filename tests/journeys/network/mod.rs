@@ -1,0 +1,25 @@
+//! Tests brokers that are alive but cut off from something. Each server has its own network namespace.
+
+use anyhow::Result;
+use magnetar_tests::etcd;
+use magnetar_tests::network::{self, NamespaceStatus};
+
+use super::run;
+
+fn run_in_own_network(suite: &str) -> Result<()> {
+    match network::enter()? {
+        NamespaceStatus::Done => Ok(()),
+        NamespaceStatus::None(reason) => run(suite, Err(reason)),
+        NamespaceStatus::Inside => run(suite, etcd::program().map(drop)),
+    }
+}
+
+#[test]
+fn a_broker_that_is_cut_off_steps_aside_and_is_named() -> Result<()> {
+    run_in_own_network("network/stepping_aside")
+}
+
+#[test]
+fn brokers_outlast_a_stalled_member_of_etcd_and_an_outage_of_all() -> Result<()> {
+    run_in_own_network("network/etcd")
+}
