@@ -28,6 +28,8 @@ pub mod identity;
 mod key_files;
 pub mod layout;
 #[doc(hidden)]
+pub mod ledger_id_ranges;
+#[doc(hidden)]
 pub mod ledger_scan;
 #[doc(hidden)]
 pub mod local_damage;

@@ -10,17 +10,11 @@
 
 use magnetar_common::clock::SharedClock;
 use magnetar_common::layout;
-use magnetar_common::metadata::{Expect, MetadataError, SharedMetadata};
+use magnetar_common::ledger_id_ranges::{self, HALF_MAX};
+use magnetar_common::metadata::{MetadataError, SharedMetadata};
 use magnetar_proto_base::ids::LedgerId;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-
-/// Maximum value of each 32-bit half of a ledger id. Apache BookKeeper reads both halves as signed integers.
-const HALF_MAX: u64 = i32::MAX as u64;
-/// One hour in milliseconds. The upper half of a new id range is at least the number of hours since 1970. The
-/// range is therefore unused even after another restore, and ids stay below 2^53, which every JSON parser
-/// represents exactly.
-const HOUR_MS: u64 = 3_600_000;
 
 /// One process's allocator of cluster-wide ledger ids.
 pub(crate) struct LedgerIdAllocator {
@@ -50,8 +44,10 @@ impl LedgerIdAllocator {
             let high = self.high.load(Ordering::SeqCst);
             let counter =
                 if high == 0 { layout::LEDGER_IDS.to_owned() } else { layout::long_ledger_ids(high) };
-            let (registered_range, count) =
-                tokio::join!(self.registered_range(), self.metadata.next_sequence(&counter));
+            let (registered_range, count) = tokio::join!(
+                ledger_id_ranges::registered(&self.metadata),
+                self.metadata.next_sequence(&counter)
+            );
             let registered_range = registered_range?;
             let count = count?;
             self.first.get_or_init(|| registered_range);
@@ -71,22 +67,16 @@ impl LedgerIdAllocator {
     /// Starts a new id range above `id`, unless another client has already done so.
     pub(crate) async fn start_new_range(&self, id: LedgerId) -> Result<(), MetadataError> {
         let from = id.0 >> 32;
-        if self.registered_range().await? > from {
+        if ledger_id_ranges::registered(&self.metadata).await? > from {
             return Ok(());
         }
-        let high = (from + 1).max(self.clock.unix_ms() / HOUR_MS);
-        if high > HALF_MAX {
-            return Err(MetadataError::Refused("all ledger ids are exhausted".into()));
-        }
+        let high = ledger_id_ranges::start_above(&self.metadata, &self.clock, from).await?;
         let first = LedgerId(high << 32);
         tracing::warn!(
             %id, %first,
             "ledger ids may have been used before, for example because topics or the metadata store were \
              restored from a backup; skipping to a new id range"
         );
-        // Pulsar's clients check only this key to decide whether ranges above 0 exist.
-        self.metadata.put(layout::LEDGER_IDS_LONG, bytes::Bytes::new(), Expect::Any).await?;
-        self.metadata.next_sequence(&layout::long_ledger_ids(high)).await?;
         self.high.fetch_max(high, Ordering::SeqCst);
         Ok(())
     }
@@ -95,14 +85,6 @@ impl LedgerIdAllocator {
     /// ledger can have had such an id.
     pub(crate) fn is_in_new_range(&self, id: LedgerId) -> bool {
         self.first.get().is_some_and(|first| id.0 >> 32 > *first)
-    }
-
-    /// Returns the upper 32 bits of the highest id range that is registered in the metadata store, or 0 if
-    /// there is none.
-    async fn registered_range(&self) -> Result<u64, MetadataError> {
-        let registered_range = self.metadata.children(layout::LEDGER_IDS_LONG).await?;
-        let highs = registered_range.iter().filter_map(|name| name.strip_prefix("HOB-")?.parse().ok());
-        Ok(highs.max().unwrap_or(0))
     }
 }
 
