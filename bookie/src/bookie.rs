@@ -16,6 +16,7 @@ use magnetar_common::metadata::{MetadataError, SharedMetadata};
 use magnetar_common::net::tls::{TlsError, TlsServer};
 use magnetar_common::net::{BindError, Listener};
 use magnetar_common::open_files::Peers;
+use magnetar_common::restore_mode::ListLedgers;
 use magnetar_common::runtime::spawn_blocking;
 use magnetar_common::storage::{SparingStorage, Storage};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
@@ -36,6 +37,7 @@ use crate::identity::{Identity, IdentityError, Locks};
 use crate::journal::{Complete, DeviceOptions};
 use crate::metrics::Metrics;
 use crate::registration::{self, Announcement, Registration, RegistrationError};
+use crate::restore_check::{Raise, RestoreCheck};
 use crate::server::{self, Durable, Server, complete};
 use crate::shards::layout::{self, SHARDS_MAX};
 use crate::shards::{Shard, ShardDamage, Shards};
@@ -110,7 +112,7 @@ pub struct Bookie {
     grpc_addr: Option<SocketAddr>,
     pub(crate) shards: Shards,
     control: Arc<Control>,
-    surplus_check: gc::SurplusCheck,
+    checks: gc::Checks,
     components: Option<Components>,
 }
 
@@ -221,10 +223,22 @@ impl Bookie {
         };
         let is_repairable = matches!(policy, LossPolicy::Repair);
         let address = format!("{host}:{port}");
-        let (identity, locks) = claim.establish(config.bookie_id.clone(), &address, policy).await?;
+        let cookie::Established { identity, locks, last_seen } =
+            claim.establish(config.bookie_id.clone(), &address, policy).await?;
 
         // The registration checks this again. A copy must not get as far as to report its missing entries.
         registration::check_has_no_twin(&metadata, &env, &identity.bookie, &address).await?;
+
+        // A restore must be on record before this bookie tells a recovery that it has no entries of a ledger.
+        let restore_check = RestoreCheck::new(
+            storage.clone(),
+            config.journal_dir.clone(),
+            metadata.clone(),
+            env.clock.clone(),
+            identity.clone(),
+            last_seen,
+        );
+        restore_check.check(Raise::Always).await?;
 
         let mut disks = Vec::new();
         for dirs in layout::shard_dirs(&journal_dirs, &config.ledger_dirs) {
@@ -281,9 +295,8 @@ impl Bookie {
             }
         };
         control.advance_phase(Phase::Serving);
-        let surplus_check = gc::SurplusCheck::default();
-        let background =
-            start_background(&config, &shards, &metadata, &env, &identity, &control, &surplus_check);
+        let checks = gc::Checks { restore: restore_check, surplus: gc::SurplusCheck::default() };
+        let background = start_background(&config, &shards, &metadata, &env, &identity, &control, &checks);
         let count = shards.all().len();
         let watch =
             |shard: &Shard| watch_disks(shard.clone(), count, env.clock.clone(), config.space_interval);
@@ -302,7 +315,7 @@ impl Bookie {
             grpc_addr,
             shards,
             control,
-            surplus_check,
+            checks,
             components,
         })
     }
@@ -357,7 +370,13 @@ impl Bookie {
         &self,
         is_surplus: impl Fn(LedgerId) -> BoxFuture<'static, bool> + Send + Sync + 'static,
     ) {
-        let _ = self.surplus_check.set(Box::new(is_surplus));
+        let _ = self.checks.surplus.set(Box::new(is_surplus));
+    }
+
+    /// Returns a function that lists the bookie's ledgers, for the restore mode. It may outlive the bookie.
+    #[doc(hidden)]
+    pub fn ledger_lister(&self) -> ListLedgers {
+        self.checks.restore.clone().lister(self.shards.clone())
     }
 
     /// Waits until the bookie fails permanently, which happens when a journal write, a journal sync or a
@@ -520,7 +539,7 @@ fn start_background(
     env: &Environment,
     identity: &Identity,
     control: &Control,
-    surplus_check: &gc::SurplusCheck,
+    checks: &gc::Checks,
 ) -> Background {
     let clock = &env.clock;
     let mut background = Background::new();
@@ -537,7 +556,7 @@ fn start_background(
             settings: gc::Settings { interval: config.gc_interval, grace: config.gc_grace },
             freed: freed.clone(),
             sweep_request: control.gc(number),
-            surplus_check: surplus_check.clone(),
+            checks: checks.clone(),
             stop: background.stop(),
         };
         background.spawn(collector.run());

@@ -17,6 +17,7 @@ use magnetar_proto_bookkeeper::cookie::Cookie;
 
 use crate::bookie::{StartError, Welcome};
 use crate::identity::{self, FoundIdentity, Identity, IdentityError, InstanceId};
+use crate::restore_check::LastSeen;
 use crate::shards::claim::{self, ShardClaim};
 use crate::shards::layout::shard_dirs;
 
@@ -36,6 +37,13 @@ pub(crate) struct IdentityClaim {
     pub(crate) env: Environment,
 }
 
+/// The identity of a bookie whose directories match its cookie.
+pub(crate) struct Established {
+    pub(crate) identity: Identity,
+    pub(crate) locks: Vec<identity::Locks>,
+    pub(crate) last_seen: LastSeen,
+}
+
 /// A bookie's cookie, as the metadata store has it.
 struct StoredCookie {
     value: Value,
@@ -51,12 +59,14 @@ impl IdentityClaim {
     ///
     /// An empty directory is accepted only if the cookie does not count it yet, or if an operator has readmitted the
     /// bookie. Any other empty directory may be the mount point of a disk that is not mounted.
+    ///
+    /// A bookie with data needs its cookie, unless the metadata store was restored to a time before the bookie joined.
     pub(crate) async fn establish(
         &self,
         configured: Option<BookieId>,
         advertised: &str,
         policy: LossPolicy,
-    ) -> Result<(Identity, Vec<identity::Locks>), StartError> {
+    ) -> Result<Established, StartError> {
         let shards = shard_dirs(&self.journal_dirs, &self.ledger_dirs);
         let mut shards = Vec::from_iter(shards.into_iter().map(ShardClaim::new));
         let peeking = shards.clone();
@@ -65,6 +75,9 @@ impl IdentityClaim {
         let peeked_instance = peeked.as_ref().map(|identity| identity.instance.to_string());
         let bookie = choose_id(configured, peeked, &self.journal_dirs[0], advertised)?;
         let mut cookie = read_cookie(&self.metadata, &bookie).await?;
+        let journal_dir = self.journal_dirs[0].clone();
+        let last_seen = self.on_disk(move |storage| Ok(LastSeen::read(&**storage, &journal_dir))).await?;
+        let is_rejoining = cookie.is_none() && last_seen.is_ahead_of(&self.metadata, &bookie).await?;
         let readmission = match policy {
             LossPolicy::Repair => self.metadata.get(&layout::readmission(&bookie)).await?,
             LossPolicy::Welcome(_) => None,
@@ -73,7 +86,7 @@ impl IdentityClaim {
         if let Some(cookie) = &cookie {
             is_readmitted = readmission.as_ref().is_some_and(|found| found.bytes == cookie.value.bytes);
             // The count alone proves nothing, because the cookie counts a path with a comma as two.
-            let is_other = peeked_instance.is_some_and(|instance| instance != cookie.instance);
+            let is_other = peeked_instance.as_ref().is_some_and(|instance| *instance != cookie.instance);
             if is_other && cookie.journal_dirs != shards.len() {
                 return Err(StartError::Config(format!(
                     "bookie {bookie} was created with {} journal directories, not {}; list them with \
@@ -86,7 +99,7 @@ impl IdentityClaim {
                 shard.allow_new_dirs(is_readmitted, cookie.ledger_dirs);
             }
         }
-        let has_cookie = cookie.is_some();
+        let has_cookie = cookie.is_some() || is_rejoining;
         let inspect = move |storage: &Arc<dyn Storage>| {
             let (locks, found) = claim::inspect(storage, &mut shards, has_cookie)?;
             Ok((shards, locks, found))
@@ -96,7 +109,12 @@ impl IdentityClaim {
             self.delete_cookie(&bookie, &old).await?;
         }
 
-        let known = check_identity(&bookie, &found, cookie.as_ref().map(|cookie| cookie.instance.as_str()))?;
+        let expected = if is_rejoining {
+            peeked_instance.as_ref()
+        } else {
+            cookie.as_ref().map(|cookie| &cookie.instance)
+        };
+        let known = check_identity(&bookie, &found, expected.map(String::as_str))?;
         let has_lost_all = match (&known, policy) {
             (Some(_), _) => false,
             (None, LossPolicy::Repair) => {
@@ -144,7 +162,7 @@ impl IdentityClaim {
                 Err(error) => return Err(error.into()),
             }
         }
-        Ok((identity, locks))
+        Ok(Established { identity, locks, last_seen })
     }
 
     /// Runs `work` on a thread that may block.

@@ -98,7 +98,7 @@ pub enum IdentityError {
     Impostor { bookie: BookieId, expected: String, found: InstanceId },
     #[error(
         "the data directories of bookie {bookie} hold data, but the cluster does not know it: check that \
-         the bookie is configured with the right metadata store. If that was restored from an older backup, keep the \
+         the bookie is configured with the right metadata store. If that has lost its records, keep the \
          directories, which may hold the only replicas. If the bookie was forgotten, start it with empty directories"
     )]
     UnknownToCluster { bookie: BookieId },

@@ -24,6 +24,7 @@ mod journal;
 mod metrics;
 pub mod offline;
 mod registration;
+mod restore_check;
 mod server;
 mod shards;
 #[doc(hidden)]

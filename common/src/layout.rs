@@ -30,6 +30,12 @@ const MOVED: &str = "/magnetar/moved";
 /// Parent key of operators' confirmations that a bookie has lost a disk. Each contains the bookie's cookie, so it
 /// does not apply to later data under the same bookie id.
 const READMISSIONS: &str = "/magnetar/lost";
+/// Key of the record that exists while the cluster is in restore mode.
+#[doc(hidden)]
+pub const RESTORE_MODE: &str = "/magnetar/restore-mode";
+/// Parent key of the counters with which bookies detect a restore. A counter outlives its bookie's cookie, so that a
+/// forgotten bookie is not taken for one that joined after the backup.
+const RESTORE_COUNTERS: &str = "/magnetar/restore-counters";
 /// Parent key of the bookies' cookies, which record their identities.
 pub const COOKIES: &str = "/ledgers/cookies";
 /// Key of the counter that generates ledger ids below 2^31.
@@ -177,6 +183,12 @@ pub fn cookie(id: &BookieId) -> String {
 /// Returns the key of an operator's confirmation that a bookie may start with empty directories.
 pub fn readmission(id: &BookieId) -> String {
     format!("{READMISSIONS}/{id}")
+}
+
+/// Returns the key of the counter with which a bookie detects a restore.
+#[doc(hidden)]
+pub fn restore_counter(id: &BookieId) -> String {
+    format!("{RESTORE_COUNTERS}/{id}")
 }
 
 /// Returns the key of an operator's request to drain a bookie.

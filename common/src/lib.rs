@@ -40,6 +40,8 @@ pub mod open_files;
 pub mod random;
 pub mod rate_limiter;
 mod reloaded;
+#[doc(hidden)]
+pub mod restore_mode;
 pub mod runtime;
 pub mod shutdown;
 pub mod storage;

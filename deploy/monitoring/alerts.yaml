@@ -128,6 +128,13 @@ groups:
         annotations:
           summary: "Auto-recovery is paused, so lost replicas are not restored"
           description: "Resume it with: magnetar admin bookies resume-recovery"
+      - alert: MagnetarRestoreMode
+        expr: max(magnetar_restore_mode) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The cluster is still in restore mode, so no disk space is freed and some topics cannot open"
+          description: "Start the bookies that it waits for. To see them, run: magnetar bookie restore-mode status"
       - alert: MagnetarLedgersMisplaced
         expr: max(magnetar_ledgers_misplaced) > 0
         for: 2h

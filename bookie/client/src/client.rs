@@ -14,7 +14,7 @@ use crate::protocol::quorum::Quorum;
 use crate::reader::Reader;
 use crate::reused_ids::{self, ReusedIds};
 use crate::writer::Writer;
-use crate::{health, recovery};
+use crate::{health, recovery, restore};
 use bytes::Bytes;
 use magnetar_common::Environment;
 use magnetar_common::bookies::BookieDirectory;
@@ -59,6 +59,7 @@ struct Shared {
     ids: Arc<LedgerIdAllocator>,
     reused_ids: ReusedIds,
     bad_replicas: BadReplicas,
+    restore_mode: tokio::sync::watch::Receiver<bool>,
 }
 
 impl Client {
@@ -74,6 +75,7 @@ impl Client {
         let tls = tls.map_err(|error| LedgerError::Tls(error.to_string()))?.map(Arc::new);
         let directory = BookieDirectory::follow(metadata.clone()).await?;
         let topology = TopologyWatch::follow(metadata.clone()).await?;
+        let restore_mode = restore::follow(metadata.clone(), env.clock.clone()).await?;
         let space = FreeSpaceCache::default();
         let load = Arc::new(Load::new(config.lag_bytes_max));
         let context = Context { directory: directory.clone(), env: env.clone(), tls, load };
@@ -92,6 +94,7 @@ impl Client {
             ids,
             reused_ids: ReusedIds::default(),
             bad_replicas: BadReplicas::default(),
+            restore_mode,
         };
         Ok(Self { shared: Arc::new(shared) })
     }
@@ -200,7 +203,7 @@ impl Client {
 
     /// Returns whether every bookie reports that it does not have the ledger. This happens when the metadata
     /// store is restored from a backup that predates the ledger's deletion: the metadata is back, but the
-    /// entries are gone. Returns false if any bookie is unavailable or has lost data.
+    /// entries are gone. Returns false if any bookie is unavailable or has lost data, and in restore mode.
     #[magnetar_common::boxed]
     pub async fn is_gone(&self, id: LedgerId) -> Result<bool, LedgerError> {
         reused_ids::is_gone(self, id).await
@@ -228,6 +231,10 @@ impl Client {
 
     pub(crate) fn ids(&self) -> &LedgerIdAllocator {
         &self.shared.ids
+    }
+
+    pub(crate) fn restore_mode(&self) -> &tokio::sync::watch::Receiver<bool> {
+        &self.shared.restore_mode
     }
 
     pub(crate) fn reused_ids(&self) -> &ReusedIds {

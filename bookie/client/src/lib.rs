@@ -29,6 +29,8 @@ mod reader;
 mod recovery;
 mod replicas;
 pub mod replication;
+#[doc(hidden)]
+pub mod restore;
 mod reused_ids;
 mod sending;
 mod view;

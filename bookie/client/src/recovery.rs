@@ -12,12 +12,13 @@ use crate::protocol::recovery::{Action, Recovered, RecoveryFailure, RecoveryMach
 use crate::protocol::writer::WriterFailure;
 use crate::reader::Reader;
 use crate::replication::queue::Queue;
-use crate::replication::unlisted;
+use crate::restore;
 use crate::reused_ids;
 use crate::sending::EnsembleSender;
 use futures::future::OptionFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use magnetar_common::crash_points::{self, CrashPoint};
+use magnetar_common::metadata::MetadataError;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
@@ -45,17 +46,9 @@ pub(crate) async fn recover(
         return Ok(current.metadata);
     }
     let mut attempt = RecoveryAttempt::new(client, id, &current.metadata);
-    let Recovered { mut last_entry, mut length } = attempt.run(&current.metadata).await?;
+    let Recovered { last_entry, length } = attempt.run(&current.metadata).await?;
     let (start, ensemble) = current.metadata.last_segment();
-    let mut suspects: BTreeSet<BookieId> = BTreeSet::new();
-    if last_entry < Some(start)
-        && let Some(newest) = unlisted::moved_end(client, id, &current.metadata).await
-    {
-        // The entries stay in the ledger, so their copies are kept until an operator accepts the loss.
-        last_entry = Some(newest.entry_id);
-        length = Some(newest.length);
-        suspects.extend(ensemble.iter().cloned());
-    }
+    restore::check_may_close(client, id, &current.metadata, last_entry).await?;
     let length = match (last_entry, length) {
         (None, _) => 0,
         (Some(_), Some(length)) => length,
@@ -71,6 +64,11 @@ pub(crate) async fn recover(
     tracing::info!(ledger = %id, last_entry = last_entry.map(|entry| entry.0), "recovered and closed a ledger");
     let state = LedgerState::Closed { last_entry, length };
     let close = |record: &LedgerMetadata| {
+        // In restore mode, a bookie may have added segments for entries that this attempt could not see.
+        if record.state == LedgerState::InRecovery && record.last_segment().0 != start {
+            let reason = format!("further entries of ledger {id} were found during its recovery; retry");
+            return Err(MetadataError::Unavailable(reason).into());
+        }
         let damaged = |error: record::OwnershipError| LedgerError::DamagedMetadata {
             ledger: id,
             reason: error.to_string(),
@@ -79,7 +77,9 @@ pub(crate) async fn recover(
     };
     let before = ensemble.to_vec();
     let closed = metadata::update(client.metadata_store(), id, current, close).await?.metadata;
-    suspects.extend(attempt.segments.into_values().flatten().filter(|bookie| !before.contains(bookie)));
+    let suspects = BTreeSet::from_iter(
+        attempt.segments.into_values().flatten().filter(|bookie| !before.contains(bookie)),
+    );
     if !suspects.is_empty() {
         have_checked(client, id, &suspects).await;
     }

@@ -13,6 +13,7 @@ use crate::info;
 use crate::placement::{self, Constraints};
 use crate::reader::Reader;
 use crate::replication::holdings::Holdings;
+use crate::restore;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use magnetar_common::layout;
@@ -138,7 +139,7 @@ pub(crate) async fn reserve_id(client: &Client) -> Result<LedgerId, LedgerError>
     }
 }
 
-pub(crate) fn is_large_cluster(client: &Client) -> bool {
+fn is_large_cluster(client: &Client) -> bool {
     client.directory().now().writable().nth(SMALL_CLUSTER_BOOKIES_MAX).is_some()
 }
 
@@ -330,6 +331,10 @@ async fn has_only_later_entries(client: &Client, bookie: &BookieId, ledger: Ledg
 /// the metadata was written.
 pub(crate) async fn is_gone(client: &Client, ledger: LedgerId) -> Result<bool, LedgerError> {
     let record = client.metadata(ledger).await?;
+    // In restore mode, the ledger may be on a bookie that has no cookie yet.
+    if restore::read(client).await?.is_some() {
+        return Ok(false);
+    }
     let known = client.metadata_store().children(layout::COOKIES).await?;
     let known = known.iter().filter_map(|name| BookieId::new(name).ok());
     let all: BTreeSet<BookieId> = record.segments.into_values().flatten().chain(known).collect();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::extract::OriginalUri;
 use axum::http::{Method, StatusCode};
 use axum::{Extension, Json};
-use futures::future::{join, join5};
+use futures::future::{join, join3, join5};
 use futures::stream::{self, StreamExt};
 use magnetar_broker_core::balance::BrokerRecord;
 use magnetar_broker_core::service::{BrokerService, THIS_BROKER};
@@ -19,7 +19,7 @@ use super::extract::{Namespace, Params, Tenant};
 use super::routes::Requirement::{List, Metrics, TenantAdmin};
 use super::routes::{for_brokers, get};
 use super::{Routes, Service, brokers, targets};
-use crate::survey::{Broker, Overview, Storage, Summary, SummaryQuery, object_stores};
+use crate::survey::{Broker, Overview, Storage, Summary, SummaryQuery, object_stores, restore_mode};
 
 const ROWS_DEFAULT: usize = 50;
 const ROWS_MAX: usize = 1_000;
@@ -69,11 +69,15 @@ async fn overview(
     };
     let stores = object_stores::reports(&service, other_brokers(&service, &params));
     let summary = cluster_summary(service.clone(), uri, params);
-    let further = join(super::fitness::alerts(&service), super::transactions::alerts(&service));
-    let (summary, storage, replicas, stores, (mut further, of_transactions)) =
+    let further = join3(
+        restore_mode::alert(&service),
+        super::fitness::alerts(&service),
+        super::transactions::alerts(&service),
+    );
+    let (summary, storage, replicas, stores, (restore, mut further, of_transactions)) =
         join5(summary, storage, service.recent_replicas(), stores, further).await;
     further.extend(of_transactions);
-    Ok(Json(Overview::new(summary?.0, storage, &replicas, &stores, further)))
+    Ok(Json(Overview::new(summary?.0, storage, &replicas, &stores, further, restore)))
 }
 
 async fn failing_stores(service: Service) -> Json<Vec<String>> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 
 use super::{Lease, MetadataStore, Op, Result, Value, Version, Watch};
+use crate::restore_mode::DetectedRestores;
 
 pub type StoreFuture<'a, T> = BoxFuture<'a, Result<T>>;
 
@@ -79,6 +80,10 @@ impl<T: Interceptor> MetadataStore for T {
 
     fn sync_watches<'a>(&'a self, prefixes: &'a [&'a str]) -> StoreFuture<'a, ()> {
         self.inner().sync_watches(prefixes)
+    }
+
+    fn detected_restores(&self) -> Option<&DetectedRestores> {
+        self.inner().detected_restores()
     }
 
     fn grant_lease(&self, ttl: Duration) -> StoreFuture<'_, Lease> {

@@ -89,6 +89,12 @@ pub trait MetadataStore: Send + Sync + 'static {
     /// Grants a lease, which is kept alive in the background until it is dropped or lost.
     fn grant_lease(&self, ttl: Duration) -> BoxFuture<'_, Result<Lease>>;
 
+    /// Returns the restores from a backup that this client has noticed, or `None` if it cannot notice any.
+    #[doc(hidden)]
+    fn detected_restores(&self) -> Option<&crate::restore_mode::DetectedRestores> {
+        None
+    }
+
     /// Writes a value if `expect` holds, and returns its new version.
     fn put<'a>(&'a self, key: &'a str, value: Bytes, expect: Expect) -> BoxFuture<'a, Result<Version>> {
         Box::pin(put_one(self.transact(vec![Op::Put { key: key.to_owned(), value, expect, lease: None }])))

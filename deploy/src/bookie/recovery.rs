@@ -1,4 +1,5 @@
-//! Runs the repair tasks of one bookie: the reports of its own damage, and its part in auto-recovery.
+//! Runs the repair tasks of one bookie: the reports of its own damage, and its parts in auto-recovery and in the restore
+//! mode.
 //!
 //! This module only starts and stops those tasks and applies drain requests to the bookie; it does not track
 //! under-replicated ledgers.
@@ -9,6 +10,7 @@ use anyhow::Context;
 use magnetar_bookie::Bookie;
 use magnetar_ledger::Client;
 use magnetar_ledger::replication::{AutoRecovery, DamageReporter, Settings, unlisted, watch_drain_request};
+use magnetar_ledger::restore::Comparison;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -36,6 +38,7 @@ impl Recovery {
         let grace = settings.clone().unwrap_or_default().open_ledger_grace;
         let mut tasks = JoinSet::new();
         tasks.spawn(DamageReporter::new(client.clone(), bookie.id().clone(), bookie.damage(), grace).run());
+        tasks.spawn(Comparison::new(client.clone(), bookie.id().clone(), bookie.ledger_lister()).run());
         let id = bookie.id().clone();
         let Some(settings) = settings else {
             let (requested, draining) = watch::channel(false);

@@ -338,12 +338,15 @@ class Cluster(Scenarios, unittest.TestCase):
         self.bookies[2].kill()
         self.expect("ProcessDown", instance=self.bookies[2].told["http"].removeprefix("http://"))
 
-    @causes("LedgersLackCopies")
+    @causes("LedgersLackCopies", "RestoreMode")
     def a_bookie_stays_away(self):
         bookie = self.bookies[2]
         bookie.kill()
         bookie.wait()
         self.expect("LedgersLackCopies")
+        self.on.run(f"bookie restore-mode begin {self.etcd}")
+        self.expect("RestoreMode")
+        self.on.run(f"bookie restore-mode end --force {self.etcd}")
         self.bookies[2] = self.on.bookie(self.etcd, "b2", QUICK)
 
     @causes("MetadataStoreDown", "ReplicasUnknown", "ServerErrors", "BrokerUnfit")
@@ -372,8 +375,9 @@ class Cluster(Scenarios, unittest.TestCase):
 
 @unittest.skipUnless(IS_FULL, "only `tests/run full` runs it")
 class Standalone(Scenarios, unittest.TestCase):
-    # A standalone exports no metrics of its bookies, and its metadata store is a part of its process.
-    IMPOSSIBLE = frozenset({"BookieReadOnly", "DiskFilling", "DiskFailed", "DamagedEntries", "SlowJournal", "MetadataStoreDown", "ReplicasUnknown", "BrokerUnfit"})
+    # A standalone exports no metrics of its bookies, and its metadata store is a part of its process. Its bookies
+    # all run, so a restore mode ends at once, and no other broker is fitter.
+    IMPOSSIBLE = frozenset({"BookieReadOnly", "DiskFilling", "DiskFailed", "DamagedEntries", "SlowJournal", "MetadataStoreDown", "ReplicasUnknown", "RestoreMode", "BrokerUnfit"})
 
     def setUp(self):
         self.on = self.enterContext(Stage())

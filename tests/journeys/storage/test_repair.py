@@ -4,6 +4,7 @@ import json
 import shutil
 import socket
 import struct
+import subprocess
 import threading
 import unittest
 import urllib.request
@@ -244,11 +245,11 @@ class Repair(unittest.TestCase):
         wait_for(lambda: self.replicas()["ledgersByReplicas"].get("0") == 1, self.replicas)
         self.assertIn("bookie b1 drops its copy", on.run("admin bookies accept-loss"))
 
-    def test_a_moved_ledger_that_is_open_in_its_restored_metadata_is_not_closed_as_empty(self):
+    def test_a_moved_ledger_that_is_open_in_its_restored_metadata_is_found_in_restore_mode(self):
         on = self.start_with_ledgers(0)
         on.admin("topics create-subscription u -s s")
-        for topic in "ttuu":
-            on.send(topic, [bytes(10_000)])
+        for topic in "tu":
+            on.send(topic, [topic * 10_000])
         backup = []
         for first, end in ((b"/ledgers/0", b"/ledgers/1"), (b"/managed-ledgers/", b"/managed-ledgers0")):
             backup += self.call_etcd("range", key=b64encode(first).decode(), range_end=b64encode(end).decode())["kvs"]
@@ -256,11 +257,51 @@ class Repair(unittest.TestCase):
             on.admin(f"topics unload {topic}")
         self.start_bookie(1)
         self.assertIn("in 1 ledger replicas", on.run(f"bookie rebalance {self.etcd}"))
+        self.stop_bookie(1)
         for record in backup:
             self.call_etcd("put", key=record["key"], value=record.get("value", ""))
+        mode = f"bookie restore-mode {self.etcd}"
+        self.assertIn("bookie b1, which is not running", on.run(f"{mode} begin"))
+        self.assertIn("--force", on.attempt(f"{mode} end").stderr)
+        wait_for(lambda: metric(scrape(on.process), "magnetar_restore_mode") == 1)
+        self.assertIn("in restore mode", on.attempt("doctor").stdout)
+        self.start_bookie(1)
+        wait_for(lambda: "restore mode: off" in on.run(f"{mode} status"))
         for topic in "tu":
-            on.attempt(f"admin topics create-subscription {topic} -s opens-the-topic")
-        self.assertIn("bookie b1 drops its copy", on.run("admin bookies accept-loss"))
+            self.assertEqual(on.client.subscribe(topic, "s").receive(60_000).data().decode(), topic * 10_000)
+
+    @full_run_only
+    def test_running_servers_notice_a_restore_of_etcd_and_wait_for_the_bookie_that_joined_since(self):
+        on = self.start_with_ledgers(0)
+
+        def replace_while_etcd_is_stopped(source, target):
+            on.etcd_process.kill()
+            on.etcd_process.wait()
+            shutil.rmtree(on.folder / target, ignore_errors=True)
+            shutil.copytree(on.folder / source, on.folder / target)
+            program, *flags = on.etcd_process.args
+            on.etcd_process = on.spawn(" ".join(flags), program, subprocess.DEVNULL)
+            wait_for(lambda: on.attempt(f"bookie restore-mode status {self.etcd}").returncode == 0)
+
+        on.admin("topics create-subscription u -s s")
+        for topic in "tu":
+            on.send(topic, [topic * 10_000])
+        replace_while_etcd_is_stopped("default.etcd", "backup")
+        for topic in "tu":
+            wait_for(lambda topic=topic: on.attempt(f"admin topics unload {topic}").returncode == 0)
+        self.start_bookie(1)
+        self.assertIn("in 1 ledger replicas", on.run(f"bookie rebalance {self.etcd}"))
+        self.stop_bookie(1)
+        replace_while_etcd_is_stopped("backup", "default.etcd")
+        waiting = ["restore mode: on", "waiting for bookie b1, which is not running"]
+        wait_for(lambda: on.run(f"bookie restore-mode status {self.etcd}").splitlines() == waiting)
+        for topic in "tu":
+            on.spawn(f"admin topics create-subscription {topic} -s opens-the-topic")
+        wait_for(lambda: "must wait for the end of the restore mode" in (on.folder / "log").read_text())
+        self.start_bookie(1)
+        wait_for(lambda: "restore mode: off" in on.run(f"bookie restore-mode status {self.etcd}"))
+        for topic in "tu":
+            self.assertEqual(on.client.subscribe(topic, "s").receive(60_000).data().decode(), topic * 10_000)
 
     def test_the_ledgers_of_a_bookie_that_is_forgotten_by_force_are_copied_at_once(self):
         on = self.start_with_ledgers(1, replicas=2)

@@ -3,9 +3,11 @@
 
 use super::{etcd, event_text, store, within_timeout};
 use anyhow::{Result, ensure};
-use magnetar_common::metadata::{Expect, MetadataStore as _};
+use magnetar_common::metadata::{Expect, SharedMetadata};
+use magnetar_common::{Environment, restore_mode};
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 use std::time::Duration;
 
 fn copy(from: &Path, to: &Path) -> Result<()> {
@@ -15,14 +17,16 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_restore_of_etcd_makes_running_clients_resync_and_lose_their_leases() -> Result<()> {
+async fn a_restore_of_etcd_makes_running_clients_resync_lose_their_leases_and_begin_the_restore_mode()
+-> Result<()> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("etcd");
     let backup = dir.path().join("backup");
     // This `--data-dir` overrides the default one, because etcd uses the last occurrence of a flag.
     let flags = [format!("--data-dir={}", data.display())];
     let Some(mut etcd) = etcd("restore", &flags)? else { return Ok(()) };
-    let store = store(&etcd.url()).await?;
+    let store: SharedMetadata = Arc::new(store(&etcd.url()).await?);
+    let clock = Environment::system().clock;
     let lease = store.grant_lease(Duration::from_secs(60)).await?;
     store.put("/w/kept", "1".into(), Expect::Missing).await?;
     etcd.kill()?;
@@ -38,6 +42,7 @@ async fn a_restore_of_etcd_makes_running_clients_resync_and_lose_their_leases() 
         store.put("/w/lost", "1".into(), Expect::Any).await?;
         assert_eq!(event_text(within_timeout("an event", watch.next()).await), "/w/lost", "{number}");
     }
+    assert_eq!(restore_mode::read(&store, &clock).await, Ok(None), "a restart of etcd is no restore");
     etcd.kill()?;
     std::fs::remove_dir_all(&data)?;
     copy(&backup, &data)?;
@@ -48,5 +53,8 @@ async fn a_restore_of_etcd_makes_running_clients_resync_and_lose_their_leases() 
     store.put("/w/new", "1".into(), Expect::Missing).await?;
     assert_eq!(event_text(within_timeout("an event", watch.next()).await), "/w/new");
     within_timeout("the end of a lease whose keys are gone", lease.lost()).await;
+    assert!(restore_mode::read(&store, &clock).await?.is_some());
+    restore_mode::end(&store).await?;
+    assert_eq!(restore_mode::read(&store, &clock).await, Ok(None), "one restore begins the mode only once");
     Ok(())
 }

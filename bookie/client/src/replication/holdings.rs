@@ -68,7 +68,7 @@ impl Holdings {
     }
 
     /// Returns the id after the highest stored entry, or 0 if there is none.
-    pub(super) fn end(&self) -> u64 {
+    pub(crate) fn end(&self) -> u64 {
         self.groups.last().map_or(0, Group::end)
     }
 

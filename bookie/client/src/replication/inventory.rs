@@ -17,15 +17,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The entries of a ledger that share an ensemble.
 #[derive(Clone, Copy)]
-pub(super) struct Segment<'a> {
-    pub(super) first: u64,
+pub(crate) struct Segment<'a> {
+    pub(crate) first: u64,
     /// The id after the segment's last entry, or `None` if the segment can still grow.
-    pub(super) end: Option<u64>,
+    pub(crate) end: Option<u64>,
     pub(super) ensemble: &'a [BookieId],
 }
 
 /// Returns the segments of a ledger in order.
-pub(super) fn segments(record: &LedgerMetadata) -> impl Iterator<Item = Segment<'_>> {
+pub(crate) fn segments(record: &LedgerMetadata) -> impl Iterator<Item = Segment<'_>> {
     let ledger_end = match record.state {
         LedgerState::Closed { last_entry, .. } => Some(last_entry.map_or(0, |last| last.0 + 1)),
         LedgerState::Open | LedgerState::InRecovery => None,

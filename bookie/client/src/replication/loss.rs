@@ -16,7 +16,7 @@ use crate::metadata;
 use crate::placement::{self, Constraints};
 use crate::protocol::record;
 use crate::reader::Reader;
-use crate::reused_ids;
+use crate::{restore, reused_ids};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -193,6 +193,7 @@ async fn is_readable(
 pub async fn accept(client: &Client, seen: &Loss, padding: u64) -> Result<Vec<Range<u64>>, LedgerError> {
     let store = client.metadata_store();
     let ledger = seen.ledger;
+    restore::check_may_accept_loss(client, ledger).await?;
     let begin = |record: &LedgerMetadata| Ok(record::begin_recovery(record));
     let current = metadata::update(store, ledger, metadata::read(store, ledger).await?, begin).await?;
     if current.metadata.state == LedgerState::InRecovery {

@@ -14,7 +14,7 @@ mod damage_report;
 pub mod drain;
 pub mod holdings;
 mod integrity;
-mod inventory;
+pub(crate) mod inventory;
 pub mod jobs;
 pub mod loss;
 pub(crate) mod metrics;

@@ -1,8 +1,8 @@
 //! Protects unlisted copies: the entries on a bookie that their ledger's metadata does not list.
 //!
-//! Such a copy is usually surplus. After the metadata store is restored from a backup it may be the last one, because
-//! the metadata lists the bookies from which the ledger has since moved. It is never a source for re-replication,
-//! because it may belong to another ledger with the same id.
+//! Such a copy is usually surplus, but it is dropped only once the listed bookies have shown that they have the ledger.
+//! It is never a source for re-replication, because it may belong to another ledger with the same id. Only the restore
+//! mode lists it again.
 
 use super::inventory::segments;
 use super::loss::LOST_ENTRIES;
@@ -12,7 +12,6 @@ use crate::error::LedgerError;
 use crate::reused_ids;
 use futures::future::join_all;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
-use magnetar_proto_bookkeeper::entry::{BodyHeader, Digest};
 use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
 use magnetar_proto_bookkeeper::{BookieId, Code};
 use std::collections::BTreeSet;
@@ -81,36 +80,6 @@ pub async fn holders(
     }
     let found = join_all(reads).await;
     found.into_iter().flatten().collect()
-}
-
-/// Returns the newest entry of a last segment that recovery has found empty, if the segment has moved to unlisted
-/// bookies. A large cluster is not searched, because every idle topic of a failed broker would ask every bookie.
-pub(crate) async fn moved_end(
-    client: &Client,
-    ledger: LedgerId,
-    record: &LedgerMetadata,
-) -> Option<BodyHeader> {
-    if reused_ids::is_large_cluster(client) {
-        return None;
-    }
-    let (start, _) = record.last_segment();
-    let unlisted = holders(client, ledger, record, start).await;
-    let mut headers: Vec<BodyHeader> = Vec::new();
-    for bookie in &unlisted {
-        if let Some((Code::Ok, Some(body))) = reused_ids::read(client, bookie, ledger, None).await
-            && let Ok((header, _)) = Digest::new(record.digest, &record.password).open(body, ledger, None)
-        {
-            headers.push(header);
-        }
-    }
-    let newest = headers.into_iter().max_by_key(|header| header.entry_id)?;
-    // An ensemble change or an interrupted recovery also leaves entries behind, but none that confirms this segment.
-    if newest.last_add_confirmed < Some(start) {
-        tracing::warn!(%ledger, ?unlisted, "closing a ledger without the entries on unlisted bookies; they were never acknowledged, unless the metadata store was restored from a backup");
-        return None;
-    }
-    tracing::error!(%ledger, ?unlisted, "acknowledged entries are only on bookies that the ledger's metadata does not list; restore a newer backup of etcd, or see `magnetar admin bookies accept-loss`");
-    Some(newest)
 }
 
 /// Returns `None` if the answer is unknown. A bookie that has just failed is skipped, so that it costs only one

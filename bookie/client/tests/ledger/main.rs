@@ -10,6 +10,7 @@ mod metered;
 mod proxy;
 mod reading;
 mod replication;
+mod restore_mode;
 mod reused_ids;
 mod scale;
 mod silent;

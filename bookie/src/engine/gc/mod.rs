@@ -1,7 +1,7 @@
 //! Garbage collection: finds deleted ledgers and drops their data. A ledger counts as deleted only after two
 //! successful point reads of its metadata, a grace period apart, have both found nothing, and only if the
 //! metadata store has this bookie's cookie. Watches and listings only supply candidates. Any metadata store
-//! error ends the round without dropping anything.
+//! error ends the round without dropping anything. Nothing is dropped in restore mode.
 //!
 //! A watch reports deletions immediately. A periodic sweep finds the deletions that the watch missed, because
 //! the bookie was down or a burst of events overflowed the watch. The sweep lists the metadata folder of each
@@ -36,10 +36,10 @@ use tokio::sync::Notify;
 use self::deletions::Deletions;
 use self::overreplicated::Overreplicated;
 pub(crate) use self::request::SweepRequest;
-use crate::cookie;
 use crate::engine::Engine;
 use crate::engine::background::StopSignal;
 use crate::identity::Identity;
+use crate::restore_check::{Raise, RestoreCheck, StoreState};
 
 /// Maximum number of concurrent point reads of the metadata store. This allows tens of thousands of reads per
 /// second at 1 ms latency, without flooding a slower store.
@@ -71,6 +71,13 @@ pub(crate) struct Settings {
 /// client sets it.
 pub(crate) type SurplusCheck = Arc<OnceLock<Box<dyn Fn(LedgerId) -> BoxFuture<'static, bool> + Send + Sync>>>;
 
+/// The checks that precede the dropping of entries. All shards share them.
+#[derive(Clone)]
+pub(crate) struct Checks {
+    pub(crate) restore: Arc<RestoreCheck>,
+    pub(crate) surplus: SurplusCheck,
+}
+
 /// The background task that finds deleted ledgers and drops their data.
 pub(crate) struct Collector<T> {
     pub(crate) engine: Arc<Engine<T>>,
@@ -79,15 +86,13 @@ pub(crate) struct Collector<T> {
     pub(crate) shard_count: usize,
     pub(crate) metadata: SharedMetadata,
     pub(crate) clock: SharedClock,
-    /// This bookie's identity, which must match its cookie in the metadata store before any ledger is
-    /// dropped.
     pub(crate) identity: Identity,
     pub(crate) settings: Settings,
     /// Notified when ledgers have been dropped, so that the compactor can reclaim their space.
     pub(crate) freed: Arc<Notify>,
     /// The operator's request for a sweep.
     pub(crate) sweep_request: Arc<SweepRequest>,
-    pub(crate) surplus_check: SurplusCheck,
+    pub(crate) checks: Checks,
     pub(crate) stop: StopSignal,
 }
 
@@ -101,6 +106,8 @@ pub(crate) enum GcError {
          cluster; no ledger is dropped"
     )]
     UnknownBookie,
+    #[error("the cluster is in restore mode")]
+    RestoreMode,
 }
 
 /// The ledgers that a round checks in addition to those that the watch has reported.
@@ -200,6 +207,15 @@ impl<T: Send + 'static> Collector<T> {
             if sweep && round.is_ok() {
                 round = self.drop_overreplicated(&mut overreplicated, &mut candidates).await;
             }
+            if matches!(round, Err(GcError::RestoreMode)) {
+                self.wait_for_end_of_restore_mode().await;
+                // The comparison has changed metadata, and the round may have left its sweep unfinished.
+                deletions.request_sweep();
+                continue;
+            }
+            if sweep && let Err(error) = self.checks.restore.check(Raise::IfDue).await {
+                tracing::debug!(%error, "could not check for a restore of the metadata store; the next sweep retries");
+            }
             self.engine.metrics().gc.round.ended(self.clock.now() - begun, &round);
             match round {
                 Ok(()) if sweep => {
@@ -244,7 +260,7 @@ impl<T: Send + 'static> Collector<T> {
             return Ok(());
         }
         let read = self.read(due).await?;
-        self.check_cookie().await?;
+        self.check_may_drop(Raise::IfRestored).await?;
         let dead: Vec<_> = read.iter().filter(|(_, present)| !present).map(|(ledger, _)| *ledger).collect();
         for (ledger, _) in &read {
             candidates.absent.remove(ledger);
@@ -293,11 +309,21 @@ impl<T: Send + 'static> Collector<T> {
         reads.buffer_unordered(READS_MAX).try_collect().await
     }
 
-    /// Returns an error unless the metadata store has this bookie's cookie. A wiped store has neither cookies
-    /// nor ledgers, and must not be taken as evidence of deletion.
-    async fn check_cookie(&self) -> Result<(), GcError> {
-        let known = cookie::known_instance(&self.metadata, &self.identity.bookie).await?;
-        (known == Some(self.identity.instance.to_string())).then_some(()).ok_or(GcError::UnknownBookie)
+    /// Returns an error unless the metadata that was read before this call is a reason to drop entries. A wiped store has
+    /// neither cookies nor ledgers, and a restored one may list the wrong bookies.
+    async fn check_may_drop(&self, raise: Raise) -> Result<(), GcError> {
+        match self.checks.restore.check(raise).await? {
+            StoreState::Current => Ok(()),
+            StoreState::Restored => Err(GcError::RestoreMode),
+            StoreState::Foreign => Err(GcError::UnknownBookie),
+        }
+    }
+
+    async fn wait_for_end_of_restore_mode(&self) {
+        tracing::info!("garbage collection is paused until the restore mode ends");
+        while matches!(self.check_may_drop(Raise::IfRestored).await, Err(GcError::RestoreMode)) {
+            self.clock.sleep(RETRY_DELAY).await;
+        }
     }
 }
 

@@ -14,6 +14,7 @@ use magnetar_proto_bookkeeper::paths::ledger_path;
 
 use super::{Collector, GcError, RETRY_DELAY};
 use crate::engine::background::blocking;
+use crate::restore_check::Raise;
 use crate::shards::layout::shard_of;
 
 /// Delay before a ledger is checked again whose entries have changed during the check.
@@ -67,7 +68,7 @@ impl<T: Send + 'static> Collector<T> {
         if let Some(holding) = holding
             && record.is_some_and(|record| self.is_overreplicated(&record.bytes))
         {
-            self.check_cookie().await?;
+            self.check_may_drop(Raise::Always).await?;
             let engine = self.engine.clone();
             let now_ms = self.clock.unix_ms();
             let dropped =

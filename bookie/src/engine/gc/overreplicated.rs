@@ -7,8 +7,7 @@
 //! metadata version and the same local entries, and no replication worker holds the ledger's lock. A fence is
 //! kept, so that a paused writer is still rejected.
 //!
-//! The metadata may have been restored from a backup that is older than a move to this bookie. Each check therefore
-//! also asks the listed bookies, and the entries are kept unless those have the ledger.
+//! Each check also asks the listed bookies, and the entries are kept unless those have the ledger.
 //!
 //! Each sweep checks a fraction of the ledgers, so that every ledger is checked about once a day.
 
@@ -25,6 +24,7 @@ use magnetar_proto_bookkeeper::underreplication::lock_path;
 
 use super::removal::StoredEntries;
 use super::{Candidates, Collector, GcError, READS_MAX};
+use crate::restore_check::Raise;
 
 /// Time for which an over-replicated ledger must stay unchanged before it is dropped. A replication worker
 /// never pauses this long between adds, and updates the metadata right after its last add.
@@ -135,7 +135,7 @@ impl<T: Send + 'static> Collector<T> {
         if left.is_empty() {
             return Ok(());
         }
-        self.check_cookie().await?;
+        self.check_may_drop(Raise::Always).await?;
         let engine = self.engine.clone();
         let now_ms = self.clock.unix_ms();
         let dropped = spawn_blocking(move || engine.drop_overreplicated_durably(&left, now_ms)).await;
@@ -150,7 +150,7 @@ impl<T: Send + 'static> Collector<T> {
     }
 
     async fn is_surplus(&self, ledger: LedgerId) -> bool {
-        match self.surplus_check.get() {
+        match self.checks.surplus.get() {
             Some(check) => check(ledger).await,
             None => true,
         }

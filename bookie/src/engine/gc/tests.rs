@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use magnetar_common::clock::ManualClock;
-use magnetar_common::layout;
 use magnetar_common::metadata::intercepting::{Interceptor, StoreFuture};
 use magnetar_common::metadata::{Expect, MemoryStore, MetadataStore, Op, Value};
 use magnetar_common::storage::{MemoryStorage, Storage};
+use magnetar_common::{layout, restore_mode};
 use magnetar_proto_base::ids::EntryId;
 use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::cookie::Cookie;
@@ -87,17 +87,26 @@ impl Fixture {
         let clock = ManualClock::new();
         let mut background = Background::new();
         let surplus_check = SurplusCheck::default();
+        let identity = Identity { instance: instance(), bookie };
+        let restore = RestoreCheck::new(
+            storage,
+            JOURNAL.into(),
+            metadata.clone(),
+            clock.clone(),
+            identity.clone(),
+            Default::default(),
+        );
         let collector = Collector {
             engine: store.engine.clone(),
             shard: 0,
             shard_count: 1,
             metadata: metadata.clone(),
             clock: clock.clone(),
-            identity: Identity { instance: instance(), bookie },
+            identity,
             settings: Settings { interval: INTERVAL, grace: GRACE },
             freed: Arc::default(),
             sweep_request: Arc::default(),
-            surplus_check: surplus_check.clone(),
+            checks: Checks { restore, surplus: surplus_check.clone() },
             stop: background.stop(),
         };
         background.spawn(collector.run());
@@ -288,6 +297,34 @@ async fn while_the_store_answers_with_errors_nothing_is_forgotten() {
 }
 
 #[tokio::test]
+async fn nothing_is_dropped_until_the_restore_mode_ends() {
+    let fixture = Fixture::with(1..3).await;
+    let store: SharedMetadata = fixture.metadata.clone();
+    let clock: SharedClock = fixture.clock.clone();
+    restore_mode::begin(&store, &clock, &BTreeSet::new()).await.unwrap();
+    fixture.delete(1).await;
+    fixture.pass(3 * GRACE).await;
+    assert_eq!(fixture.ledgers(), [1, 2]);
+    restore_mode::end(&store).await.unwrap();
+    fixture.pass(GRACE).await;
+    assert_eq!(fixture.ledgers(), [2]);
+    fixture.background.end().await;
+}
+
+#[tokio::test]
+async fn a_store_that_has_gone_back_in_time_begins_the_restore_mode_instead_of_a_collection() {
+    let fixture = Fixture::with(1..3).await;
+    fixture.pass(INTERVAL + GRACE).await;
+    let counter = layout::restore_counter(&BookieId::new("bookie-1").unwrap());
+    fixture.metadata.delete(&counter, Expect::Any).await.unwrap();
+    fixture.delete(1).await;
+    fixture.pass(3 * GRACE).await;
+    assert_eq!(fixture.ledgers(), [1, 2]);
+    assert!(fixture.metadata.get(layout::RESTORE_MODE).await.unwrap().is_some());
+    fixture.background.end().await;
+}
+
+#[tokio::test]
 async fn an_emptied_store_is_no_proof_of_anything() {
     let fixture = Fixture::with(1..3).await;
     let cookie = layout::cookie(&BookieId::new("bookie-1").unwrap());
@@ -345,6 +382,7 @@ async fn a_bookie_in_a_large_cluster_stops_listing_other_ledgers_and_still_finds
     fixture.metadata.listings.store(0, Ordering::Relaxed);
     fixture.pass(INTERVAL + GRACE).await;
     assert_eq!(fixture.ledgers(), [1, 10_001, 20_001, 30_001, 40_001]);
-    assert_eq!(fixture.metadata.listings.load(Ordering::Relaxed), 2);
+    // The sweep lists two folders of ledgers, and the restore check lists the bookies.
+    assert_eq!(fixture.metadata.listings.load(Ordering::Relaxed), 3);
     fixture.background.end().await;
 }

@@ -7,21 +7,23 @@ use magnetar_broker_core::losses::Census;
 use magnetar_broker_core::protocol::Metric;
 use magnetar_broker_core::service::BrokerService;
 
-use crate::survey::{BookieState, Storage};
+use crate::survey::{BookieState, Storage, restore_mode};
 
 /// The numbers of replicas up to this one are reported even if no ledger has them, so that their series always exist.
 const REPLICAS_ALWAYS_REPORTED: usize = 3;
 
 /// Returns the metrics. In a cluster only the leader counts the replicas, and the bookies export their own disks.
 pub(super) async fn metrics(service: &Arc<BrokerService>) -> Vec<Metric> {
-    match &service.cluster {
+    let mut metrics = match &service.cluster {
         Some(cluster) if cluster.is_leader() => replicas(service.recent_replicas().await.ok()),
         Some(_) => Vec::new(),
         None => {
             let (census, storage) = tokio::join!(service.recent_replicas(), Storage::read(service));
             replicas(census.ok()).into_iter().chain(disks(&storage)).collect()
         }
-    }
+    };
+    metrics.push(restore_mode::metric(service));
+    metrics
 }
 
 fn gauge(name: &'static str, help: &'static str, value: u64) -> Metric {

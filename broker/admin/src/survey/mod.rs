@@ -6,6 +6,7 @@
 
 mod alerts;
 pub(crate) mod object_stores;
+pub(crate) mod restore_mode;
 mod storage;
 mod summary;
 
@@ -37,8 +38,10 @@ impl Overview {
         replicas: &Result<Census, String>,
         stores: &[object_stores::Report],
         further: Vec<Alert>,
+        restore_mode: Option<Alert>,
     ) -> Overview {
-        let mut alerts = alerts::of(&summary, &storage, replicas, stores);
+        let mut alerts = Vec::from_iter(restore_mode);
+        alerts.extend(alerts::of(&summary, &storage, replicas, stores));
         alerts.extend(further);
         let health = match &alerts[..] {
             [] => "All is well: every broker and bookie is responding, and no topic is blocked or throttled."

@@ -196,7 +196,8 @@ impl ManagedLedger {
     }
 
     pub(super) fn start_deleting(&mut self, mut ledgers_to_delete: Vec<LedgerId>) -> usize {
-        if self.pending_deletion.is_some() || self.failed.is_some() || self.is_captured() {
+        let is_held = self.is_captured() || self.env.ledgers.is_in_restore_mode();
+        if self.pending_deletion.is_some() || self.failed.is_some() || is_held {
             self.trim_missed |= !ledgers_to_delete.is_empty();
             return 0;
         }

@@ -3,6 +3,7 @@
 //! After a restore, revisions continue from the backup's revision. A watch from the newest known revision
 //! would miss every change until that number is reached again, and leases may exist without their keys.
 
+use crate::restore_mode::DetectedRestores;
 use etcd_client::ResponseHeader;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -21,6 +22,7 @@ pub(super) struct ClusterView {
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
     known: Arc<watch::Sender<ClusterView>>,
+    detected: Arc<DetectedRestores>,
 }
 
 impl History {
@@ -28,6 +30,10 @@ impl History {
     /// [`observe`](Self::observe).
     pub(super) fn known(&self) -> ClusterView {
         *self.known.borrow()
+    }
+
+    pub(super) fn detected_restores(&self) -> &DetectedRestores {
+        &self.detected
     }
 
     /// Records the revision in the header of a linearizable read or a write, and detects a restore. `before`
@@ -45,6 +51,7 @@ impl History {
             let another = known.cluster != 0 && known.cluster != cluster;
             known.cluster = cluster;
             if revision < before.newest || another {
+                self.detected.add();
                 known.restores += 1;
                 known.newest = revision;
                 return true;

@@ -197,6 +197,10 @@ impl MetadataStore for EtcdStore {
         Box::pin(self.watches.sync(&self.link, |prefix| prefixes.contains(&prefix)))
     }
 
+    fn detected_restores(&self) -> Option<&crate::restore_mode::DetectedRestores> {
+        Some(self.link.history().detected_restores())
+    }
+
     fn grant_lease(&self, ttl: Duration) -> BoxFuture<'_, Result<Lease>> {
         Box::pin(lease::grant(self.link.clone(), ttl, &self.runtime))
     }

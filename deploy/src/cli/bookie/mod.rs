@@ -62,6 +62,11 @@ enum Tool {
     Rebalance(cluster::rebalance::Args),
     /// List the under-replicated ledgers, the elected auditor and the bookies that are draining
     UnderReplicated(cluster::under_replicated::Args),
+    /// Begin, show or end the restore mode, which follows a restore of etcd from a backup
+    ///
+    /// In this mode the bookies drop nothing, and compare their ledgers with the restored metadata to find those that
+    /// have moved since the backup. The mode ends by itself when every bookie has done so.
+    RestoreMode(cluster::restore_mode::Args),
     /// Check whether one bookie can be stopped now for a restart; read-only
     ///
     /// A stop is safe if every ledger has all its replicas, and no other bookie is needed to accept writes. Exits with 0
@@ -85,6 +90,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Some(Tool::Readmit(args)) => cluster::readmit::run(args).await,
         Some(Tool::Rebalance(args)) => cluster::rebalance::run(args).await,
         Some(Tool::UnderReplicated(args)) => cluster::under_replicated::run(args).await,
+        Some(Tool::RestoreMode(args)) => cluster::restore_mode::run(args).await,
         Some(Tool::SafeToStop(args)) => cluster::safe_to_stop::run(args).await,
         Some(Tool::Rollout(args)) => cluster::rollout::run(args).await,
         None => serve::run(args.serve).await.map(|()| ExitCode::SUCCESS),

@@ -7,6 +7,7 @@ pub(super) mod drain;
 pub(super) mod forget;
 pub(super) mod readmit;
 pub(super) mod rebalance;
+pub(super) mod restore_mode;
 pub(super) mod rollout;
 pub(super) mod safe_to_stop;
 pub(super) mod under_replicated;
