@@ -35,14 +35,21 @@ struct Entry {
 pub(super) struct Progress {
     /// The revision that a caller waits for.
     pub(super) wanted: watch::Receiver<i64>,
+    wanted_sender: watch::Sender<i64>,
     /// The revision up to which the watcher has all its events.
-    pub(super) delivered: watch::Sender<i64>,
+    delivered: watch::Sender<i64>,
     pub(super) member: watch::Receiver<Member>,
 }
 
 impl Progress {
     pub(super) fn is_behind(&self) -> bool {
         *self.delivered.borrow() < *self.wanted.borrow()
+    }
+
+    /// Starts again after `revision`. A restored cluster may never reach the revision that was wanted before.
+    pub(super) fn restart(&self, revision: i64) {
+        self.wanted_sender.send_replace(0);
+        self.delivered.send_replace(revision);
     }
 
     pub(super) fn advance(&self, revision: i64) {
@@ -61,8 +68,12 @@ impl Watches {
         let (delivered, delivered_receiver) = watch::channel(revision);
         let mut all = self.all.lock();
         all.retain(|entry| !entry.wanted.is_closed());
-        all.push(Entry { prefix: prefix.to_owned(), wanted: wanted_sender, delivered: delivered_receiver });
-        Progress { wanted, delivered, member: self.member.subscribe() }
+        all.push(Entry {
+            prefix: prefix.to_owned(),
+            wanted: wanted_sender.clone(),
+            delivered: delivered_receiver,
+        });
+        Progress { wanted, wanted_sender, delivered, member: self.member.subscribe() }
     }
 
     /// Returns once the watches of the selected prefixes have every change that was complete before the call.
@@ -73,7 +84,7 @@ impl Watches {
         let mut behind = Vec::new();
         for entry in self.all.lock().iter() {
             if is_selected(&entry.prefix) && *entry.delivered.borrow() < revision {
-                entry.wanted.send_replace(revision);
+                entry.wanted.send_modify(|wanted| *wanted = revision.max(*wanted));
                 behind.push(entry.delivered.clone());
             }
         }

@@ -116,6 +116,7 @@ impl Task {
                 StreamEnd::Restored | StreamEnd::ResponseTooLarge => {
                     self.known = history.known();
                     self.resync(self.known.newest + 1);
+                    self.progress.restart(self.known.newest);
                 }
                 StreamEnd::Broken(reason) => {
                     // The warning is logged only once per outage.
@@ -155,7 +156,7 @@ impl Task {
     fn resync(&mut self, first: i64) {
         self.watcher.send(&WatchEvent::Resync);
         self.next = first;
-        self.progress.delivered.send_replace(first - 1);
+        self.progress.advance(first - 1);
     }
 
     async fn stream(&mut self) -> StreamEnd {
