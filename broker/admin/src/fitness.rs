@@ -49,13 +49,22 @@ pub(super) async fn alerts(service: &BrokerService) -> Vec<Alert> {
 fn alert(finding: &Finding) -> Alert {
     let (what, advice) = match finding {
         Finding::Lacks { broker, lack } => (format!("Broker {broker} {lack}"), advice(lack)),
+        Finding::AllLack(lack) => (
+            format!("Every broker {lack}"),
+            "no topic moves for a fault that all brokers share; check the servers that they lack, and the network to those",
+        ),
         Finding::Vanished { broker } => (
             format!("Broker {broker} has lost etcd and is not responding"),
             "it has not shut down, so it has crashed or is cut off; other brokers serve its topics; check its machine and \
              the network",
         ),
     };
-    Alert { what, advice: advice.into(), topic: None, is_failure: matches!(finding, Finding::Lacks { .. }) }
+    Alert {
+        what,
+        advice: advice.into(),
+        topic: None,
+        is_failure: !matches!(finding, Finding::Vanished { .. }),
+    }
 }
 
 fn advice(lack: &Lack) -> &'static str {

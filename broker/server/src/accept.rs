@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use magnetar_broker_core::fitness::Stance;
+use magnetar_broker_core::jobs::within;
 use magnetar_broker_core::protocol::{ConnectionHandler, Protocol};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::net::tls::TlsServer;
@@ -115,13 +116,24 @@ impl Acceptor {
             checked = wrong_port::check(stream, served, tls.is_some(), &self.service) => checked,
             () = self.stop.given() => None,
         };
-        let Some(stream) = checked else { return };
+        let Some((stream, has_greeted)) = checked else { return };
         let opened = match tls {
             Some(tls) => self.handshake(&plain.peer, Box::pin(tls.accept_link(stream))).await,
             None => Some((stream, plain)),
         };
         if let Some((stream, link)) = opened {
+            // A port scan or a load balancer's check must not make every broker need this listener.
+            let used = self.protocol.as_ref().filter(|_| has_greeted).map(|protocol| protocol.name());
+            if let Some(name) = used.filter(|name| !self.service.fitness.is_used(name)) {
+                tokio::spawn(Arc::clone(&self).note_use_after_login(name, link.admitted.clone()));
+            }
             self.serve(stream, link, deadline, slot).await;
+        }
+    }
+
+    async fn note_use_after_login(self: Arc<Self>, protocol: &'static str, admitted: Signal) {
+        if within(&self.service.clock, ADMISSION_TIME, admitted.given()).await.is_some() {
+            self.service.fitness.note_use(protocol);
         }
     }
 
@@ -172,9 +184,6 @@ impl Acceptor {
     }
 
     async fn serve(self: Arc<Self>, stream: Stream, link: Link, deadline: Duration, _slot: GateGuard) {
-        if let Some(protocol) = &self.protocol {
-            self.service.fitness.note_use(protocol.name());
-        }
         if !self.service.access.is_on() {
             link.admitted.give();
         }

@@ -17,20 +17,21 @@ use super::http::HttpGreeting;
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Checks that the client uses the protocol of this port, which `served` describes. Returns the stream with
-/// no bytes consumed, or `None` if the client was sent an error.
+/// no bytes consumed and whether the client has begun to speak that protocol, or `None` if the client was sent an error.
 pub(super) async fn check(
     mut stream: Stream,
     served: &dyn Greeting,
     is_tls: bool,
     service: &BrokerService,
-) -> Option<Stream> {
+) -> Option<(Stream, bool)> {
     let mut first = vec![0; 10];
     let read = tokio::time::timeout(TIMEOUT, stream.reader.read(&mut first)).await.unwrap_or(Ok(0)).ok()?;
     first.truncate(read);
     let expected = if is_tls { &TlsGreeting } else { served };
     let is_expected = expected.matches(&first) || (expected.accepts_tls() && TlsGreeting.matches(&first));
     let Some(detected) = recognize(&first, service).filter(|_| !is_expected) else {
-        return Some(Stream { reader: Box::new(Cursor::new(first).chain(stream.reader)), ..stream });
+        let reader = Box::new(Cursor::new(first).chain(stream.reader));
+        return Some((Stream { reader, ..stream }, is_expected));
     };
     let reason =
         format!("this port is for {}; {}", served.clients(is_tls), detected.right_port(&service.advertised));

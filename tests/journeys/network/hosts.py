@@ -85,12 +85,12 @@ class Cluster(Stage):
     def start_broker(self, listeners=LISTENERS):
         return self.start(f"broker {self.metadata} --memory 1GiB {listeners}")
 
-    def cut(self, these, those):
-        """Makes the packets between two groups of hosts vanish, so that their senders learn nothing."""
+    def cut(self, these, those, verdict="drop"):
+        """Makes the packets between two groups of hosts vanish. Their senders learn that only with `reject`."""
         for senders, receivers in ((these, those), (those, these)):
             for receiver in receivers:
                 addresses = ", ".join(sender.address for sender in senders)
-                receiver.filter(f"add rule inet faults input ip saddr {{ {addresses} }} drop")
+                receiver.filter(f"add rule inet faults input ip saddr {{ {addresses} }} meta l4proto tcp {verdict}")
                 self.filtered.add(receiver)
 
     def heal(self):
@@ -127,6 +127,6 @@ class Cluster(Stage):
     def wait_until_fit(self):
         def is_fit(broker):
             is_ready = broker.call("GET", "/admin/v2/brokers/ready")[0] == 200
-            return is_ready and not any(alert.startswith("Broker") for alert in self.alerts(broker))
+            return is_ready and not any(alert.startswith(("Broker", "Every broker")) for alert in self.alerts(broker))
 
         wait_for(lambda: all(is_fit(broker) for broker in self.brokers), lambda: self.alerts(self.brokers[0]))

@@ -3,13 +3,14 @@
 import contextlib
 import json
 import random
+import socket
 import threading
 import time
 import unittest
 
 import confluent_kafka as rdkafka
 import pika
-from network.hosts import Cluster
+from network.hosts import LISTENERS, Cluster
 from network.streams import KafkaStream, amqp_channel, streams_on
 from stage import SOON, full_run_only, wait_for
 
@@ -79,11 +80,25 @@ class SteppingAside(unittest.TestCase):
         stream.passes_a_message([healthy])
         wait_for(lambda: new.call("GET", "/admin/v2/brokers/ready")[0] == 503)
 
+    def test_a_check_of_a_port_does_not_make_its_listener_needed(self):
+        new = self.cluster.start_broker(f"{LISTENERS} --rocketmq-port 9876")
+        self.addCleanup(new.process.wait)
+        self.addCleanup(new.process.terminate)
+        socket.create_connection((new.address, 9876)).close()
+        amqp_channel(new).connection.close()
+
+        def used():
+            report = json.loads(new.call("GET", "/admin/v2/broker-stats/load-report")[1])
+            return json.loads(report["protocols"]["magnetar-fitness"])["usedServices"]
+
+        wait_for(lambda: "amqp listener" in used())
+        self.assertNotIn("rocketmq listener", used())
+
     @full_run_only
-    def test_a_broker_that_reaches_only_its_clients_sends_them_away(self):
+    def test_a_broker_behind_a_firewall_that_admits_only_its_clients_sends_them_away(self):
         sick = self.cluster.brokers[2]
         streams = streams_on(self, sick)
-        self.cluster.cut([sick], self.cluster.members + self.cluster.bookies + self.cluster.others(sick))
+        self.cluster.cut([sick], self.cluster.members + self.cluster.bookies + self.cluster.others(sick), "reject")
         self.check_clients_are_served_without(sick, streams)
         self.check_is_named(sick, "has lost etcd and is not responding")
         self.assertRaises(pika.exceptions.AMQPConnectionError, amqp_channel, sick)

@@ -34,7 +34,7 @@ pub(super) fn sample_of_brokers(service: &BrokerService, cluster: &Cluster) -> V
     others.take(BROKERS_MAX).map(|broker| broker.addresses()).collect()
 }
 
-/// Returns false if there are two or more other brokers, and none of their machines responds. With only one, neither could
+/// Returns false if there are two or more other brokers, and none of them accepts a connection. With only one, neither could
 /// tell which of the two is at fault.
 pub(super) async fn reaches_brokers(service: &BrokerService, cluster: &Cluster) -> bool {
     let brokers = sample_of_brokers(service, cluster);

@@ -91,7 +91,7 @@ impl Rank {
 /// The conditions of a cluster's brokers at one moment.
 #[derive(Debug, Default)]
 pub struct Ranking {
-    /// A broker without a condition counts as fit for everything.
+    /// A broker without a condition gets work as a fit one does.
     conditions: BTreeMap<String, Option<Condition>>,
     needed_services: BTreeSet<String>,
 }
@@ -126,15 +126,16 @@ impl Ranking {
         }
     }
 
-    /// Returns the greatest rank of any broker.
+    /// Returns the greatest rank of any broker that announces its condition. Another broker is no evidence of anything.
     pub fn best(&self) -> Rank {
-        self.brokers().map(|broker| self.rank(broker)).max().unwrap_or(self.fit_rank())
+        let known = self.brokers().filter(|broker| self.condition(broker).is_some());
+        known.map(|broker| self.rank(broker)).max().unwrap_or(self.fit_rank())
     }
 
     /// Returns the brokers among which load may be balanced. There are none during a fault of all brokers, and shortly after it.
     pub fn fittest(&self) -> BTreeSet<&str> {
         let best = self.best();
-        self.brokers().filter(|broker| best.is_settled && self.rank(broker) == best).collect()
+        self.brokers().filter(|broker| best.is_settled && self.rank(broker) >= best).collect()
     }
 
     pub fn lacks(&self, broker: &str) -> Vec<Lack> {

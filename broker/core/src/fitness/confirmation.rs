@@ -3,6 +3,9 @@
 //! A broker that does not acknowledge the change is waited out. Its last proof without the change began before the change. Once
 //! this broker has had the metadata store for one more [`VALIDITY`], its [report](super::Report) keeps the other one from
 //! claiming an outage of all, and a claim from before that moment ends after another [`VALIDITY`].
+//!
+//! A broker that refuses the connection counts as ended. Every change would otherwise be slow after a crash, just when the
+//! clients declare their queues again.
 
 use std::io;
 use std::time::Duration;
@@ -35,7 +38,9 @@ impl BrokerService {
             match self.peers.call(&broker, Method::GET, path, "").await {
                 // A broker of an earlier release or a misconfigured one would reject every attempt.
                 Ok(answer) => answer.status < 500,
-                Err(error) => has_ended(&error) || error.to_string() == TLS_MISMATCH,
+                Err(error) => {
+                    error.kind() == io::ErrorKind::ConnectionRefused || error.to_string() == TLS_MISMATCH
+                }
             }
         };
         self.wait_for_brokers(self.fitness.view.catch_up(self.clock.now()), |_| true, ask).await
@@ -100,9 +105,4 @@ impl BrokerService {
         }
         brokers
     }
-}
-
-/// Returns whether a call has failed because no process listens at the broker's address.
-pub(super) fn has_ended(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::ConnectionRefused
 }

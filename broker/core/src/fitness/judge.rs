@@ -63,13 +63,23 @@ pub(super) struct Judge {
     /// The last time at which the broker had no lease.
     without_lease_at: Duration,
     probation_end: Duration,
-    /// The time since which another broker has been fitter than this one without interruption.
+    lacked_bookies: bool,
+    /// The time at which the broker first lost the bookies again during its present probation.
+    relapsed_at: Option<Duration>,
+    /// The time since which another broker has been able to do more than this one, without interruption.
     outranked_since: Option<Duration>,
 }
 
 impl Judge {
     pub(super) fn new(now: Duration, lease: Duration) -> Self {
-        Judge { lease, without_lease_at: now, probation_end: Duration::ZERO, outranked_since: None }
+        Judge {
+            lease,
+            without_lease_at: now,
+            probation_end: Duration::ZERO,
+            lacked_bookies: false,
+            relapsed_at: None,
+            outranked_since: None,
+        }
     }
 
     /// Returns the broker's condition, without its services.
@@ -82,6 +92,12 @@ impl Judge {
         // The list of brokers must be newer than their leases, or they may all have died.
         let silence = self.lease + SILENCE_BEYOND_LEASE;
         let lacks_brokers = seen.brokers.is_some_and(|failures| seen.synced_at >= failures.first + silence);
+        let is_new_fault = !std::mem::replace(&mut self.lacked_bookies, lacks_bookies) && lacks_bookies;
+        if now >= self.probation_end {
+            self.relapsed_at = None;
+        } else if is_new_fault {
+            self.relapsed_at.get_or_insert(now);
+        }
         if lacks_bookies || lacks_brokers {
             self.probation_end = now + PROBATION;
         }
@@ -111,13 +127,29 @@ impl Judge {
             let may_be_replaced = !seen.has_lease || seen.has_announced_old_view;
             return if is_overtaken && may_be_replaced { Stance::Closed } else { Stance::Serving };
         }
-        // A broker on probation is outranked too, so the grace period is over when its link fails again.
-        if best <= own {
+        let stance = self.stance_by_present_faults(now, seen, condition, own, best);
+        // No single fault of a flapping link need outlast the grace period. A broker that is not on probation has had none of them.
+        let is_flapping = self.relapsed_at.is_some_and(|at| now >= at + GRACE);
+        if stance == Stance::Serving && is_flapping && best.is_settled && best.services >= own.services {
+            return Stance::Relaying;
+        }
+        stance
+    }
+
+    fn stance_by_present_faults(
+        &mut self,
+        now: Duration,
+        seen: &Observations,
+        condition: &Condition,
+        own: Rank,
+        best: Rank,
+    ) -> Stance {
+        if !best.can_do_more_than(own) {
             self.outranked_since = None;
             return Stance::Serving;
         }
         let since = *self.outranked_since.get_or_insert(now);
-        if now < since + GRACE || !best.can_do_more_than(own) {
+        if now < since + GRACE {
             return Stance::Serving;
         }
         // At the end of a common fault, another broker may only have noticed it first.

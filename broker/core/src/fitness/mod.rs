@@ -51,6 +51,10 @@ impl Fitness {
         *self.stance.borrow()
     }
 
+    pub fn is_used(&self, protocol: &str) -> bool {
+        self.used_listeners.lock().contains(protocol)
+    }
+
     /// Records that a client speaks this protocol here, so that every broker with topics needs its listener.
     pub fn note_use(&self, protocol: &'static str) {
         self.used_listeners.lock().insert(protocol);

@@ -3,6 +3,7 @@
 //! Each part is a loop of its own, because any of them can wait for a server that the broker has lost.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -36,6 +37,8 @@ struct Monitor {
     cluster: Arc<Cluster>,
     started_at: Duration,
     seen: Mutex<Observations>,
+    /// The number of bookies in a sample, by the latest check.
+    bookies_asked: AtomicUsize,
     /// Notified when a check has another result than before.
     changed: Notify,
     condition: watch::Sender<Condition>,
@@ -50,12 +53,13 @@ pub async fn start(service: &Arc<BrokerService>, cluster: &Arc<Cluster>, ledgers
         cluster: Arc::clone(cluster),
         started_at: service.clock.now(),
         seen: Mutex::default(),
+        bookies_asked: AtomicUsize::new(0),
         changed: Notify::new(),
         condition: watch::Sender::default(),
     };
     let ensemble = service.config.ensemble as usize;
     let mut bookies = Contacts::new(ledgers.clone(), ensemble);
-    let witnesses = Contacts::new(ledgers.clone(), ensemble);
+    let ledgers = ledgers.clone();
     monitor.check_bookies(&mut bookies).await;
     let mut judge = Judge::new(service.clock.now(), cluster.lease_ttl());
     let before_registration = Observations { has_lease: true, ..*monitor.seen.lock() };
@@ -70,7 +74,7 @@ pub async fn start(service: &Arc<BrokerService>, cluster: &Arc<Cluster>, ledgers
                 monitor.keep_stepping_aside().boxed(),
                 monitor.keep_checking_bookies(bookies).boxed(),
                 monitor.keep_checking_brokers().boxed(),
-                monitor.keep_asking_witnesses(witnesses).boxed(),
+                monitor.keep_asking_witnesses(&ledgers).boxed(),
                 roster::stay_listed(service, cluster).boxed(),
             ];
             join_all(parts).await
@@ -102,8 +106,9 @@ impl Monitor {
     async fn check_bookies(&self, contacts: &mut Contacts) {
         let began = self.now();
         let config = &self.service.config;
-        let has_passed =
-            has_enough_bookies(contacts.check().await, config.ensemble as usize, config.ack_quorum as usize);
+        let reach = contacts.check().await;
+        self.bookies_asked.store(reach.asked, Ordering::Relaxed);
+        let has_passed = has_enough_bookies(reach, config.ensemble as usize, config.ack_quorum as usize);
         self.record(&mut self.seen.lock().bookies, began, has_passed);
     }
 
@@ -128,7 +133,7 @@ impl Monitor {
         }
     }
 
-    async fn keep_asking_witnesses(&self, mut contacts: Contacts) {
+    async fn keep_asking_witnesses(&self, ledgers: &Client) {
         let view = &self.service.fitness.view;
         loop {
             let synced_at = self.synced_at();
@@ -140,7 +145,7 @@ impl Monitor {
             tokio::select! {
                 biased;
                 () = view.synced_since(synced_at + Duration::from_nanos(1)) => {}
-                () = self.ask_witnesses(&mut contacts, synced_at) => {}
+                () = self.ask_witnesses(ledgers, synced_at) => {}
             }
             self.seen.lock().overtaken_since = None;
             self.changed.notify_one();
@@ -148,16 +153,25 @@ impl Monitor {
     }
 
     /// Asks again and again. Never returns.
-    async fn ask_witnesses(&self, contacts: &mut Contacts, synced_at: Duration) {
+    async fn ask_witnesses(&self, ledgers: &Client, synced_at: Duration) {
+        let new_contacts = || Contacts::new(ledgers.clone(), self.service.config.ensemble as usize);
+        let mut contacts = new_contacts();
         loop {
             let began = self.now();
-            let (brokers, bookies) = witnesses::ask(&self.service, &self.cluster, contacts, synced_at).await;
-            match witnesses::verdict(&brokers, &bookies, self.cluster.has_lease()) {
+            let (brokers, bookies) =
+                witnesses::ask(&self.service, &self.cluster, &mut contacts, synced_at).await;
+            let bookies_asked = self.bookies_asked.load(Ordering::Relaxed);
+            match witnesses::verdict(&brokers, &bookies, bookies_asked, self.cluster.has_lease()) {
                 Verdict::Overtaken => _ = self.seen.lock().overtaken_since.get_or_insert(began),
+                Verdict::Undecided => self.seen.lock().overtaken_since = None,
                 Verdict::OutageOfAll => {
                     self.seen.lock().overtaken_since = None;
                     self.service.fitness.view.outlast_outage(began);
                 }
+            }
+            // Contacts keep the bookies that respond, and would soon ask only this side of a partition.
+            if bookies.len() < bookies_asked {
+                contacts = new_contacts();
             }
             self.service.clock.sleep((began + RECHECK_INTERVAL).saturating_sub(self.now())).await;
         }
@@ -205,7 +219,7 @@ impl Monitor {
         let mut services = Vec::new();
         for protocol in service.protocols.iter().map(|protocol| protocol.name()) {
             if service.serves(protocol) {
-                let is_used = service.fitness.used_listeners.lock().contains(protocol);
+                let is_used = service.fitness.is_used(protocol);
                 services.push((format!("{protocol} listener"), is_used));
             }
         }

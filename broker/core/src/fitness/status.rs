@@ -1,13 +1,13 @@
 //! Reports which brokers are unfit, to operators and to other brokers.
 
-use std::io;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::http::Method;
-use futures::future::join_all;
+use futures::future::join;
+use futures::stream::{self, StreamExt};
 use serde::{Deserialize, Serialize};
 
-use super::confirmation::has_ended;
 use super::{Lack, Stance, roster};
 use crate::balance::BrokerRecord;
 use crate::jobs::within;
@@ -18,8 +18,9 @@ use crate::service::peers::TLS_MISMATCH;
 /// The path at which a broker serves its [`Report`], also while it has no metadata store.
 pub const REPORT_PATH: &str = "/admin/v2/broker-stats/fitness";
 
-/// Timeout for the list of running brokers, and for the report of each one that is missing.
+/// Timeout for the list of running brokers, and for the report of each one.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
+const CONCURRENT_BROKERS: usize = 32;
 /// Maximum number of missing brokers that are named.
 const MISSING_MAX: usize = 32;
 
@@ -43,7 +44,7 @@ pub(super) enum Answer {
     Report(Report),
     /// The broker runs an earlier release, or does not accept this broker's calls.
     Rejected,
-    Failed(io::Error),
+    Failed,
 }
 
 /// Something that is wrong with one broker.
@@ -53,6 +54,8 @@ pub enum Finding {
         broker: String,
         lack: Lack,
     },
+    /// Two or more brokers all lack this, so the fault is probably at the other end.
+    AllLack(Lack),
     /// The broker has lost its lease without shutting down, and does not respond.
     Vanished {
         broker: String,
@@ -72,46 +75,67 @@ impl BrokerService {
             return None;
         }
         let lacks = Vec::from_iter(self.fitness_report().lacks.iter().map(Lack::to_string));
-        Some(format!("this broker has stepped aside, because it {}; use another broker", lacks.join(" and ")))
+        let reason =
+            if lacks.is_empty() { "has just had faults of its links".into() } else { lacks.join(" and ") };
+        Some(format!("this broker has stepped aside, because it {reason}; use another broker"))
     }
 
-    /// Returns what is wrong with the brokers of the cluster, including those that have lost the metadata store.
+    /// Returns what is wrong with the brokers of the cluster. Each one is asked, because a broker that has lost the metadata
+    /// store cannot announce that.
     #[magnetar_common::boxed]
     pub async fn unfit_brokers(&self) -> Vec<Finding> {
         let Some(cluster) = &self.cluster else { return Vec::new() };
         let ranking = cluster.ranking();
+        let others = |brokers: Vec<BrokerRecord>| {
+            brokers.into_iter().filter(|broker| broker.broker_id != cluster.id())
+        };
+        let registered = Vec::from_iter(others(cluster.directory().now().values().cloned().collect()));
+        let of_missing = async {
+            // The overview has its own alert for a store that cannot be read.
+            let missing = within(&self.clock, TIMEOUT, roster::missing(&self.metadata, cluster)).await;
+            let missing =
+                Vec::from_iter(others(missing.and_then(Result::ok).unwrap_or_default()).take(MISSING_MAX));
+            self.answers_of(missing).await
+        };
+        let (of_registered, of_missing) = join(self.answers_of(registered), of_missing).await;
+        let mut lacks =
+            BTreeMap::from_iter(ranking.brokers().map(|broker| (broker.to_owned(), ranking.lacks(broker))));
         let mut findings = Vec::new();
-        for broker in ranking.brokers() {
-            findings.extend(lacks_of(broker, ranking.lacks(broker)));
+        for (broker, answer) in of_registered.into_iter().chain(of_missing) {
+            match answer {
+                Answer::Report(report) => _ = lacks.insert(broker, report.lacks),
+                // The overview has its own alert for a registered broker that does not respond.
+                Answer::Failed if !lacks.contains_key(&broker) => findings.push(Finding::Vanished { broker }),
+                Answer::Failed | Answer::Rejected => {}
+            }
         }
-        // The overview has its own alert for a store that cannot be read.
-        let missing = within(&self.clock, TIMEOUT, roster::missing(&self.metadata, cluster)).await;
-        let mut missing = missing.and_then(Result::ok).unwrap_or_default();
-        missing.retain(|broker| broker.broker_id != cluster.id());
-        missing.truncate(MISSING_MAX);
-        let examined = join_all(Vec::from_iter(missing.into_iter().map(|broker| self.examine(broker)))).await;
-        findings.extend(examined.into_iter().flatten());
+        for lack in [Lack::Metadata, Lack::Bookies, Lack::Brokers] {
+            if lacks.len() > 1 && lacks.values().all(|lacks| lacks.contains(&lack)) {
+                for lacks in lacks.values_mut() {
+                    lacks.retain(|own| *own != lack);
+                }
+                findings.push(Finding::AllLack(lack));
+            }
+        }
+        for (broker, lacks) in lacks {
+            findings.extend(lacks.into_iter().map(|lack| Finding::Lacks { broker: broker.clone(), lack }));
+        }
         findings
     }
 
-    async fn examine(&self, broker: BrokerRecord) -> Vec<Finding> {
-        match within(&self.clock, TIMEOUT, self.report_of(&broker.addresses())).await {
-            Some(Answer::Report(report)) => lacks_of(&broker.broker_id, report.lacks).collect(),
-            Some(Answer::Rejected) => Vec::new(),
-            Some(Answer::Failed(error)) if has_ended(&error) => Vec::new(),
-            Some(Answer::Failed(_)) | None => vec![Finding::Vanished { broker: broker.broker_id }],
-        }
+    async fn answers_of(&self, brokers: Vec<BrokerRecord>) -> Vec<(String, Answer)> {
+        let ask = |broker: BrokerRecord| async move {
+            let answer = within(&self.clock, TIMEOUT, self.report_of(&broker.addresses())).await;
+            (broker.broker_id, answer.unwrap_or(Answer::Failed))
+        };
+        stream::iter(brokers).map(ask).buffered(CONCURRENT_BROKERS).collect().await
     }
 
     pub(super) async fn report_of(&self, broker: &Owner) -> Answer {
         match self.peers.call(broker, Method::GET, REPORT_PATH, "").await {
             Ok(answer) => answer.json().map_or(Answer::Rejected, Answer::Report),
             Err(error) if error.to_string() == TLS_MISMATCH => Answer::Rejected,
-            Err(error) => Answer::Failed(error),
+            Err(_) => Answer::Failed,
         }
     }
-}
-
-fn lacks_of(broker: &str, lacks: Vec<Lack>) -> impl Iterator<Item = Finding> {
-    lacks.into_iter().map(|lack| Finding::Lacks { broker: broker.to_owned(), lack })
 }

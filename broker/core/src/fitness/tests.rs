@@ -62,15 +62,45 @@ fn with_services(services: &[&str], used: &[&str]) -> Option<Condition> {
 }
 
 #[test]
-fn a_broker_without_bookies_steps_aside_after_the_grace_period_and_at_once_on_probation() {
+fn a_broker_without_bookies_steps_aside_after_the_grace_period() {
     let fit = &Condition::default();
     let mut broker = Broker::new();
     assert!(only_serves(&broker.run(GRACE, false, fit)));
     assert_eq!(broker.run(SECOND, false, fit), [Stance::Relaying]);
-    assert!(only_serves(&broker.run(PROBATION / 2, true, fit)));
-    assert_eq!(broker.run(SECOND, false, fit), [Stance::Relaying]);
     assert!(only_serves(&broker.run(PROBATION, true, fit)));
     assert!(only_serves(&broker.run(GRACE, false, fit)));
+}
+
+#[test]
+fn a_broker_whose_link_flaps_stands_aside_until_its_probation_ends() {
+    let fit = &Condition::default();
+    let mut broker = Broker::new();
+    for has_bookies in [false, true, false, true] {
+        assert!(only_serves(&broker.run(SECOND, has_bookies, fit)));
+    }
+    broker.run(GRACE, true, fit);
+    for has_bookies in [true, false, true] {
+        assert_eq!(broker.run(SECOND, has_bookies, fit), [Stance::Relaying]);
+    }
+    assert_eq!(broker.run(PROBATION, true, fit).last(), Some(&Stance::Serving));
+}
+
+#[test]
+fn a_broker_on_probation_does_not_step_aside_for_a_fault_of_all() {
+    let fit = &Condition::default();
+    let lacking = &Condition { lacks_bookies: true, is_recovering: true, ..Condition::default() };
+    let mut broker = Broker::new();
+    let mut stances = broker.run(SECOND, false, fit);
+    stances.extend(broker.run(8 * SECOND, true, fit));
+    stances.extend(broker.run(GRACE, false, fit));
+    stances.extend(broker.run(PROBATION, false, lacking));
+    assert!(only_serves(&stances), "{stances:?}");
+}
+
+#[test]
+fn a_broker_of_an_earlier_release_is_no_reason_to_step_aside() {
+    let ranking = ranking(&[Some(Condition { lacks_bookies: true, ..Condition::default() }), None]);
+    assert!(!ranking.best().can_do_more_than(ranking.rank("0")));
 }
 
 #[test]
@@ -116,23 +146,24 @@ fn silent_brokers_count_only_once_they_have_outlived_their_leases() {
 }
 
 #[test]
-fn an_outage_of_all_is_assumed_only_if_somebody_confirms_it_or_nobody_is_left() {
-    use Statement::{Ended, HadStore, NoStore, Silent};
+fn an_outage_of_all_is_assumed_only_if_all_brokers_or_all_bookies_confirm_it() {
+    use Statement::{HadStore, NoStore, Unreachable};
     use Testimony::{AnotherBroker, NoOtherBroker};
-    use Verdict::{OutageOfAll, Overtaken};
-    let cases: [(&[Statement], &[Testimony], bool, Verdict); 9] = [
+    use Verdict::{OutageOfAll, Overtaken, Undecided};
+    let cases: [(&[Statement], &[Testimony], bool, Verdict); 10] = [
         (&[NoStore, NoStore], &[], false, OutageOfAll),
-        (&[NoStore, HadStore], &[NoOtherBroker], true, Overtaken),
-        (&[Silent], &[NoOtherBroker], false, OutageOfAll),
-        (&[Silent, NoStore], &[AnotherBroker], true, Overtaken),
-        (&[Silent, Ended], &[], true, Overtaken),
-        (&[Ended], &[], false, OutageOfAll),
+        (&[NoStore, HadStore], &[NoOtherBroker; 3], true, Overtaken),
+        (&[Unreachable], &[NoOtherBroker; 3], false, OutageOfAll),
+        (&[Unreachable], &[NoOtherBroker; 2], false, Undecided),
+        (&[Unreachable], &[NoOtherBroker], false, Overtaken),
+        (&[Unreachable, NoStore], &[], false, Overtaken),
+        (&[Unreachable, NoStore], &[AnotherBroker; 3], true, Overtaken),
         (&[], &[], false, OutageOfAll),
         (&[], &[AnotherBroker], false, Overtaken),
         (&[NoStore], &[AnotherBroker], true, OutageOfAll),
     ];
     for (brokers, bookies, has_lease, expected) in cases {
-        assert_eq!(verdict(brokers, bookies, has_lease), expected, "{brokers:?} {bookies:?} {has_lease}");
+        assert_eq!(verdict(brokers, bookies, 3, has_lease), expected, "{brokers:?} {bookies:?} {has_lease}");
     }
 }
 

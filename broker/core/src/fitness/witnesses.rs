@@ -10,7 +10,6 @@ use magnetar_common::bookie_check::Testimony;
 use magnetar_ledger::Contacts;
 
 use super::checks::sample_of_brokers;
-use super::confirmation::has_ended;
 use super::status::Answer;
 use super::view::VALIDITY;
 use crate::jobs::within;
@@ -26,30 +25,38 @@ pub(super) enum Statement {
     HadStore,
     /// The broker has not had the store either, or cannot tell.
     NoStore,
-    /// Nothing listens at the broker's address.
-    Ended,
-    Silent,
+    /// The broker may be dead, or on the other side of a partition. A refused connection may come from a firewall too.
+    Unreachable,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// No other broker has the store, so this broker's view is as new as any.
     OutageOfAll,
-    /// Another broker has the store, or nobody can be asked.
+    /// An unreachable broker may have the store and confirm changes, but hardly the bookies to take topics over.
+    Undecided,
+    /// Another broker has the store, or this one is on the smaller side of a partition.
     Overtaken,
 }
 
-/// The bookies count only if some broker has not answered or the lease has ended. At the start of a fault between all
-/// brokers and the store, the bookies still find the brokers' registrations.
-pub(super) fn verdict(brokers: &[Statement], bookies: &[Testimony], has_lease: bool) -> Verdict {
-    let have_all_answered = brokers.iter().all(|statement| *statement == Statement::NoStore);
-    let is_isolated =
-        bookies.is_empty() && brokers.contains(&Statement::Silent) && !brokers.contains(&Statement::NoStore);
+/// `bookies` are the answers that have arrived from `bookies_asked` bookies.
+pub(super) fn verdict(
+    brokers: &[Statement],
+    bookies: &[Testimony],
+    bookies_asked: usize,
+    has_lease: bool,
+) -> Verdict {
+    let have_all_answered = !brokers.contains(&Statement::Unreachable);
+    // At the start of a fault between all brokers and the store, the bookies still find the brokers' registrations.
     let is_another_listed = bookies.contains(&Testimony::AnotherBroker) && !(have_all_answered && has_lease);
-    if brokers.contains(&Statement::HadStore) || is_another_listed || is_isolated {
+    if brokers.contains(&Statement::HadStore) || is_another_listed {
         Verdict::Overtaken
-    } else {
+    } else if have_all_answered || (bookies_asked > 0 && bookies.len() >= bookies_asked) {
         Verdict::OutageOfAll
+    } else if 2 * bookies.len() > bookies_asked {
+        Verdict::Undecided
+    } else {
+        Verdict::Overtaken
     }
 }
 
@@ -71,8 +78,7 @@ pub(super) async fn ask(
                 }
             }
             Some(Answer::Rejected) => Statement::NoStore,
-            Some(Answer::Failed(error)) if has_ended(&error) => Statement::Ended,
-            Some(Answer::Failed(_)) | None => Statement::Silent,
+            Some(Answer::Failed) | None => Statement::Unreachable,
         }
     };
     let brokers = Vec::from_iter(sample_of_brokers(service, cluster).into_iter().map(ask_broker));

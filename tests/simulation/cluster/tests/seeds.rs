@@ -48,7 +48,7 @@ fn a_larger_cluster_keeps_its_messages_and_rereplicates_them_after_it_loses_a_ra
 #[test]
 fn clients_are_served_during_every_kind_of_lasting_fault() {
     // Consecutive seeds have different kinds of faults.
-    let seeds = if is_full_run() { "900" } else { "9" };
+    let seeds = if is_full_run() { "1100" } else { "11" };
     let report =
         simulate(&["search", "--scenario", "progress", "--seeds", seeds, "--minutes", "600", "--jobs", "1"]);
     assert!(report.starts_with(&format!("0 of {seeds} seeds failed")), "{report}");

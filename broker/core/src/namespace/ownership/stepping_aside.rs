@@ -72,9 +72,9 @@ impl Cluster {
         self.is_aside.load(Ordering::Acquire)
     }
 
-    /// Returns whether the machine of another broker responds, be it with a refusal.
+    /// Returns whether another broker accepts a connection.
     pub(crate) async fn reaches(&self, broker: &Owner, timeout: Duration) -> bool {
-        self.probe.connect(&broker.broker_url, timeout).await != Response::None
+        self.probe.connect(&broker.broker_url, timeout).await == Response::Accepted
     }
 
     /// Gives up the bundles that a fitter broker may serve, or all of them if this broker has no lease.

@@ -17,6 +17,10 @@ pub(crate) enum LastingFault {
     Brokers,
     MetadataAndBrokers,
     AllServers,
+    /// The broker and one bookie lose all other servers, as in the loss of a zone.
+    Zone,
+    /// Two of three brokers lose all other servers.
+    TwoBrokers,
     /// The broker's watches fall silent, while its requests are served.
     Watches,
     /// The broker's link to the bookies goes down and up every few seconds.
@@ -50,12 +54,19 @@ impl LastingFault {
         let metadata = vec![Node::Metadata];
         let duration = self.duration();
         let cut = |node, from, duration| Fault::Partition { node, from, one_way: false, duration };
+        let servers = [&brokers[..], &bookies, &metadata].concat();
+        let isolate = |side: &[Node]| {
+            let others = Vec::from_iter(servers.iter().copied().filter(|server| !side.contains(server)));
+            Vec::from_iter(side.iter().map(|node| cut(*node, others.clone(), duration)))
+        };
         let faults = match self {
             Self::Metadata => vec![cut(broker, metadata, duration)],
             Self::Bookies => vec![cut(broker, bookies, duration)],
             Self::Brokers => vec![cut(broker, peers, duration)],
             Self::MetadataAndBrokers => vec![cut(broker, [metadata, peers].concat(), duration)],
-            Self::AllServers => vec![cut(broker, [metadata, peers, bookies].concat(), duration)],
+            Self::AllServers => isolate(&[broker]),
+            Self::Zone => isolate(&[broker, Node::Bookie(0)]),
+            Self::TwoBrokers => isolate(&[broker, peers[0]]),
             Self::Watches => vec![Fault::SilenceWatches { node: broker, duration }],
             Self::MetadataOfAll if dice.percent(50) => vec![cut(Node::Metadata, brokers, duration)],
             Self::MetadataOfAll => vec![cut(Node::Metadata, [brokers, bookies].concat(), duration)],

@@ -45,7 +45,13 @@ pub(crate) fn plan(seed: u64, fault: LastingFault) -> Plan {
     let cluster = &mut plan.cluster;
     cluster.is_alone = false;
     // Two brokers that lose each other have the same fault, and neither can tell that it should step aside.
-    cluster.brokers = cluster.brokers.max(if fault == LastingFault::Brokers { 3 } else { 2 });
+    let needs_three = matches!(fault, LastingFault::Brokers | LastingFault::TwoBrokers);
+    cluster.brokers = cluster.brokers.max(if needs_three { 3 } else { 2 });
+    if fault == LastingFault::Zone {
+        // The other side must have enough bookies.
+        cluster.quorums = [3, 3, 2];
+        cluster.bookies = cluster.bookies.max(4);
+    }
     if fault == LastingFault::MetadataOfAll {
         // A new ledger needs the metadata store.
         cluster.ledger_entries_max = 50_000;
