@@ -1,4 +1,4 @@
-"""Three members of etcd and two brokers. The disk of one member hangs, or no server reaches any member."""
+"""Three members of etcd and two brokers. The disk of one member hangs, a zone is cut off, or no server reaches any member."""
 
 import json
 import re
@@ -9,7 +9,7 @@ import unittest
 
 from network.hosts import Cluster
 from network.streams import streams_on
-from stage import SOON, metric, wait_for
+from stage import SOON, full_run_only, metric, wait_for
 
 
 class Etcd(unittest.TestCase):
@@ -80,3 +80,15 @@ class Etcd(unittest.TestCase):
         self.cluster.wait_until_fit()
         pass_messages()
         self.assertNotIn("stepped aside", (self.cluster.folder / "log").read_text().rpartition("lease has expired")[2])
+
+    @full_run_only
+    def test_a_zone_with_a_minority_of_etcd_does_not_take_its_partition_for_an_outage(self):
+        cluster = self.cluster
+        sick, healthy = cluster.brokers
+        cluster.bookies.append(cluster.start(cluster.bookie_line(len(cluster.bookies))))
+        streams = streams_on(self, sick)
+        zone = [cluster.members[0], cluster.bookies[0], sick]
+        cluster.cut(zone, [*cluster.members[1:], *cluster.bookies[1:], healthy])
+        for stream in streams:
+            stream.passes_a_message([healthy])
+        wait_for(lambda: sick.call("GET", "/status.html")[0] == 503)
