@@ -37,7 +37,7 @@ class Relay(unittest.TestCase):
         line = f"broker {etcd} --ensemble 1 --write-quorum 1 --ack-quorum 1 --lease 20 --broker-tls-port 0 --https-port 0 {TLS} {AUTH}"
         on.broker(line)
         other = os.environ.get("MAGNETAR_OTHER_BIN", BINARY)
-        process = on.spawn(f"{line} --bind 127.0.0.1 --broker-port 0 --http-port 0", other, subprocess.DEVNULL)
+        process = on.spawn(f"{line} --bind 127.0.0.1 --broker-port 0 --http-port 0 --kafka-port 0", other, subprocess.DEVNULL)
         cls.here = on.http
         cls.there = dict(word.split("=", 1) for word in process.stdout.readline().split() if "=" in word)["http"]
         wait_for(lambda: len(on.admin("brokers list standalone")) == 2)
