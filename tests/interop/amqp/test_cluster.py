@@ -165,15 +165,20 @@ class Cluster(Case):
                 wait_for(lambda inbox=inbox: inbox.poll() or not inbox.channel.consumer_tags)
                 self.assertEqual([body for _, _, body in inbox], [b"kept"])
 
-    def test_a_binding_is_confirmed_only_when_a_paused_broker_knows_it_or_has_left(self):
-        paused = self.on.serve(self.line.replace("--lease 3", "--lease 8"))
+    def test_a_paused_broker_routes_by_a_binding_that_was_confirmed_meanwhile(self):
+        paused = self.on.serve(self.line.replace("--lease 3", "--lease 60"))
         wait_for(lambda: len(self.on.admin("brokers list standalone")) == 4)
         channel = self.channel(url_of(self.brokers[0]))
-        queue = self.queue(channel, durable=False)
+        queue = self.queue(channel)
+        stale = self.channel(url_of(paused))
+        self.send(stale, "key", ["before"], "amq.direct")
         paused.send_signal(signal.SIGSTOP)
         os.waitpid(paused.pid, os.WUNTRACED)
         channel.queue_bind(queue, "amq.direct", "key")
-        self.assertEqual(len(self.on.admin("brokers list standalone")), 3)
+        # The message is in the broker's socket when it resumes.
+        threading.Timer(0.5, paused.send_signal, [signal.SIGCONT]).start()
+        self.send(stale, "key", ["after"], "amq.direct")
+        self.assertEqual(self.drain(channel, queue), ["after"])
 
     def test_a_move_neither_expires_nor_drops_the_messages_of_a_waiting_consumer(self):
         channel = self.channel(url_of(self.brokers[0]))
