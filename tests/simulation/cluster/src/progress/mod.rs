@@ -2,11 +2,13 @@
 //!
 //! - While one broker is cut off and the others are healthy, every message must reach its consumer within the lease plus
 //!   [`GRACE`] from its first attempt.
-//! - While all brokers lack the metadata store, the same holds for clients that were at work before.
+//! - While all brokers lack the metadata store, the same holds for clients that were at work before. Pulsar's messages
+//!   take at most [`UNDISTURBED`], although their topics get requests that need the store.
 //! - While all brokers have the same fault, and after it, none may step aside.
 
 mod changes;
 mod faults;
+mod requests;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,6 +33,8 @@ use crate::world::{now, sleep, sleep_until, within};
 const NAMESPACE: &str = "public/default";
 /// The time beyond the lease in which a topic must be served again.
 const GRACE: Duration = Duration::from_secs(15);
+/// The time in which a message arrives if nothing waits for a timeout.
+const UNDISTURBED: Duration = Duration::from_secs(2);
 const TOPICS_PER_PROTOCOL: usize = 3;
 const START_TIME: Duration = Duration::from_secs(10);
 const WARM_UP_TIME: Duration = Duration::from_secs(10);
@@ -66,6 +70,8 @@ struct Trips<'a> {
     dice: &'a Dice,
     end: Duration,
     timeout: Duration,
+    /// The start and the end of the time in which messages may take only [`UNDISTURBED`].
+    undisturbed: Option<(Duration, Duration)>,
     /// Whether producers may connect anew for each message. An old owner then makes no write that could fail.
     may_reconnect: bool,
 }
@@ -88,11 +94,13 @@ impl Trips<'_> {
                     step = "a receipt but no delivery";
                     numbers.wait_for(|numbers| numbers.contains(&number)).await.is_ok()
                 };
-                let has_arrived = within(self.timeout, trip).await.is_some();
+                let is_undisturbed =
+                    self.undisturbed.is_some_and(|(start, end)| start <= began && began + UNDISTURBED <= end);
+                let timeout = if is_undisturbed { UNDISTURBED } else { self.timeout };
+                let has_arrived = within(timeout, trip).await.is_some();
                 assert!(
                     has_arrived,
-                    "{name} must be served, but a message of {began:.1?} has {step} after {:?}",
-                    self.timeout
+                    "{name} must be served, but a message of {began:.1?} has {step} after {timeout:?}"
                 );
                 times.push(now() - began);
                 if reconnects {
@@ -123,14 +131,19 @@ pub(crate) async fn run(context: &Context, fault: LastingFault) -> String {
     if fault == LastingFault::BookiesOfAll {
         timeout += fault.duration();
     }
-    let trips = Trips { dice, end, timeout, may_reconnect: !fault.is_common() };
+    let trips = Trips { dice, end, timeout, undisturbed: None, may_reconnect: !fault.is_common() };
+    let outage = (fault == LastingFault::MetadataOfAll).then(|| (fault_at, fault_at + fault.duration()));
     let mut routes = Vec::new();
     for (number, topic) in kafka_topics.iter().enumerate() {
         let group = (number > 0 || fault.is_common()).then_some(number);
         let kafka = KafkaRoute { partition: Partition { context, topic, number: 0 }, group };
         routes.push(trips.through(topic.clone(), kafka).boxed());
         let topic = format!("persistent://{NAMESPACE}/pulsar-{number}");
-        routes.push(trips.through(topic.clone(), PulsarRoute { context, topic }).boxed());
+        routes.push(
+            Trips { undisturbed: outage, ..trips }
+                .through(topic.clone(), PulsarRoute { context, topic })
+                .boxed(),
+        );
         let queue = queue(context, number);
         routes.push(trips.through(queue.name.clone(), queue).boxed());
     }
@@ -144,7 +157,12 @@ pub(crate) async fn run(context: &Context, fault: LastingFault) -> String {
         read_at: end,
     };
     let changes = async {
-        if !fault.is_common() {
+        if let Some((start, end)) = outage {
+            sleep_until(start - Duration::from_secs(2)).await;
+            let topics =
+                Vec::from_iter((0..TOPICS_PER_PROTOCOL).map(|number| format!("{NAMESPACE}/pulsar-{number}")));
+            join_all(topics.iter().map(|topic| requests::send_until(context, dice, topic, end))).await;
+        } else if !fault.is_common() {
             join(changes::remove_ttl(context, dice, schedule), changes::bind_queue(context, dice, schedule))
                 .await;
         }
@@ -169,6 +187,7 @@ async fn set_up(context: &Context, kafka_topics: &[String]) {
         let topic = format!("persistent/{NAMESPACE}/pulsar-{number}");
         context.demand("PUT", &topic, &Value::Null).await;
         context.demand("PUT", &format!("{topic}/subscription/{SUBSCRIPTION}"), &Value::Null).await;
+        requests::set_up(context, &format!("{NAMESPACE}/pulsar-{number}")).await;
         let queue = queue(context, number);
         queue.declare().await;
         queue.bind().await;

@@ -23,7 +23,7 @@ const REDIRECTS_MAX: usize = 10;
 const UNUSED_SUBSCRIPTION: &str = "unused";
 const NO_BODY: &Value = &Value::Null;
 
-pub(super) struct Response {
+pub(crate) struct Response {
     pub(super) status: StatusCode,
     pub(super) body: Value,
     /// Whether an earlier attempt failed in a way that leaves its effect unknown.
@@ -90,7 +90,7 @@ impl Context {
     }
 
     /// Sends a request once, to any broker. A path without a leading slash is below `/admin/v2`.
-    pub(super) async fn attempt(&self, method: &str, path: &str, body: &Value) -> Result<Response, Retry> {
+    pub(crate) async fn attempt(&self, method: &str, path: &str, body: &Value) -> Result<Response, Retry> {
         in_time(self.exchange(&self.cluster.any_broker(HTTP_PORT), method, path, body)).await
     }
 

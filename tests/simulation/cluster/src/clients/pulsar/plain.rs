@@ -66,6 +66,11 @@ pub(crate) async fn produce(context: &Context, dice: &Dice, topic: &str, prefix:
     stored
 }
 
+/// Subscribes once, and leaves again.
+pub(crate) async fn try_to_subscribe(context: &Context, topic: &str, name: &str) -> Result<(), Retry> {
+    subscribe(context, topic, name, false).await.map(drop)
+}
+
 pub(super) async fn subscribe(
     context: &Context,
     topic: &str,
