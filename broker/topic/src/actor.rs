@@ -1,5 +1,5 @@
 //! Runs the topic's task: an event loop that owns the topic's state and routes each event to the responsible
-//! module.
+//! module. The loop drives all IO at once, and no handler waits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,12 +19,12 @@ use super::event::Event;
 use super::gauges::GaugeWriter;
 use super::index::LedgerIndexes;
 use super::mailbox::{Mailbox, Message};
+use super::operation::Requester;
 use super::publishing::{DEDUPLICATION_CURSOR, Publishing};
-use super::request::{AddProducer, Name, Origin, ProducerReady, SeekTarget, Subscribe};
-use super::subscription::{BacklogTtl, Context, CursorWriteReady, Subscriptions};
+use super::request::Name;
+use super::subscription::{Context, CursorWriteReady, Subscriptions};
 use super::timer::Timer;
 use super::upkeep::{TopicParts, Upkeep};
-use crate::replication::is_replicator;
 use crate::transactions;
 
 /// Rate-limited log of topics that closed because of a failure. Such a topic is reloaded on demand.
@@ -40,6 +40,8 @@ pub(crate) struct Topic {
     /// Lock that is held while the stored messages are counted to build the index. It holds the counts that a
     /// compaction waits for.
     pub(super) counting: Arc<tokio::sync::Mutex<LedgerIndexes>>,
+    /// Whether the topic has an index that its clients may not use yet.
+    pub(super) is_indexing: bool,
     pub(super) upkeep: Upkeep,
     pub(super) meter: GaugeWriter,
     pub(super) loaded_ms: u64,
@@ -69,7 +71,8 @@ pub(super) async fn run(
         gauges_due.set(topic.meter.deadline().into_iter().chain(topic.base.cache.deadline()).min());
         tokio::select! {
             event = topic.base.log.next() => topic.on_ledger(event),
-            Some(event) = coop::cooperative(reported.next()) => topic.on_event(event).await,
+            Some(event) = coop::cooperative(reported.next()) => topic.on_event(event),
+            outcome = topic.base.operations.next() => topic.on_operation_ended(outcome),
             taken = mailbox.take(&mut batch) => {
                 let Some(taken) = taken else { break None };
                 is_flooded = taken.is_flooded;
@@ -95,11 +98,9 @@ pub(super) async fn run(
         let mut close = None;
         for message in batch.drain(..) {
             match message {
-                Message::Close(reason, mark, reply) => {
-                    close = Box::pin(topic.may_close(reason, mark, reply)).await;
-                }
+                Message::Close(reason, mark, reply) => close = topic.may_close(reason, mark, reply),
                 Message::HandOver(reply) => close = Some(CloseRequest::HandedOver(reply)),
-                message => topic.handle(message).await,
+                message => topic.handle(message),
             }
             if close.is_some() {
                 // The rest of the batch is dropped. A caller that retries must not be given this topic again.
@@ -107,7 +108,7 @@ pub(super) async fn run(
                 break;
             }
         }
-        topic.settle().await;
+        topic.settle();
         topic.watch_gauges();
         if close.is_some() {
             break close;
@@ -118,11 +119,11 @@ pub(super) async fn run(
         }
     };
     mailbox.close();
-    Box::pin(async move { topic.close(closing).await }).await;
+    Box::pin(async move { topic.close(closing, &mut reported).await }).await;
 }
 
 impl Topic {
-    async fn handle(&mut self, message: Message) {
+    fn handle(&mut self, message: Message) {
         match message {
             Message::Publish(publish) => self.publishing.publish(publish, &mut self.base),
             Message::Flow(key, permits) => {
@@ -144,40 +145,42 @@ impl Topic {
                 self.base.due.release = true;
             }
             Message::ConnectionClosed(connection) => {
+                self.withdraw_requests(|requester| requester.connection() == Some(connection));
                 self.publishing.on_connection_closed(connection);
                 let (subscriptions, cx) = self.parts();
                 subscriptions.on_connection_closed(connection, &cx);
                 self.base.due.release = true;
             }
             Message::Writable(connection) => self.subscriptions.on_writable(connection),
-            // The caller may have gone by the time of the reply. The futures are boxed, because the task
-            // would otherwise reserve memory for the largest of them for as long as the topic is loaded.
             Message::AddProducer(request, origin, asked) => {
                 self.upkeep.note_use();
-                asked.answer(Box::pin(self.add_producer(*request, origin)).await)
+                self.add_producer(request, origin, asked);
             }
             Message::CloseProducer(key, reply) => {
+                self.withdraw_requests(|requester| requester == Requester::Producer(key));
                 self.publishing.close_producer(key, reply, &mut self.base);
             }
-            Message::Subscribe(request, asked) => {
+            Message::Subscribe(request, rolled_back, asked) => {
                 self.upkeep.note_use();
-                asked.answer(Box::pin(self.subscribe(*request)).await)
+                self.subscribe(request, rolled_back, asked);
             }
             Message::CloseConsumer(key, reply) => {
+                self.withdraw_requests(|requester| requester == Requester::Consumer(key));
                 let (subscriptions, cx) = self.parts();
                 subscriptions.remove_consumer(key, &cx);
                 self.base.due.release = true;
                 drop(reply.send(Ok(())));
             }
-            Message::Request(request) => request(self).await,
+            Message::Request(request) => request(self),
             Message::Policies(policies) => self.set_policies(*policies),
             Message::Close(_, _, reply) => drop(reply.send(Err(TopicError::closed()))),
             Message::HandOver(reply) => drop(reply.send(Err(TopicError::closed()))),
         }
     }
 
-    async fn on_event(&mut self, event: Event) {
+    fn on_event(&mut self, event: Event) {
         match event {
+            Event::Step(step) => step(self),
             Event::Read(done) => {
                 let (subscriptions, cx) = self.parts();
                 subscriptions.on_read(*done, &cx);
@@ -185,14 +188,14 @@ impl Topic {
             Event::Prepared(name) => self.subscriptions.on_prepared(&name),
             Event::HolesAllowed => self.upkeep.allow_holes(&mut self.base),
             Event::GroupsAnswer(answer) => self.base.on_groups_answer(*answer),
-            Event::CursorWriteReady(CursorWriteReady(name)) => self.continue_cursor_write(&name).await,
+            Event::CursorWriteReady(CursorWriteReady(name)) => self.continue_cursor_write(&name),
             Event::AgeCheckDone(age_check) => {
                 let (upkeep, mut parts) = self.upkeep_parts();
                 upkeep.on_age_check_done(*age_check, &mut parts);
             }
-            Event::ReviewDone(reviewed) => Box::pin(self.on_review_done(*reviewed)).await,
+            Event::ReviewDone(reviewed) => self.on_review_done(*reviewed),
             Event::Compaction(event) => self.on_compaction(*event),
-            Event::Transaction(event) => Box::pin(self.on_transaction_event(*event)).await,
+            Event::Transaction(event) => self.on_transaction_event(*event),
             Event::DeadLetterDone(letter) => {
                 let (subscriptions, cx) = self.parts();
                 subscriptions.on_dead_letter_done(*letter, &cx);
@@ -243,7 +246,37 @@ impl Topic {
         }
     }
 
-    async fn continue_cursor_write(&mut self, name: &Name) {
+    /// Runs the queued operations while the topic serves no request. Returns whether all have ended before the timeout.
+    pub(super) async fn finish_operations(
+        &mut self,
+        reported: &mut mpsc::UnboundedReceiver<Event>,
+        timeout: Duration,
+    ) -> bool {
+        if self.base.operations.is_idle() {
+            return true;
+        }
+        let mut timeout = self.base.env.environment.clock.sleep(timeout);
+        while !self.base.operations.is_idle() && self.base.failed.is_none() {
+            self.write_due_cursors();
+            tokio::select! {
+                biased;
+                event = self.base.log.next() => self.on_ledger(event),
+                Some(event) = coop::cooperative(reported.next()) => self.on_event(event),
+                outcome = self.base.operations.next() => self.on_operation_ended(outcome),
+                () = &mut timeout => break,
+            }
+        }
+        self.base.operations.is_idle()
+    }
+
+    /// Ends an operation without which the topic cannot go on.
+    pub(super) fn fail_on_error(&mut self, outcome: Result<(), TopicError>) {
+        if let Err(error) = outcome {
+            self.base.fail(&error.to_string());
+        }
+    }
+
+    fn continue_cursor_write(&mut self, name: &Name) {
         let now = self.base.now();
         let durability = match &**name {
             DEDUPLICATION_CURSOR => self.publishing.deduplication_mut().map(|d| d.durability_mut()),
@@ -255,7 +288,7 @@ impl Topic {
         if !durability.advance_write() {
             return;
         }
-        match durability.on_stored(now).await {
+        match durability.on_stored(now) {
             Ok(more) => {
                 self.base.due.trim |= more;
                 self.subscriptions.on_cursor_written(name);
@@ -268,6 +301,7 @@ impl Topic {
     }
 
     fn on_timer(&mut self) {
+        self.refuse_overdue_operations();
         self.end_restored_retention();
         let (upkeep, mut parts) = self.upkeep_parts();
         upkeep.on_timer(&mut parts);
@@ -282,7 +316,9 @@ impl Topic {
         let compaction = self.compaction.as_ref().and_then(|compaction| compaction.deadline());
         let upkeep = self.upkeep.deadline(&self.base, &self.subscriptions);
         let transactions = self.base.transactions.as_ref().and_then(|transactions| transactions.deadline());
-        [subscriptions, self.publishing.deadline(), compaction, upkeep, transactions]
+        let operations = self.base.operations.deadline();
+        let replicators = self.base.replicators_retry_at;
+        [subscriptions, self.publishing.deadline(), compaction, upkeep, transactions, operations, replicators]
             .into_iter()
             .flatten()
             .min()
@@ -290,29 +326,38 @@ impl Topic {
 
     /// Does the work that follows each batch of events: dispatches entries, starts due cursor writes and
     /// trims ledgers.
-    async fn settle(&mut self) {
-        if self.needs_replicators()
-            && let Err(error) = Box::pin(self.tend_replicators()).await
-        {
-            // Without its subscription, a replicator would lose the entries that are trimmed next.
-            return self
-                .base
-                .fail(&format!("could not change the subscriptions of the replicators: {error}"));
+    fn settle(&mut self) {
+        if self.needs_replicators() {
+            self.tend_replicators();
         }
         if self.publishing.has_producer_left() {
-            Box::pin(self.publishing.admit_waiting(&mut self.base)).await;
+            self.admit_waiting();
         }
         if self.base.transactions.is_some() || self.base.is_sealing {
-            self.maintain_transactions().await;
+            self.maintain_transactions();
         }
         self.deliver();
+        self.maintain_compaction();
+        self.review_if_due();
+        self.write_due_cursors();
+        let may_release = self.base.due.trim;
+        let (upkeep, mut parts) = self.upkeep_parts();
+        upkeep.settle(&mut parts);
+        if may_release {
+            self.keep_log_for_recovery();
+        }
+        self.publish_bounds();
+    }
+
+    fn write_due_cursors(&mut self) {
         self.subscriptions.persist_due(&self.base);
         self.publishing.maintain_deduplication(&self.base);
-        self.maintain_compaction().await;
-        self.review_if_due();
-        let (upkeep, mut parts) = self.upkeep_parts();
-        upkeep.settle(&mut parts).await;
-        self.publish_bounds();
+        if self.base.transactions.is_some() {
+            self.snapshot_if_due();
+        }
+        if let Some(compaction) = &mut self.compaction {
+            compaction.write_if_due(&self.base);
+        }
     }
 
     /// Lets the readers by index see the current bounds.
@@ -332,56 +377,6 @@ impl Topic {
             let (subscriptions, cx) = self.parts();
             subscriptions.dispatch_due(&cx);
         }
-    }
-
-    async fn add_producer(
-        &mut self,
-        mut request: AddProducer,
-        origin: Origin,
-    ) -> Result<ProducerReady, TopicError> {
-        if self.base.terminated {
-            return Err(TopicError::Terminated);
-        }
-        if self.base.policies.is_mirror {
-            let reason =
-                "the topic mirrors a Kafka topic, and accepts no messages before `magnetar migrate finish`";
-            return Err(TopicError::NotAllowed(reason.into()));
-        }
-        if let Some(breach) = self.upkeep.breach() {
-            return Err(breach);
-        }
-        self.publishing.check_policies(&request, origin, &self.base)?;
-        if let Some(name) = request.initial_subscription.take().filter(|name| !name.is_empty()) {
-            self.subscriptions.ensure_earliest(&name, &mut self.base).await?;
-        }
-        self.base.recover_producers().await?;
-        self.base.log.make_writable().await?;
-        let is_replicator = request.name.as_deref().is_some_and(is_replicator) && self.base.log.is_stored();
-        if self.publishing.begins_deduplication(is_replicator, &self.base) {
-            self.finish_appends().await;
-            if !self.publishing.is_settled() {
-                return Err(TopicError::NotReady(
-                    "deduplication cannot start until the messages in flight are stored; retry".into(),
-                ));
-            }
-        }
-        self.publishing.settle_deduplication(is_replicator, &mut self.base).await?;
-        self.publishing.add_producer(request, origin, &mut self.base).await
-    }
-
-    async fn subscribe(&mut self, request: Subscribe) -> Result<(), TopicError> {
-        let compacted = self.compacted();
-        self.subscriptions.subscribe(request, &mut self.base, compacted.as_ref()).await
-    }
-
-    pub(super) async fn reset_cursor(
-        &mut self,
-        name: &str,
-        target: SeekTarget,
-        ttl: BacklogTtl,
-    ) -> Result<(), TopicError> {
-        let compacted = self.compacted();
-        self.subscriptions.reset_cursor(name, target, ttl, &mut self.base, compacted.as_ref()).await
     }
 
     /// Returns the compacted ledger, which readers may read instead of the log.

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use magnetar_broker_log::managed_ledger::{Capture, OwnCopy, RETENTION_PAUSE_PROPERTY};
+use magnetar_broker_log::managed_ledger::{Capture, LogChanges, OwnCopy, RETENTION_PAUSE_PROPERTY};
 use parking_lot::Mutex;
 
 use crate::actor::Topic;
 use crate::base::Base;
 use crate::error::TopicError;
 use crate::handle::Handle;
+use crate::operation::Subject;
 use crate::policies::TopicPolicies;
 use crate::publishing::DEDUPLICATION_CURSOR;
 use crate::transactions::{self, Outcome, Status, TransactionId};
@@ -19,7 +20,7 @@ use crate::upkeep::millis;
 /// `coordinator:number:outcome`. Their coordinators are not restored, so the backup has decided them.
 const OUTCOMES_PROPERTY: &str = "magnetar.restored-outcomes";
 
-/// Maximum time for which a capture keeps the topic from serving, while it waits for the entries in flight.
+/// Maximum time for which a capture pauses publishing, while it waits for a rollover or a write of the record.
 const CAPTURE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Keeps all topics of a broker from deleting messages, between the two captures of a backup. It lapses by itself.
@@ -92,7 +93,7 @@ impl Handle {
     pub async fn use_own_copy(&self, copy: OwnCopy) -> Result<(), TopicError> {
         self.run_sync(move |topic| topic.base.log.stored_mut().map(|ml| copy.apply(ml))).await?;
         // The check first waits until the record is written.
-        self.run(|topic| Box::pin(topic.base.check_owner())).await
+        self.check_owner().await
     }
 
     /// Captures the topic's log and all its durable cursors at one moment. Every message that was acknowledged before the
@@ -114,32 +115,30 @@ impl Handle {
                 ended.push((id, outcome));
             }
         }
-        self.run(|topic| {
-            for (id, outcome) in ended {
-                topic.end_transaction(id, outcome, None);
-            }
-            Box::pin(topic.capture())
+        self.operate(Subject::Other, async |operation| {
+            let end = operation.step(|topic| {
+                for (id, outcome) in ended {
+                    topic.end_transaction(id, outcome, None);
+                }
+                Ok(())
+            });
+            end.await?;
+            // A former owner would miss the messages that the new one has acknowledged.
+            operation.check_owner().await?;
+            operation.pause_publishing().await?;
+            operation
+                .until(CAPTURE_TIMEOUT, "the topic's writes did not finish in time", Topic::try_capture)
+                .await
         })
         .await
     }
 }
 
 impl Topic {
-    async fn capture(&mut self) -> Result<(Capture, bool), TopicError> {
-        // A former owner would miss the messages that the new one has acknowledged.
-        let timeout = self.base.env.environment.clock.sleep(CAPTURE_TIMEOUT);
-        let captured = async {
-            self.base.check_owner().await?;
-            self.base
-                .log
-                .stored_mut()?
-                .capture()
-                .await
-                .map_err(|error| TopicError::NotReady(error.to_string()))
-        };
-        let mut capture = tokio::select! {
-            captured = captured => captured?,
-            () = timeout => return Err(TopicError::NotReady("the topic's writes did not finish in time".into())),
+    fn try_capture(&mut self) -> Result<Option<(Capture, bool)>, TopicError> {
+        let captured = self.base.log.stored_mut()?.try_capture();
+        let Some(mut capture) = captured.map_err(|error| TopicError::NotReady(error.to_string()))? else {
+            return Ok(None);
         };
         self.subscriptions.capture(&mut capture);
         if let Some(compaction) = &self.compaction {
@@ -158,7 +157,7 @@ impl Topic {
         };
         let outcomes = Vec::from_iter(self.base.open_transactions().into_iter().map(word)).join(" ");
         capture.set_property(OUTCOMES_PROPERTY, Some(outcomes).filter(|outcomes| !outcomes.is_empty()));
-        Ok((capture, self.base.has_open_transactions()))
+        Ok(Some((capture, self.base.has_open_transactions())))
     }
 
     /// Returns a restored topic to its own retention, once the restored messages have had their time.

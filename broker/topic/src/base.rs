@@ -3,18 +3,18 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use magnetar_broker_log::managed_ledger::{MlError, Quorums};
+use magnetar_broker_log::managed_ledger::Quorums;
 use magnetar_proto_base::ids::Position;
 
 use super::compaction::Compaction;
 use super::converter::Converter;
 use super::delivery::{SharedReads, Source, TailCache};
-use super::error::TopicError;
 use super::event::Events;
 use super::index::Index;
 use super::log::Log;
 use super::meters::Meters;
 use super::opening::TopicEnv;
+use super::operation::Operations;
 use super::request::Name;
 use super::subscription::Context;
 use super::upkeep::StorageTimes;
@@ -54,12 +54,15 @@ pub(super) struct Base {
     /// The channel on which background tasks report to the topic's task.
     pub(super) events: Events,
     pub(super) due: PendingWork,
+    pub(super) operations: Operations,
     /// Whether the topic is terminated and accepts no more messages.
     pub(super) terminated: bool,
     /// Whether a terminated topic's log still accepts the markers of its open transactions.
     pub(super) is_sealing: bool,
     /// The names of the subscriptions that replicate the topic to other clusters.
     pub(super) replicators: Box<[Name]>,
+    /// The time at which a failed change of those subscriptions is retried.
+    pub(super) replicators_retry_at: Option<Duration>,
     /// Position from which a terminated topic contains only chunks of incomplete messages, whose last chunk
     /// never arrived.
     pub(super) cut_off: Option<Position>,
@@ -124,19 +127,6 @@ impl Base {
     /// Marks the topic as failed, which closes it after the current event.
     pub(super) fn fail(&mut self, reason: &str) {
         self.failed.get_or_insert_with(|| reason.to_owned());
-    }
-
-    /// Checks that no other broker has taken over the topic. If one has, marks the topic as failed and
-    /// returns `NotReady`.
-    pub(super) async fn check_owner(&mut self) -> Result<(), TopicError> {
-        match self.log.stored_mut()?.check_owner().await {
-            Ok(()) => Ok(()),
-            Err(error @ MlError::Metadata(_)) => Err(TopicError::Metadata(error.to_string())),
-            Err(error) => {
-                self.fail(&error.to_string());
-                Err(TopicError::NotReady(error.to_string()))
-            }
-        }
     }
 
     /// Returns the broker's dispatch limits, overridden by the topic's policies where those set a value.

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
+use futures::channel::mpsc;
 use futures::future::{OptionFuture, join, join4};
 use futures::{StreamExt, stream};
 use magnetar_broker_log::cursor::StoredCursor;
@@ -19,15 +20,20 @@ use super::compaction;
 use super::compaction::Compaction;
 use super::departed::Departed;
 use super::error::TopicError;
+use super::event::Event;
 use super::log::Log;
 use super::mailbox::Reply;
 use super::opening::TopicEnv;
+use super::operation::{OPERATION_TIMEOUT, Operations};
 use super::request::CloseReason;
 
 /// Timeout for in-flight appends to become durable before the producers are disconnected. A healthy ledger
 /// needs milliseconds. After the timeout, clients resend to the next owner. The limit is short because
 /// shutdown must finish within seconds.
-const APPEND_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const APPEND_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Timeout for the queued operations to end before the topic closes. Their requesters then retry at the next owner.
+const OPERATIONS_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Timeout for closing the cursors and the ledger. The next load recovers anything that was not written by
 /// then.
@@ -59,15 +65,15 @@ fn log_close_result(clock: &SharedClock, topic: &str, what: &str, closed: Result
 impl Topic {
     /// Returns the close request if the topic may close. Otherwise replies with the reason and returns
     /// `None`.
-    pub(super) async fn may_close(
+    pub(super) fn may_close(
         &mut self,
         reason: CloseReason,
         mark: Option<Box<Op>>,
         reply: Reply<()>,
     ) -> Option<CloseRequest> {
         let (upkeep, parts) = self.upkeep_parts();
-        let is_used = parts.is_used();
-        let mut allowed = match reason {
+        let is_used = parts.is_used() || parts.base.operations.have_clients();
+        let allowed = match reason {
             CloseReason::Unused | CloseReason::Delete { force: false } if is_used => Err(TopicError::InUse(
                 "topic has producers or consumers connected (`stats` lists them); close them, or use --force"
                     .into(),
@@ -83,9 +89,6 @@ impl Topic {
             CloseReason::Inactive { before } => upkeep.check_deletable(before, &parts),
             _ => Ok(()),
         };
-        if allowed.is_ok() && matches!(reason, CloseReason::Inactive { .. }) {
-            allowed = self.base.check_groups_allow_deletion().await;
-        }
         match allowed {
             Ok(()) => Some(match reason {
                 CloseReason::Delete { .. } | CloseReason::Inactive { .. } => {
@@ -104,13 +107,21 @@ impl Topic {
     }
 
     /// Closes the topic. `ending` is `None` if the topic failed or its last handle was dropped.
-    pub(super) async fn close(mut self, ending: Option<CloseRequest>) {
+    pub(super) async fn close(
+        mut self,
+        ending: Option<CloseRequest>,
+        reported: &mut mpsc::UnboundedReceiver<Event>,
+    ) {
         let closing_since = self.base.env.managed_ledgers.clock.now();
+        let is_deleted = matches!(ending, Some(CloseRequest::Deleted(..)));
+        let timeout = if is_deleted { OPERATION_TIMEOUT } else { OPERATIONS_DRAIN_TIMEOUT };
+        let have_operations_ended = self.finish_operations(reported, timeout).await;
+        self.base.operations = Operations::default();
+        self.publishing.drop_paused();
         if self.base.failed.is_none() {
             self.finish_appends().await;
         }
         let (upkeep, parts) = self.upkeep_parts();
-        let is_deleted = matches!(ending, Some(CloseRequest::Deleted(..)));
         if let (Some(unused), Ok(ml)) =
             (upkeep.unused_note(&parts).filter(|_| !is_deleted), self.base.log.stored_mut())
         {
@@ -126,9 +137,15 @@ impl Topic {
             }
             Some(CloseRequest::Deleted(mark, reply)) => {
                 drop(departed);
-                if let Some(mark) = mark
-                    && let Err(error) = self.write_mark(*mark).await
-                {
+                let marked = match mark {
+                    // An unfinished operation could still add a cursor, which a new topic of this name would inherit.
+                    _ if !have_operations_ended => Err(TopicError::NotReady(
+                        "an earlier change of the topic has not finished; retry".into(),
+                    )),
+                    Some(mark) => self.write_mark(*mark).await,
+                    None => Ok(()),
+                };
+                if let Err(error) = marked {
                     self.close_storage(closing_since).await;
                     let _ = reply.send(Err(error));
                     return;
@@ -159,7 +176,7 @@ impl Topic {
     }
 
     /// Waits up to [`APPEND_DRAIN_TIMEOUT`] for the accepted messages to become durable and get their receipts.
-    pub(super) async fn finish_appends(&mut self) {
+    async fn finish_appends(&mut self) {
         let limit = self.base.env.environment.clock.sleep(APPEND_DRAIN_TIMEOUT);
         // Lift the publish rate limit, so that throttled messages are stored now.
         self.publishing.set_rate(Default::default(), Vec::new());
@@ -174,7 +191,6 @@ impl Topic {
                 "in-flight messages did not become durable before the timeout; producers will resend them";
             CLOSE_FAILURES.failed(self.base.now(), &self.base.name, &error);
         }
-        self.set_rates();
     }
 
     /// Closes the cursors and the ledger. Failures are only logged: the next load recovers the ledger, and
@@ -255,10 +271,11 @@ impl Topic {
         // List the cursors before the ownership check. A broker that takes over after the check creates its
         // own cursors or changes the listed ones, so its cursors are not deleted here.
         let cursors = CursorStore::list(&self.base.env.managed_ledgers, ml.name()).await.map_err(failed)?;
-        self.base.check_owner().await?;
+        let checked = self.base.log.stored_mut()?.check_owner().await;
+        checked.map_err(|error| self.base.on_owner_error(&error))?;
         let of = self.compacted_options();
         if let Some(deduplication) = self.publishing.deduplication_mut() {
-            deduplication.delete().await?;
+            deduplication.durability_mut().delete().await?;
         }
         if let Some(durability) =
             self.base.transactions.as_mut().and_then(|transactions| transactions.durability_mut())

@@ -5,35 +5,29 @@
 
 use magnetar_proto_base::ids::Position;
 
-use super::base::Base;
-use super::delivery::Finder;
 use super::error::TopicError;
+use super::reading::LogSnapshot;
 
 /// Maximum number of entries to examine, counted back from the end of the topic. At the usual chunk size this
 /// covers gigabytes.
 const CHUNKS_MAX: usize = 1_000;
 
-impl Base {
-    /// Sets [`Base::cut_off`], if the topic is terminated.
-    pub(super) async fn find_cut_off(&mut self) {
-        if !self.terminated || self.is_sealing {
-            return;
-        }
-        match first_cut_off(self).await {
-            Ok(first) => self.cut_off = first,
-            Err(error) => tracing::warn!(
-                topic = &*self.name,
-                %error,
-                "could not read the last entries of a terminated topic; if a subscription does not reach \
-                 the end of the topic, unload the topic to retry"
-            ),
-        }
-    }
+/// Returns the position from which a terminated log has only chunks of incomplete messages.
+pub(super) async fn find_cut_off(log: &LogSnapshot, topic: &str) -> Option<Position> {
+    first_cut_off(log).await.unwrap_or_else(|error| {
+        tracing::warn!(
+            topic,
+            %error,
+            "could not read the last entries of a terminated topic; if a subscription does not reach \
+             the end of the topic, unload the topic to retry"
+        );
+        None
+    })
 }
 
-async fn first_cut_off(base: &mut Base) -> Result<Option<Position>, TopicError> {
-    let finder = Finder::of(base)?;
-    let list = base.log.ledgers();
+async fn first_cut_off(log: &LogSnapshot) -> Result<Option<Position>, TopicError> {
+    let finder = log.finder();
+    let list = &log.list;
     let last = list.last_confirmed().filter(|last| list.holds(*last));
     let mut first = None;
     for position in std::iter::successors(last, |position| list.previous(*position)).take(CHUNKS_MAX) {

@@ -7,16 +7,18 @@ use futures::channel::mpsc;
 
 use super::compaction;
 use super::delivery::ReadDone;
+use super::mailbox::Request;
 use super::request::Name;
 use super::subscription::{CursorWriteReady, DeadLetterDone};
 use super::upkeep::{AgeCheckDone, GroupsAnswer, ReviewDone};
 use crate::transactions;
 
 /// A result reported by a background task. The number of queued events is bounded by the work that may be in
-/// progress: one backlog age check, one retention review, one question to the groups and two compaction steps per topic, and two reads,
+/// progress: one step of an operation, one backlog age check, one retention review, one question to the groups and two compaction steps per topic, and two reads,
 /// one preparation job, one cursor write and 100 dead letters per subscription. Transactions add one join for each waiting
 /// request, and one cursor write for each subscription that they end in.
 pub(super) enum Event {
+    Step(Request),
     Read(Box<ReadDone>),
     CursorWriteReady(CursorWriteReady),
     AgeCheckDone(Box<AgeCheckDone>),

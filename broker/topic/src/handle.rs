@@ -1,12 +1,9 @@
 //! Defines [`Handle`], through which other tasks send requests to a topic's task.
 
-use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::FutureExt;
-use futures::future::BoxFuture;
 use magnetar_common::metadata::Op;
 use magnetar_proto_base::ids::Position;
 use tokio::sync::oneshot;
@@ -16,7 +13,7 @@ use super::client::ConnectionId;
 use super::departed::Departed;
 use super::error::TopicError;
 use super::gauges::{Gauges, SharedStatus};
-use super::mailbox::{AdmissionReply, Message, Reply, Request, Sender};
+use super::mailbox::{AdmissionReply, Message, Reply, Sender};
 use super::request::{
     Acks, AddProducer, CloseReason, ConsumerKey, Origin, ProducerKey, ProducerReady, Publish, Subscribe,
 };
@@ -26,7 +23,7 @@ use crate::policies::TopicPolicies;
 /// A handle to a loaded topic. It is cheap to clone.
 ///
 /// One caller's requests are handled in call order, except that `flow`, `ack` and `redeliver` overtake other
-/// queued requests. A request to a closed topic fails with [`TopicError::NotReady`]; a caller that caches
+/// queued requests, and that a request which needs IO does not hold up later ones. A request to a closed topic fails with [`TopicError::NotReady`]; a caller that caches
 /// handles then drops the handle and loads the topic again.
 ///
 /// The topic is the source of truth for its producers and consumers. Once it has removed one, the key is
@@ -109,30 +106,19 @@ impl Handle {
         self.mailbox.send(message);
     }
 
-    async fn ask<T>(&self, message: impl FnOnce(Reply<T>) -> Message) -> Result<T, TopicError> {
+    pub(super) async fn ask<T>(&self, message: impl FnOnce(Reply<T>) -> Message) -> Result<T, TopicError> {
         let (reply, answer) = oneshot::channel();
         self.mailbox.send(message(reply));
         answer.await.unwrap_or_else(|_| Err(TopicError::closed()))
     }
 
     /// Queues a closure that runs in the topic's task, and returns its result.
-    pub(super) async fn run<T: Send + 'static>(
-        &self,
-        request: impl for<'a> FnOnce(&'a mut Topic) -> BoxFuture<'a, Result<T, TopicError>> + Send + 'static,
-    ) -> Result<T, TopicError> {
-        let request = |reply: Reply<T>| -> Request {
-            // The send fails if the caller has stopped waiting, which is harmless.
-            Box::new(move |topic| async move { drop(reply.send(request(topic).await)) }.boxed())
-        };
-        self.ask(|reply| Message::Request(request(reply))).await
-    }
-
-    /// Runs a synchronous closure in the topic's task, like [`Self::run`].
     pub(super) async fn run_sync<T: Send + 'static>(
         &self,
         request: impl FnOnce(&mut Topic) -> Result<T, TopicError> + Send + 'static,
     ) -> Result<T, TopicError> {
-        self.run(move |topic| ready(request(topic)).boxed()).await
+        // The send fails if the caller has stopped waiting, which is harmless.
+        self.ask(|reply| Message::Request(Box::new(move |topic| drop(reply.send(request(topic)))))).await
     }
 
     /// Registers a user's producer. A change of the topic epoch is durable before this returns.
@@ -172,17 +158,15 @@ impl Handle {
 
     /// Registers a consumer, creating the subscription durably first where needed. No message is sent before `flow`.
     pub async fn subscribe(&self, mut request: Subscribe) -> Result<(), TopicError> {
-        if !request.durable
-            && let Some(rollback) = request.rollback
-        {
-            let search = Box::pin(self.resolve_rollback(request.subscription.clone(), rollback));
-            if let Some(start) = search.await? {
-                request.start = Some(start);
-                request.rollback = None;
-            }
-        }
+        let rolled_back = match request.rollback {
+            Some(rollback) => self.mark_by_age(rollback).await?,
+            None => None,
+        };
         let welcome = std::mem::take(&mut request.welcome);
-        self.ask(|reply| Message::Subscribe(Box::new(request), AdmissionReply { welcome, reply })).await
+        self.ask(|reply| {
+            Message::Subscribe(Box::new(request), rolled_back, AdmissionReply { welcome, reply })
+        })
+        .await
     }
 
     /// Grants a consumer more permits, counted in messages.
@@ -236,7 +220,7 @@ impl Handle {
     ///
     /// Fails only if the metadata store could not be read, in which case the topic stays open.
     pub async fn close_if_taken_over(&self) -> Result<(), TopicError> {
-        match self.run(|topic| topic.base.check_owner().boxed()).await {
+        match self.check_owner().await {
             Err(error @ TopicError::Metadata(_)) => Err(error),
             // Every other error means that the topic is closing or is not persistent.
             _ => Ok(()),
@@ -253,6 +237,14 @@ impl Handle {
     /// has stopped serving, and before anything is deleted. The write fails if another broker has taken the
     /// topic over.
     pub async fn close_marking(&self, reason: CloseReason, mark: Option<Op>) -> Result<(), TopicError> {
+        if let CloseReason::Inactive { before } = reason {
+            let question = self.run_sync(move |topic| {
+                let (upkeep, parts) = topic.upkeep_parts();
+                upkeep.check_deletable(before, &parts)?;
+                Ok(topic.base.check_groups_allow_deletion())
+            });
+            question.await?.await?;
+        }
         match self.ask(|reply| Message::Close(reason, mark.map(Box::new), reply)).await {
             Err(TopicError::NotReady(_))
                 if !matches!(reason, CloseReason::Delete { .. } | CloseReason::Inactive { .. }) =>

@@ -5,7 +5,8 @@
 //! policies as plain values.
 //!
 //! The modules `publishing`, `subscription`, `delivery`, `index`, `transactions`, `upkeep` and `compaction` each
-//! keep their own state, and the actor routes events to them. `base` holds their shared state.
+//! keep their own state, and the actor routes events to them. `base` holds their shared state. No handler waits: work
+//! that needs IO is an `operation`.
 //!
 //! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released
 //! paths.
@@ -30,19 +31,20 @@ mod in_process;
 mod index;
 mod log;
 mod mailbox;
-mod metadata_writes;
 pub mod meters;
-mod offloaded_reads;
 mod offloading;
 mod opening;
+mod operation;
 mod policy_changes;
 mod publishing;
+mod reading;
 pub mod replication;
 mod request;
 mod segment;
 mod snapshot;
 mod stats;
 mod subscription;
+mod termination;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]

@@ -183,11 +183,12 @@ impl Log {
         }
     }
 
-    /// Waits until the log has a ledger that accepts entries.
-    pub(super) async fn make_writable(&mut self) -> Result<(), TopicError> {
-        let Log::Stored(ml) = self else { return Ok(()) };
-        let ready = ml.make_writable().await;
-        ready.map_err(|error| TopicError::NotReady(format!("could not open a ledger for writing: {error}")))
+    /// Returns whether the log has a ledger that accepts entries, or needs none.
+    pub(super) fn is_writable(&self) -> bool {
+        match self {
+            Log::Stored(ml) => ml.is_writable() || ml.terminated().is_some(),
+            Log::Nothing(_) => true,
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker, ready};
 
-use futures::future::BoxFuture;
+use magnetar_broker_log::managed_ledger::MarkDelete;
 use magnetar_common::metadata::Op;
 use magnetar_proto_base::ids::Position;
 use parking_lot::Mutex;
@@ -53,7 +53,8 @@ pub(crate) enum Message {
     Writable(ConnectionId),
     AddProducer(Box<AddProducer>, Origin, AdmissionReply<ProducerReady>),
     CloseProducer(ProducerKey, Reply<()>),
-    Subscribe(Box<Subscribe>, AdmissionReply<()>),
+    /// The place is the start of a new subscription that has asked for a rollback.
+    Subscribe(Box<Subscribe>, Option<MarkDelete>, AdmissionReply<()>),
     CloseConsumer(ConsumerKey, Reply<()>),
     Request(Request),
     Policies(Box<TopicPolicies>),
@@ -65,7 +66,7 @@ pub(crate) enum Message {
 
 /// A request without a message variant of its own. The closure runs in the topic's task and sends its own
 /// reply.
-pub(crate) type Request = Box<dyn for<'a> FnOnce(&'a mut Topic) -> BoxFuture<'a, ()> + Send>;
+pub(crate) type Request = Box<dyn FnOnce(&mut Topic) + Send>;
 
 /// Maximum number of messages queued in a lane before connections pause. The actor handles this many within
 /// milliseconds. The publish budget bounds the payloads, so the queue itself takes only a few megabytes.

@@ -2,12 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use magnetar_broker_log::managed_ledger::{ManagedLedger, OffloadStatus};
+use magnetar_broker_log::managed_ledger::{LogChanges, ManagedLedger, OffloadStatus};
 use magnetar_broker_log::offload::ObjectError;
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
+use crate::actor::Topic;
 use crate::error::TopicError;
 use crate::handle::Handle;
+use crate::operation::Subject;
+use crate::publishing::Deduplication;
 use crate::stats::TopicStats;
 
 pub(crate) fn describe(ml: &ManagedLedger, stats: &mut TopicStats) {
@@ -96,6 +99,24 @@ impl Handle {
         });
         give_up.await?;
         // The check first waits until the record is written.
-        self.run(|topic| Box::pin(topic.base.check_owner())).await
+        self.check_owner().await
+    }
+}
+
+impl Topic {
+    /// Keeps the entries on the bookies that the next owner replays before it accepts a message, so that publishing never
+    /// needs the object store. If that delays the release of a ledger, a snapshot ends the need for them.
+    pub(crate) fn keep_log_for_recovery(&mut self) {
+        let base = &mut self.base;
+        let deduplication = self.publishing.deduplication().map(Deduplication::durable_mark_delete);
+        let is_recovering = base.lacks_producers() && base.operations.has(&Subject::Producers);
+        let producers = is_recovering.then(|| base.log.ledgers().earliest());
+        let needed = deduplication.into_iter().chain(base.transactions_mark()).chain(producers).min();
+        let now = base.now();
+        if base.log.stored_mut().is_ok_and(|ml| ml.keep_on_bookies(needed))
+            && let Some(deduplication) = self.publishing.deduplication_mut()
+        {
+            deduplication.hasten_snapshot(now);
+        }
     }
 }

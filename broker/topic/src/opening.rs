@@ -18,6 +18,7 @@ use super::accounts::{self, Accounts};
 use super::actor::{TOPIC_FAILURES, Topic, run};
 use super::base::{Base, PendingWork};
 use super::compaction;
+use super::cut_off::find_cut_off;
 use super::delivery::{TailBudget, TailCache};
 use super::error::TopicError;
 use super::event::Events;
@@ -25,16 +26,17 @@ use super::gauges::{GaugeWriter, SharedStatus};
 use super::handle::Handle;
 use super::log::{Log, MemoryLog};
 use super::mailbox::mailbox;
-use super::publishing::{DEDUPLICATION_CURSOR, ProducerNames, Publishing};
+use super::operation::Operations;
+use super::publishing::{DEDUPLICATION_CURSOR, DeduplicationRecovery, ProducerNames, Publishing};
 use super::rates::ResourceGroups;
 use super::request::Name;
 use super::subscription::{DeadLetterWriter, Subscriptions, take_over_cursors};
 use super::upkeep::{StorageTimes, Upkeep};
-use crate::admin::SEALED_PROPERTY;
 use crate::dispatch::Limits;
 use crate::meters::Meters;
 use crate::policies::{PolicySource, TopicPolicies};
 use crate::replication::Replicators;
+use crate::termination::SEALED_PROPERTY;
 use crate::transactions::{self, Coordinators};
 use crate::{BackupHold, GroupOffsets};
 
@@ -217,7 +219,7 @@ async fn start(
     cursors: Vec<TakenOver>,
 ) -> Result<Handle, TopicError> {
     let (sender, mailbox) = mailbox();
-    let (events, reported) = Events::new();
+    let (events, mut reported) = Events::new();
     let is_sealing =
         log.stored().is_ok_and(|ml| ml.terminated().is_none() && ml.property(SEALED_PROPERTY).is_some());
     let base = Base {
@@ -230,6 +232,8 @@ async fn start(
         is_sealing,
         transactions: None,
         replicators: Box::default(),
+        replicators_retry_at: None,
+        operations: Operations::default(),
         unstable_from: None,
         meters: env.meters.clone().filter(|_| name.namespace().tenant() != SYSTEM_TENANT),
         cut_off: None,
@@ -257,6 +261,7 @@ async fn start(
         subscriptions: Subscriptions::new(&base),
         compaction: None,
         counting: Arc::default(),
+        is_indexing: false,
         upkeep: Upkeep::new(&base, purpose),
         loaded_ms: base.now_ms(),
         base,
@@ -265,11 +270,17 @@ async fn start(
     topic.set_policies(policies);
     topic.recover(cursors).await?;
     Box::pin(topic.recover_index()).await?;
-    Box::pin(topic.base.locate_open_transactions()).await?;
+    if let Some(search) = topic.base.unlocated_transactions() {
+        topic.base.set_first_indexes(Box::pin(search.run()).await?);
+    }
     topic.end_restored_transactions();
-    Box::pin(topic.recover_replicators()).await?;
+    topic.keep_log_for_recovery();
+    Box::pin(topic.recover_replicators(&mut reported)).await?;
     topic.publish_bounds();
-    Box::pin(topic.base.find_cut_off()).await;
+    if topic.base.terminated && !topic.base.is_sealing {
+        let log = topic.base.log_snapshot()?;
+        topic.base.cut_off = Box::pin(find_cut_off(&log, &topic.base.name)).await;
+    }
     topic.write_gauges(None);
     let handle = Handle::new(status, sender);
     TOPIC_FAILURES.succeeded();
@@ -302,7 +313,8 @@ impl Topic {
             let (store, cursor, properties) = taken.restore(self.base.log.ledgers());
             match &*name {
                 DEDUPLICATION_CURSOR => {
-                    self.publishing.recover_deduplication(store, cursor, &mut self.base).await?;
+                    let recovery = DeduplicationRecovery::new(&self.base)?;
+                    self.publishing.set_deduplication(Box::pin(recovery.run(store, cursor)).await?);
                 }
                 compaction::CURSOR => self.recover_compaction(store, cursor),
                 transactions::CURSOR => of_transactions = Some((store, cursor)),

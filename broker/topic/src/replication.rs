@@ -5,14 +5,19 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
-use futures::FutureExt;
+use futures::channel::mpsc::UnboundedReceiver;
+use magnetar_broker_log::managed_ledger::MarkDelete;
 use magnetar_proto_base::ids::Position;
 use serde_json::json;
 
 use crate::actor::Topic;
 use crate::base::Base;
-use crate::request::Name;
+use crate::event::Event;
+use crate::operation::{OPERATION_TIMEOUT, Operation, Subject};
+use crate::request::{Name, SubscriptionType};
+use crate::subscription::Subscriptions;
 use crate::timestamp::iso8601;
 use crate::{Handle, TopicError, TopicStats, Why};
 
@@ -30,6 +35,9 @@ pub const SOURCE_POSITION: &str = "__MSG_PROP_REPL_SOURCE_POSITION";
 pub const SOURCE_LEDGERS_KEPT: usize = 2;
 /// The types of the markers with which clusters exchange the positions of subscriptions.
 pub const MARKERS: RangeInclusive<i32> = 10..=13;
+
+/// Delay before a failed change of the replicators' subscriptions is retried.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Returns whether a subscription or a producer has the name of a replicator.
 pub fn is_replicator(name: &str) -> bool {
@@ -85,25 +93,28 @@ impl Handle {
     /// Returns whether a subscription's position is replicated, after changing that durably if `wanted` is given.
     #[magnetar_common::boxed]
     pub async fn replicated(&self, subscription: &str, wanted: Option<bool>) -> Result<bool, TopicError> {
-        let name = subscription.to_owned();
-        self.run(move |topic| {
-            async move {
-                let mut properties = topic.subscriptions.properties(&name, None, &mut topic.base).await?;
-                let was_replicated = properties.remove(REPLICATED_PROPERTY).is_some();
-                let Some(wanted) = wanted.filter(|wanted| *wanted != was_replicated) else {
-                    return Ok(was_replicated);
-                };
-                if is_replicator(&name) {
-                    return Err(TopicError::NotAllowed(
-                        "a replicator's own subscription cannot be replicated".into(),
-                    ));
-                }
+        let properties = self.subscription_properties(subscription, None).await?;
+        let was_replicated = properties.contains_key(REPLICATED_PROPERTY);
+        let Some(wanted) = wanted.filter(|wanted| *wanted != was_replicated) else {
+            return Ok(was_replicated);
+        };
+        if is_replicator(subscription) {
+            return Err(TopicError::NotAllowed(
+                "a replicator's own subscription cannot be replicated".into(),
+            ));
+        }
+        let name = Name::from(subscription);
+        self.operate(Subject::Other, async move |operation| {
+            let edit = move |properties: &mut BTreeMap<_, _>| {
+                properties.remove(REPLICATED_PROPERTY);
                 properties.extend(wanted.then(|| (REPLICATED_PROPERTY.to_owned(), "1".to_owned())));
-                topic.subscriptions.properties(&name, Some(properties), &mut topic.base).await?;
-                topic.base.due.replication |= !topic.base.replicators.is_empty();
+            };
+            operation.edit_properties(name, edit).await?;
+            let report = operation.step(move |Topic { base, .. }| {
+                base.due.replication |= !base.replicators.is_empty();
                 Ok(wanted)
-            }
-            .boxed()
+            });
+            report.await
         })
         .await
     }
@@ -118,6 +129,12 @@ impl Base {
         let names = Box::from_iter(names);
         self.due.replication |= names != self.replicators;
         self.replicators = names;
+    }
+
+    /// Returns the start of the log while a replicator has no subscription yet, which would otherwise lose entries.
+    pub(crate) fn replicators_mark(&self, subscriptions: &Subscriptions) -> Option<MarkDelete> {
+        let is_missing = self.replicators.iter().any(|name| !subscriptions.contains(name));
+        is_missing.then(|| self.log.ledgers().earliest())
     }
 
     fn link(&self, subscription: &str) -> Option<LinkStatus> {
@@ -182,46 +199,94 @@ impl Topic {
             || self.base.replicators.iter().any(|name| self.subscriptions.is_unserved(name, list))
     }
 
-    /// Creates and deletes the replicators' subscriptions, and wakes the broker. It must run before the log is trimmed.
-    pub(super) async fn tend_replicators(&mut self) -> Result<(), TopicError> {
-        let has_changed = std::mem::take(&mut self.base.due.replication);
-        let wanted = self.base.replicators.clone();
-        let own = self
-            .subscriptions
-            .with_property(OWN_PROPERTY, self.base.log.ledgers())
-            .map(|(name, _)| name.clone());
-        for name in Vec::from_iter(own.filter(|name| is_replicator(name) && !wanted.contains(name))) {
-            self.subscriptions.delete(&name, &mut self.base).await?;
+    /// Starts to create and delete the replicators' subscriptions. Wakes the broker once they are as the policies say.
+    pub(super) fn tend_replicators(&mut self) {
+        let now = self.base.now();
+        self.base.replicators_retry_at.take_if(|at| *at <= now);
+        if self.base.operations.has(&Subject::Replicators) {
+            return;
         }
-        for name in &wanted {
-            if !self.subscriptions.contains(name) {
-                // Kafka's compaction deletes the log, so the older keys are only in the compacted ledger.
-                let compacted = self.compacted().filter(|_| self.base.policies.cleanup.compaction.is_some());
-                let properties = own_properties(&self.base);
-                self.subscriptions
-                    .create_replicator(name, properties, &mut self.base, compacted.as_ref())
-                    .await?;
-            } else if !self
-                .subscriptions
-                .properties(name, None, &mut self.base)
-                .await?
-                .contains_key(OWN_PROPERTY)
-            {
-                // An operator has created the subscription, to choose where replication starts.
-                self.subscriptions.properties(name, Some(own_properties(&self.base)), &mut self.base).await?;
+        if self.next_replicator_change().is_none() {
+            self.base.replicators_retry_at = None;
+            let has_changed = std::mem::take(&mut self.base.due.replication);
+            if let Some(replicators) = &self.base.env.replicators {
+                replicators.wake(&self.base.name, has_changed);
             }
+        } else if self.base.replicators_retry_at.is_none() {
+            self.base.due.replication = true;
+            let properties = own_properties(&self.base);
+            let work = async |operation: Operation| operation.change_replicators(properties).await;
+            self.base.start_operation(Subject::Replicators, work, |Topic { base, .. }, outcome| {
+                base.due.trim = true;
+                if let Err(error) = outcome {
+                    tracing::warn!(topic = %base.name, %error, "could not change the subscriptions of the replicators; retrying");
+                    base.replicators_retry_at = Some(base.now() + RETRY_DELAY);
+                }
+            });
         }
-        if let Some(replicators) = &self.base.env.replicators {
-            replicators.wake(&self.base.name, has_changed);
+    }
+
+    fn next_replicator_change(&self) -> Option<(Name, Change)> {
+        let wanted = &self.base.replicators;
+        let own =
+            || self.subscriptions.with_property(OWN_PROPERTY, self.base.log.ledgers()).map(|(name, _)| name);
+        if let Some(name) = own().find(|name| is_replicator(name) && !wanted.contains(name)) {
+            return Some((name.clone(), Change::Delete));
         }
-        Ok(())
+        let name = wanted.iter().find(|name| !own().any(|own| own == *name))?;
+        if self.subscriptions.has_stored_cursor(name) {
+            return Some((name.clone(), Change::Adopt));
+        }
+        // Kafka's compaction deletes the log, so the older keys are only in the compacted ledger.
+        let compacted = self.compacted().filter(|_| self.base.policies.cleanup.compaction.is_some());
+        Some((name.clone(), Change::Create(self.base.earliest_mark(compacted.as_ref()))))
     }
 
     /// Runs [`Self::tend_replicators`] after a load, if the topic is or was replicated.
-    pub(super) async fn recover_replicators(&mut self) -> Result<(), TopicError> {
+    pub(super) async fn recover_replicators(
+        &mut self,
+        reported: &mut UnboundedReceiver<Event>,
+    ) -> Result<(), TopicError> {
         let was_replicated =
             self.subscriptions.with_property(OWN_PROPERTY, self.base.log.ledgers()).next().is_some();
-        if self.base.due.replication || was_replicated { self.tend_replicators().await } else { Ok(()) }
+        if !self.base.due.replication && !was_replicated {
+            return Ok(());
+        }
+        self.tend_replicators();
+        if !self.base.operations.is_idle() {
+            self.finish_operations(reported, OPERATION_TIMEOUT).await;
+            // This wakes the broker, unless the change has failed.
+            self.tend_replicators();
+        }
+        self.base.failed.clone().map_or(Ok(()), |reason| Err(TopicError::NotReady(reason)))
+    }
+}
+
+/// A change of a replicator's subscription.
+enum Change {
+    Create(MarkDelete),
+    /// An operator has created the subscription, to choose where replication starts.
+    Adopt,
+    Delete,
+}
+
+impl Operation {
+    async fn change_replicators(&self, own: BTreeMap<String, String>) -> Result<(), TopicError> {
+        while let Some((name, change)) = self.step(|topic| Ok(topic.next_replicator_change())).await? {
+            let own = own.clone();
+            match change {
+                Change::Create(mark) => {
+                    self.create_subscription(name, mark, own, SubscriptionType::Exclusive).await?
+                }
+                Change::Adopt => _ = self.edit_properties(name, |properties| *properties = own).await?,
+                Change::Delete => {
+                    let deleted = name.clone();
+                    let is_unwanted = move |topic: &mut Topic| Ok(!topic.base.replicators.contains(&deleted));
+                    self.delete_subscription(name, is_unwanted).await?;
+                }
+            }
+        }
+        Ok(())
     }
 }
 

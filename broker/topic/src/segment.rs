@@ -3,10 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
-
 use super::error::TopicError;
 use super::handle::Handle;
+use crate::operation::Subject;
 use crate::policies::{AutoScale, Traffic};
 
 /// Minimum time over which a newly loaded segment's traffic is averaged, so that its first few messages do
@@ -23,18 +22,15 @@ impl Handle {
     #[magnetar_common::boxed]
     pub async fn seal(&self) -> Result<(), TopicError> {
         let handle = self.clone();
-        self.run(move |topic| {
-            async move {
-                topic.terminate().await?;
-                let clock = Arc::clone(&topic.base.env.environment.clock);
-                tokio::spawn(async move {
-                    clock.sleep(PRODUCER_CLOSE_TIMEOUT).await;
-                    // An error means that the topic has closed, which has already disconnected its producers.
-                    let _ = handle.terminate().await;
-                });
-                Ok(())
-            }
-            .boxed()
+        self.operate(Subject::Termination, async |operation| {
+            operation.terminate().await?;
+            let timeout = operation.clock.sleep(PRODUCER_CLOSE_TIMEOUT);
+            tokio::spawn(async move {
+                timeout.await;
+                // An error means that the topic has closed, which has already disconnected its producers.
+                let _ = handle.terminate().await;
+            });
+            Ok(())
         })
         .await
     }
@@ -63,17 +59,12 @@ impl Handle {
     #[magnetar_common::boxed]
     pub async fn is_drained(&self, subscription: &str) -> Result<bool, TopicError> {
         let name = subscription.to_owned();
-        self.run(move |topic| {
-            async move {
-                let is_drained = topic.base.terminated && topic.subscriptions.is_at_end(&name, &topic.base);
-                if is_drained {
-                    topic.subscriptions.make_durable(&name).await?;
-                }
-                Ok(is_drained)
-            }
-            .boxed()
-        })
-        .await
+        let check = self.run_sync(move |topic| {
+            let is_drained = topic.base.terminated && topic.subscriptions.is_at_end(&name, &topic.base);
+            is_drained.then(|| topic.subscriptions.make_durable(&name, topic.base.now())).transpose()
+        });
+        let Some(write) = check.await? else { return Ok(false) };
+        write.wait().await.map(|()| true)
     }
 
     /// Returns the time since the last delivery to the subscription's only consumer, if that consumer has

@@ -26,7 +26,7 @@ mod store_tests;
 pub use error::CursorError;
 pub use pending::{AckOwner, OwnedAcks, PendingAck, PendingAcks};
 pub use ranges::AckedRange;
-pub use recovery::TakenOver;
+pub use recovery::{AddedCursor, TakenOver};
 pub use snapshot::Snapshot;
 pub use state::{AckOutcome, Cursor, CursorHoles};
 pub use store::{CursorStore, StoredCursor, Written};

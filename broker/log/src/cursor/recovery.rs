@@ -6,7 +6,7 @@ use super::error::CursorError;
 use super::snapshot::Snapshot;
 use super::state::Cursor;
 use super::store::{CursorStore, StoredCursor};
-use crate::managed_ledger::{Conditions, LedgerList, MlConfig, MlEnv};
+use crate::managed_ledger::{Conditions, LedgerList, MlConfig, MlEnv, Owner};
 
 /// Maximum number of attempts to take a cursor over. An attempt fails if the previous owner has just started
 /// a new cursor ledger. That happens once at most, unless two brokers are competing for the topic.
@@ -28,6 +28,42 @@ impl TakenOver {
     pub fn restore(self, ledgers: &LedgerList) -> (CursorStore, Cursor, BTreeMap<String, String>) {
         let properties = self.store.properties.clone();
         (self.store, Cursor::restore(&self.snapshot, ledgers), properties)
+    }
+}
+
+/// A cursor that the owner of a loaded topic has stored.
+pub struct AddedCursor {
+    pub cursor: TakenOver,
+    /// Whether the cursor has the given state. Otherwise it existed already, and has kept its own.
+    pub is_new: bool,
+}
+
+impl Owner {
+    /// Stores a new cursor, unless another broker has taken the topic over. A former owner could otherwise add a cursor
+    /// to a deleted topic, and a new topic would inherit it.
+    ///
+    /// A cursor that exists is taken over. Either this owner created it and never got the response, or an earlier owner
+    /// created it after the cursors were listed. It may also belong to a newer owner, so ownership is checked twice. If
+    /// the first check fails, the cursor is not touched. If the second fails, only its own state was written back.
+    #[magnetar_common::boxed]
+    pub async fn add_cursor(
+        &mut self,
+        config: &MlConfig,
+        name: &str,
+        snapshot: Snapshot,
+        properties: BTreeMap<String, String>,
+    ) -> Result<AddedCursor, CursorError> {
+        let store = CursorStore::at(&self.env, config, &self.name, name);
+        match store.write_first_head(Some(self), snapshot.clone(), properties).await {
+            Ok(store) => Ok(AddedCursor { cursor: TakenOver { store, snapshot }, is_new: true }),
+            Err(CursorError::Exists(_)) => {
+                self.check().await?;
+                let cursor = CursorStore::take_over(&self.env, config, &self.name, name, None).await?;
+                self.check().await?;
+                Ok(AddedCursor { cursor, is_new: false })
+            }
+            Err(error) => Err(error),
+        }
     }
 }
 

@@ -25,7 +25,7 @@ use super::snapshot::Snapshot;
 use super::state::Cursor;
 use crate::failure_log::FailureLog;
 use crate::managed_ledger::{
-    CheckedPut, LedgerList, ManagedLedger, MarkDelete, MlConfig, MlEnv, transact_deleting,
+    CheckedPut, LedgerList, ManagedLedger, MarkDelete, MlConfig, MlEnv, MlError, Owner, transact_deleting,
 };
 
 /// Number of entries after which a cursor ledger is rolled over. Recovery reads only the last record, but
@@ -151,30 +151,34 @@ impl CursorStore {
         snapshot: Snapshot,
         properties: BTreeMap<String, String>,
     ) -> Result<Self, CursorError> {
-        let condition = log.owner_condition().await?;
         let store = Self::at(env, config, log.name(), name);
-        store.write_first_head(Some(condition), snapshot, properties).await
+        let mut owner = Owner::of(log);
+        log.write_record_during(store.write_first_head(Some(&mut owner), snapshot, properties)).await
     }
 
-    async fn write_first_head(
+    pub(super) async fn write_first_head(
         mut self,
-        owner_condition: Option<Op>,
+        owner: Option<&mut Owner>,
         snapshot: Snapshot,
         properties: BTreeMap<String, String>,
     ) -> Result<Self, CursorError> {
         self.properties = properties;
         let value = self.head(None, snapshot).encode();
-        let mut ops = Vec::from_iter(owner_condition);
-        ops.push(Op::Put { key: self.key.clone(), value, expect: Expect::Missing, lease: None });
-        match self.env.metadata.transact(ops).await {
-            Ok(versions) => {
-                self.version = version_of_put(versions.last())?;
+        let put = Op::Put { key: self.key.clone(), value, expect: Expect::Missing, lease: None };
+        let written = match owner {
+            Some(owner) => owner.write(put).await,
+            None => {
+                let versions = self.env.metadata.transact(vec![put]).await;
+                versions.map(|mut versions| versions.pop().flatten()).map_err(MlError::from)
+            }
+        };
+        match written {
+            Ok(version) => {
+                self.version = version_of_put(Some(&version))?;
                 Ok(self)
             }
-            Err(MetadataError::Conflict { key }) if key == self.key => Err(CursorError::Exists(self.name)),
-            Err(MetadataError::Conflict { .. } | MetadataError::NotFound { .. }) => {
-                Err(CursorError::Fenced(self.name))
-            }
+            Err(MlError::Metadata(MetadataError::Conflict { .. })) => Err(CursorError::Exists(self.name)),
+            Err(MlError::Fenced(_)) => Err(CursorError::Fenced(self.name)),
             Err(error) => Err(error.into()),
         }
     }

@@ -70,6 +70,10 @@ impl ManagedLedger {
     #[magnetar_common::boxed]
     pub async fn capture(&mut self) -> Result<Capture, MlError> {
         self.quiesce().await?;
+        Ok(self.capture_quiet())
+    }
+
+    pub(super) fn capture_quiet(&self) -> Capture {
         let mut record = Record { unused: None, ..self.info.record().clone() };
         let mut open = None;
         if let Tail::Writing { writer, .. } = &self.tail {
@@ -83,7 +87,7 @@ impl ManagedLedger {
                 open = Some(writer.id());
             }
         }
-        Ok(Capture {
+        Capture {
             env: self.env.clone(),
             name: self.name.clone(),
             password: self.config.password.clone(),
@@ -92,7 +96,7 @@ impl ManagedLedger {
             cursors: Vec::new(),
             reader: self.reader(),
             _token: Arc::clone(&self.captures),
-        })
+        }
     }
 
     pub(super) fn is_captured(&self) -> bool {

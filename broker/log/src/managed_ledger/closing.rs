@@ -3,6 +3,7 @@
 use magnetar_common::metadata::MetadataError;
 use magnetar_ledger::Client;
 
+use super::changes::LogChanges;
 use super::error::MlError;
 use super::ledger_list::LedgerState;
 use super::mark_delete::MarkDelete;
@@ -39,22 +40,22 @@ impl ManagedLedger {
     /// Waits until all appends are confirmed and no rollover or metadata write is in progress.
     pub(super) async fn quiesce(&mut self) -> Result<(), MlError> {
         loop {
-            if let Some(error) = &self.failed {
-                return Err(error.clone());
-            }
-            let settled = self.creating.is_none() && self.prepared.is_none() && self.info.is_settled();
-            match &self.tail {
-                Tail::Idle if settled => return Ok(()),
-                Tail::Writing { writer, .. }
-                    if settled && writer.last_add_confirmed() == writer.last_add_pushed() =>
-                {
-                    return Ok(());
-                }
-                _ => {}
+            self.check_alive()?;
+            if self.is_quiet() {
+                return Ok(());
             }
             let step = self.step().await;
             self.on_step(step);
         }
+    }
+
+    pub(super) fn is_quiet(&self) -> bool {
+        let is_confirmed = match &self.tail {
+            Tail::Idle => true,
+            Tail::Writing { writer, .. } => writer.last_add_confirmed() == writer.last_add_pushed(),
+            _ => false,
+        };
+        is_confirmed && self.creating.is_none() && self.prepared.is_none() && self.info.is_settled()
     }
 
     /// Closes the current ledger and records its end in one transaction, or deletes the ledger if it is empty
@@ -99,20 +100,11 @@ impl ManagedLedger {
     /// Waits for any rollover in progress to finish, then closes the current ledger.
     pub(super) async fn stop(&mut self) -> Result<(), MlError> {
         self.stopping = true;
-        loop {
-            if let Some(error) = &self.failed {
-                return Err(error.clone());
-            }
-            if self.creating.is_none() && self.prepared.is_none() {
-                match self.tail {
-                    Tail::Idle => return Ok(()),
-                    Tail::Writing { .. } => self.seal_without_rollover(),
-                    _ => {}
-                }
-            }
+        while !self.try_close_ledger()? {
             let step = self.step().await;
             self.on_step(step);
         }
+        Ok(())
     }
 
     pub(super) fn seal_without_rollover(&mut self) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use magnetar_ledger::placement::Isolation;
 use magnetar_proto_base::ids::{LedgerId, Position};
 
+use super::changes::LogChanges;
 use super::config::{Quorums, Retention};
 use super::deleting::LEDGERS_PER_TRANSACTION;
 use super::error::MlError;
@@ -271,9 +272,8 @@ impl ManagedLedger {
             return Ok(end);
         }
         self.stop().await?;
-        let end = self.latest();
-        let generation = self.info.change(|record| record.terminated = Some(end));
-        self.wait_durable(generation).await?;
+        let end = self.record_termination();
+        self.wait_durable(self.info.generation()).await?;
         Ok(end)
     }
 

@@ -6,6 +6,7 @@ use std::fmt;
 use bytes::Bytes;
 use magnetar_proto_base::ids::{LedgerId, Position};
 
+use super::changes::LogChanges;
 use super::error::{AppendRefused, MlError};
 use super::shell::ManagedLedger;
 
@@ -85,22 +86,15 @@ impl ManagedLedger {
     /// [`Self::uncounted`]. The change is durable when this returns.
     #[magnetar_common::boxed]
     pub async fn index(&mut self, counted: Vec<(LedgerId, Indexes)>) -> Result<(), MlError> {
-        let generation = self.info.change(|record| {
-            record.list.index_from(0);
-            for (id, indexes) in counted {
-                record.list.set_indexes(id, indexes);
-            }
-        });
-        assert!(self.uncounted().is_empty(), "every message of an indexed log must have an index");
-        self.wait_durable(generation).await
+        self.record_indexes(counted);
+        self.wait_durable(self.info.generation()).await
     }
 
     /// Durably makes `first` the first index of an indexed log that has never had an entry.
     #[magnetar_common::boxed]
     pub async fn start_indexes_at(&mut self, first: u64) -> Result<(), MlError> {
-        assert_eq!(self.ledgers().next_index(), Some(0), "the indexes of a log must have no gap");
-        let generation = self.info.change(|record| record.list.index_from(first));
-        self.wait_durable(generation).await
+        self.record_first_index(first);
+        self.wait_durable(self.info.generation()).await
     }
 
     /// Returns the ledgers that have entries but no index range.

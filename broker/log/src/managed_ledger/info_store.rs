@@ -9,6 +9,7 @@ use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata, Versi
 use magnetar_ledger::Draft;
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_pulsar::managed_ledger::OffloadContext;
+use tokio::sync::watch;
 
 use super::checked_put::{CheckedPut, RETRY_DELAY, Versions};
 use super::deleting::transact_deleting;
@@ -43,6 +44,8 @@ pub(super) struct InfoStore {
     /// The operation that creates a newly listed ledger. The next write applies it in the same transaction.
     created: Option<Op>,
     write: Option<Write>,
+    /// The channel to the [`Owner`](super::Owner) values, while any exists.
+    status: Option<watch::Sender<Status>>,
     /// The period without clients that the previous owner recorded. This owner has removed it from the
     /// record.
     pub(super) recovered_unused: Option<Unused>,
@@ -51,6 +54,16 @@ pub(super) struct InfoStore {
 struct Write {
     generation: u64,
     future: BoxFuture<'static, Result<Versions, MlError>>,
+}
+
+/// The progress of the record's writes.
+#[derive(Clone)]
+pub(super) struct Status {
+    /// The version of the stored record, or `None` while a write may be changing it.
+    pub(super) version: Option<Version>,
+    /// The newest durable generation.
+    pub(super) durable: u64,
+    pub(super) failure: Option<MlError>,
 }
 
 /// A completed write of the record.
@@ -85,6 +98,7 @@ impl InfoStore {
             dropped: Vec::new(),
             created: None,
             write: None,
+            status: None,
             recovered_unused: None,
         }
     }
@@ -196,6 +210,7 @@ impl InfoStore {
             };
             let future = put.run_with(changes, self.metadata.clone(), self.clock.clone());
             self.write = Some(Write { generation: self.generation, future: future.boxed() });
+            self.announce(None);
         }
         let Some(write) = &mut self.write else { return std::future::pending().await };
         let result = (&mut write.future).await;
@@ -209,6 +224,33 @@ impl InfoStore {
         );
         self.durable = generation;
         Ok(Recorded { generation, created: versions.created })
+    }
+
+    pub(super) fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    fn status(&self, failure: Option<&MlError>) -> Status {
+        Status {
+            version: self.write.is_none().then_some(self.version),
+            durable: self.durable,
+            failure: failure.cloned(),
+        }
+    }
+
+    pub(super) fn watch(&mut self, failure: Option<&MlError>) -> watch::Receiver<Status> {
+        let status = self.status(failure);
+        self.status.get_or_insert_with(|| watch::Sender::new(status)).subscribe()
+    }
+
+    /// Sends the status to those who watch it, even if it has not changed.
+    #[inline]
+    pub(super) fn announce(&mut self, failure: Option<&MlError>) {
+        if let Some(sender) = &self.status
+            && sender.send(self.status(failure)).is_err()
+        {
+            self.status = None;
+        }
     }
 
     /// Returns whether all changes are durable.

@@ -8,6 +8,7 @@
 mod append_queue;
 mod backlog;
 mod capture;
+mod changes;
 mod checked_put;
 mod closing;
 mod config;
@@ -49,6 +50,7 @@ pub mod test_store;
 mod tests;
 
 pub use capture::{Capture, OwnCopy};
+pub use changes::LogChanges;
 pub(crate) use checked_put::CheckedPut;
 pub use config::{MlConfig, MlEnv, Quorums, Retention};
 pub(crate) use deleting::transact_deleting;
@@ -62,6 +64,7 @@ pub use ledger_list::{LedgerInfo, LedgerList, LedgerState};
 pub use mark_delete::MarkDelete;
 pub use offloading::OffloadStatus;
 pub use open::{Conditions, Found, exists};
+pub use ownership::Owner;
 pub use pages::PAGES;
 pub use reader::MlReader;
 pub use restore::{ImageSource, RESTORED_END_PROPERTY, RETENTION_PAUSE_PROPERTY, Restored};

@@ -15,7 +15,7 @@ use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_pulsar::managed_ledger::OffloadContext;
 
-use super::shell::ManagedLedger;
+use super::shell::{ManagedLedger, MlEvent};
 use crate::failure_log::FailureLog;
 use crate::offload::{
     ObjectError, ObjectRef, OffloadPolicy, Shape, Source, Tier, is_complete, is_released, plan, topic_hash,
@@ -68,6 +68,8 @@ pub(super) struct Offloader {
     /// A ledger that no bookie has, and one whose objects failed their verification.
     missing: Option<LedgerId>,
     damaged: Option<LedgerId>,
+    /// Whether the next release is due, but waits until the owner no longer needs the ledger on the bookies.
+    pub(super) is_release_delayed: bool,
     failed: Option<Step>,
     backoff: Backoff,
     retry_at: Duration,
@@ -137,6 +139,7 @@ impl ManagedLedger {
                 claim: None,
                 missing: None,
                 damaged: None,
+                is_release_delayed: false,
                 failed: None,
                 backoff: BACKOFF,
                 retry_at: Duration::ZERO,
@@ -173,7 +176,11 @@ impl ManagedLedger {
     fn start_step(&mut self, offloader: &mut Offloader) {
         let now = self.env.clock.now();
         let now_ms = self.env.clock.unix_ms();
-        let plan = plan(self.ledgers(), &offloader.policy, offloader.status.requested);
+        let mut plan = plan(self.ledgers(), &offloader.policy, offloader.status.requested);
+        let delayed = plan.release.take_if(|(at_ms, id)| *at_ms <= now_ms && self.is_kept_on_bookies(*id));
+        if !std::mem::replace(&mut offloader.is_release_delayed, delayed.is_some()) && delayed.is_some() {
+            self.events.push_back(MlEvent::Trimmable);
+        }
         let is_left = |before: &LedgerId| plan.upload.is_some_and(|(_, id)| id < *before);
         offloader.status.requested = offloader.status.requested.filter(is_left);
         let due =
@@ -195,6 +202,12 @@ impl ManagedLedger {
             None => plan.due_ms().map(|at_ms| Duration::from_millis(at_ms - now_ms).min(SLEEP_MAX)),
         };
         offloader.waiting_for = pause.map(|pause| self.env.clock.sleep(pause).map(|()| Ok(None)).boxed());
+    }
+
+    fn is_kept_on_bookies(&self, id: LedgerId) -> bool {
+        let list = self.ledgers();
+        let first_needed = self.kept_on_bookies.map(|mark| list.next_after(mark));
+        first_needed.is_some_and(|first| first.ledger_id <= id && Some(first) <= list.last_confirmed())
     }
 
     fn start(&mut self, offloader: &mut Offloader, step: Step, id: LedgerId) -> Result<(), ObjectError> {
@@ -290,6 +303,9 @@ impl ManagedLedger {
             self.drop_missing_ledger(id);
             return Ok(());
         };
+        if step == Step::Verify && self.is_kept_on_bookies(id) {
+            return Ok(());
+        }
         let info = self.ledgers().get(id).expect("the caller has checked that the ledger is listed");
         let recorded = info.offload.clone().unwrap_or_default();
         let context = match step {

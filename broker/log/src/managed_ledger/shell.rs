@@ -13,6 +13,7 @@ use magnetar_ledger::{ClosedLedger, Draft, LedgerError, Writer};
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
 use super::append_queue::AppendQueue;
+use super::changes::LogChanges;
 use super::config::{MlConfig, MlEnv};
 use super::error::{AppendErrorKind, AppendRefused, MlError};
 use super::idle::Idle;
@@ -54,7 +55,8 @@ pub enum MlEvent {
         closed: LedgerId,
     },
     /// The owner should call [`ManagedLedger::trim`] again, because an earlier trim could not delete all
-    /// eligible ledgers, the last ledger was closed, or a ledger that no bookie stores was removed.
+    /// eligible ledgers, the last ledger was closed, a ledger that no bookie stores was removed, or the owner
+    /// delays the release of an offloaded ledger.
     Trimmable,
     /// The managed ledger has failed. This is reported once. Appends are rejected from then on, and
     /// unconfirmed entries may or may not survive. The owner must notify their producers and then call
@@ -91,6 +93,8 @@ pub struct ManagedLedger {
     pub(super) idle: Option<Idle>,
     /// The state of offloading. It is `None` while the topic does not use an object store, and once it closes.
     pub(super) offloader: Option<Box<Offloader>>,
+    /// The place after which offloaded entries must stay on the bookies.
+    pub(super) kept_on_bookies: Option<MarkDelete>,
     /// A token that each backup in progress shares. No ledger is deleted meanwhile.
     pub(super) captures: Arc<()>,
     /// Whether appends are rejected because the managed ledger is being closed, terminated or deleted.
@@ -132,6 +136,7 @@ impl ManagedLedger {
             skipped_unreported: 0,
             idle: None,
             offloader: None,
+            kept_on_bookies: None,
             captures: Arc::default(),
             stopping: false,
             failed: None,
@@ -226,22 +231,11 @@ impl ManagedLedger {
     /// has failed.
     pub async fn make_writable(&mut self) -> Result<(), MlError> {
         self.create_error = None;
-        loop {
-            if let Some(error) = &self.failed {
-                return Err(error.clone());
-            }
-            if let Some(error) = self.create_error.take() {
-                return Err(error.into());
-            }
-            if self.tail.is_writable() || self.stopping {
-                return Ok(());
-            }
-            // This has no effect while the previous ledger is still being closed, so it is called in every
-            // iteration.
-            self.start_writing();
+        while !self.try_open_ledger()? {
             let step = self.step().await;
             self.on_step(step);
         }
+        Ok(())
     }
 
     /// Waits for the next event. Cancel-safe. After [`MlEvent::Failed`], nothing more is confirmed or
@@ -289,6 +283,7 @@ impl ManagedLedger {
             Step::LedgerMissing(ledger) => self.on_ledger_missing(ledger),
             Step::Offloaded(outcome) => self.on_offload_outcome(outcome),
         }
+        self.info.announce(self.failed.as_ref());
     }
 
     pub(super) fn fail(&mut self, error: MlError) {

@@ -18,15 +18,17 @@ use super::options::options;
 use super::state::{CURSOR, Compaction, CompactionState, CompactionStatus, RunningJob, Stage};
 use super::summary::Summary;
 use crate::actor::Topic;
+use crate::base::Base;
 use crate::delivery::after;
 use crate::error::TopicError;
 use crate::index::Locator;
+use crate::operation::{Operation, Subject};
 use crate::request::Name;
 use crate::stats::CompactionStats;
-use crate::subscription::{Durability, create_cursor, take_up_cursor};
+use crate::subscription::{Durability, PendingWrite};
 
 /// The topic property that stores the position of the last expired entry of the compacted ledger.
-const EXPIRED_PROPERTY: &str = "magnetar.compacted-expired";
+pub(super) const EXPIRED_PROPERTY: &str = "magnetar.compacted-expired";
 
 /// Number of uncompacted ledgers above which one of the brokers' own topics is compacted, however small they are. Each
 /// move and each rollover starts a ledger, so a quiet topic would collect thousands before it reaches its threshold.
@@ -56,6 +58,13 @@ impl Compaction {
 
     pub(crate) fn durability_mut(&mut self) -> &mut Durability {
         &mut self.durability
+    }
+
+    pub(crate) fn write_if_due(&mut self, base: &Base) {
+        let now = base.now();
+        if self.durability.deadline().is_some_and(|at| at <= now) {
+            self.durability.write_if_due(&self.cursor, &Name::from(CURSOR), &base.events, now);
+        }
     }
 
     pub(crate) fn compacted(&self) -> Option<&Compacted> {
@@ -146,7 +155,7 @@ impl Topic {
 
     /// Deletes a compacted ledger in the background. If that fails, the cursor still lists the ledger as a
     /// leftover.
-    fn spawn_delete(&self, ledger: LedgerId) {
+    pub(super) fn spawn_delete(&self, ledger: LedgerId) {
         let client = self.base.env.managed_ledgers.ledgers.clone();
         let topic = self.base.name.clone();
         let of = self.compacted_options();
@@ -158,58 +167,15 @@ impl Topic {
         });
     }
 
-    /// Creates the compaction cursor if it is missing, so that no entry is trimmed before it is compacted.
-    async fn ensure_compaction(&mut self) -> Result<(), TopicError> {
-        if self.compaction.is_none() {
-            let cursor = Cursor::new(self.base.log.stored()?.ledgers().earliest());
-            match create_cursor(&mut self.base, CURSOR, &cursor, Default::default()).await? {
-                Some(store) => {
-                    let durability = Durability::new(store, cursor.mark_delete());
-                    self.compaction = Some(Box::new(Compaction::new(cursor, durability)));
-                }
-                None => {
-                    let (store, cursor, _) = take_up_cursor(&mut self.base, CURSOR).await?;
-                    self.recover_compaction(store, cursor);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Starts a compaction of all durable entries that are older than the minimum compaction lag.
-    pub(crate) async fn compact(&mut self) -> Result<(), TopicError> {
-        let log = self.base.age_search()?;
-        let lag_ms = self.base.policies.cleanup.compaction.map_or(0, |rules| rules.lag_ms_min);
-        let to = log
-            .last_older(log.list.next_after(log.list.earliest()), lag_ms)
-            .await?
-            .min(self.base.readable_up_to());
-        if log.list.last_confirmed().is_some() {
-            self.ensure_compaction().await?;
-        }
-        let horizon = self.compacted().map(|compacted| compacted.horizon());
-        let Some(compaction) = self.compaction.as_deref_mut() else { return Ok(()) };
-        if compaction.running.is_some() {
-            return Err(TopicError::Exists("a running compaction of the topic".into()));
-        }
-        if to <= horizon {
-            compaction.last = CompactionStatus::succeeded();
-            return Ok(());
-        }
-        self.compact_up_to(to).await
-    }
-
     /// Starts a compaction of the log up to `to`. With `None` it only rewrites the compacted ledger. No other
     /// compaction may be running.
-    pub(crate) async fn compact_up_to(&mut self, to: Option<Position>) -> Result<(), TopicError> {
+    pub(super) fn start_compaction(&mut self, to: Option<Position>) -> Result<(), TopicError> {
         let to = to.min(self.base.readable_up_to());
         let cleanup = self.base.policies.cleanup;
         let now_ms = self.base.now_ms();
-        if cleanup.compaction.is_some() {
-            // Index the topic first, because a message that is compacted without an index can never get one.
-            self.index_now().await?;
+        if cleanup.compaction.is_some() && self.base.index.is_none() {
+            return Err(TopicError::NotReady("the topic's cleanup policy has changed; retry".into()));
         }
-        self.ensure_compaction().await?;
         if self.compacted().is_none() {
             self.pin_start_index();
         }
@@ -349,38 +315,29 @@ impl Topic {
         }
     }
 
-    /// Starts a due write of the compaction cursor, and starts a compaction if the policies require one. Runs
-    /// after each batch of events.
-    pub(crate) async fn maintain_compaction(&mut self) {
-        let now = self.base.now();
-        if let Some(compaction) = self.compaction.as_deref_mut() {
-            compaction.durability.write_if_due(
-                &compaction.cursor,
-                &Name::from(CURSOR),
-                &self.base.events,
-                now,
-            );
-        }
-        if !self.base.policies.compacts() || !self.upkeep.take_compaction_check(now) {
+    /// Starts a compaction if the policies require one. Runs after each batch of events.
+    pub(crate) fn maintain_compaction(&mut self) {
+        if !self.base.policies.compacts() || !self.upkeep.take_compaction_check(self.base.now()) {
             return;
         }
-        if !self.base.has_current_policies() {
+        if self.compaction.is_some() && !self.exceeds_threshold() {
+            return;
+        }
+        if !self.base.has_current_policies() || self.base.operations.has(&Subject::Compaction) {
             return self.upkeep.retry_compaction(&self.base);
         }
-        let begun = match Box::pin(self.ensure_compaction()).await {
-            Ok(()) if self.exceeds_threshold() => Box::pin(self.compact()).await,
-            Ok(()) => Ok(()),
-            Err(error) => Err(error),
-        };
-        if let Err(error) = begun {
-            tracing::warn!(topic = %self.base.name, %error, "could not start a compaction; retrying later");
-            self.upkeep.retry_compaction(&self.base);
-        }
+        let work = async |operation: Operation| operation.compact_above_threshold().await;
+        self.base.start_operation(Subject::Compaction, work, |topic, outcome| {
+            if let Err(error) = outcome {
+                tracing::warn!(topic = %topic.base.name, %error, "could not start a compaction; retrying later");
+                topic.upkeep.retry_compaction(&topic.base);
+            }
+        });
     }
 
     /// Returns whether the uncompacted log exceeds the compaction threshold. Always returns false for a topic
     /// with Kafka's compaction rules, which check the threshold themselves.
-    fn exceeds_threshold(&self) -> bool {
+    pub(super) fn exceeds_threshold(&self) -> bool {
         let policies = &self.base.policies;
         let Some(threshold) = policies.compaction_threshold.filter(|_| policies.cleanup.compaction.is_none())
         else {
@@ -405,30 +362,11 @@ impl Topic {
         self.compaction.as_ref().map(|compaction| compaction.status()).unwrap_or_default()
     }
 
-    /// Disables compaction, as deleting the `__compaction` subscription does in Pulsar. Readers then read the
-    /// plain log, and the cursor stops holding back trimming. Returns `NotAllowed` while a policy requires
-    /// compaction.
-    pub(crate) async fn end_compaction(&mut self) -> Result<(), TopicError> {
-        if self.base.policies.compacts() {
-            let reason = "cannot delete the compaction cursor while the compaction threshold or cleanup.policy \
-                 requires compaction; remove that policy first";
-            return Err(TopicError::NotAllowed(reason.into()));
-        }
-        self.forget_compacted().await?;
-        let of = self.compacted_options();
-        let Some(compaction) = self.compaction.as_deref_mut() else {
-            return Err(TopicError::SubscriptionNotFound(CURSOR.into()));
-        };
-        compaction.delete(&self.base.env.managed_ledgers.ledgers, &of).await?;
-        self.compaction = None;
-        self.base.log.stored_mut()?.set_property_in_background(EXPIRED_PROPERTY, None);
-        self.base.due.trim = true;
-        Ok(())
-    }
-
-    /// Deletes the compacted ledger, and moves the compaction cursor to the last readable entry.
-    pub(crate) async fn forget_compacted(&mut self) -> Result<(), TopicError> {
-        let Some(compaction) = self.compaction.as_deref_mut() else { return Ok(()) };
+    /// Stops reading the compacted ledger, and moves the compaction cursor to the last readable entry. The caller then
+    /// uses [`Operation::delete_forgotten`].
+    pub(crate) fn forget_compacted(&mut self) -> PendingWrite {
+        let Some(compaction) = self.compaction.as_deref_mut() else { return PendingWrite::NONE };
+        let now = self.base.now();
         compaction.stop();
         // A load takes the cursor's position as the horizon, so the cursor must not pass an open transaction.
         if let Some(last) = self.base.readable_up_to() {
@@ -436,13 +374,7 @@ impl Topic {
         }
         let former = compaction.compacted.take();
         compaction.leftovers.extend(former.iter().map(Compacted::ledger));
-        compaction.name(None, Duration::ZERO);
-        compaction.durability.persist_now(&compaction.cursor).await?;
-        let leftovers = compaction.leftovers.clone();
-        for ledger in leftovers {
-            self.spawn_delete(ledger);
-        }
-        self.on_compacted();
-        Ok(())
+        compaction.name(None, now);
+        compaction.durability.write_now(now)
     }
 }

@@ -29,6 +29,7 @@ mod lifecycle;
 #[cfg(test)]
 mod model_tests;
 mod newest;
+mod operations;
 mod options;
 mod state;
 mod summary;

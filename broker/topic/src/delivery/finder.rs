@@ -1,4 +1,4 @@
-//! Finds single entries by position or publish time, in the tail cache or in ledgers.
+//! Finds single entries by position or publish time in the ledgers.
 
 use std::cmp::Ordering;
 
@@ -7,38 +7,24 @@ use magnetar_broker_message::Entry;
 use magnetar_broker_message::entry::parse;
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
-use super::tail_cache::TailCache;
-use crate::base::Base;
 use crate::error::TopicError;
 
-/// Looks up entries while borrowing only a topic's ledger list and tail cache.
+/// Looks up entries in a snapshot of a topic's ledger list, outside the topic's task.
 pub(crate) struct Finder<'a> {
     list: &'a LedgerList,
-    /// The tail cache. `None` outside the topic's task, where the cache is not accessible.
-    cache: Option<&'a TailCache>,
     reader: MlReader,
 }
 
 impl<'a> Finder<'a> {
-    pub(crate) fn of(base: &'a Base) -> Result<Self, TopicError> {
-        let ml = base.log.stored()?;
-        Ok(Finder { list: ml.ledgers(), cache: Some(&base.cache), reader: ml.reader() })
+    pub(crate) fn new(list: &'a LedgerList, reader: MlReader) -> Self {
+        Finder { list, reader }
     }
 
-    /// Creates a finder over a snapshot of the ledger list, for use outside the topic's task.
-    pub(crate) fn from_snapshot(list: &'a LedgerList, reader: MlReader) -> Self {
-        Finder { list, cache: None, reader }
-    }
-
-    /// Returns the first entry at or after `position`, from the cache if possible. Returns `None` if there is
-    /// no such durable entry.
+    /// Returns the first entry at or after `position`, or `None` if there is no such durable entry.
     pub(crate) async fn read_at_or_after(&self, position: Position) -> Result<Option<Entry>, TopicError> {
         let Some(last) = self.list.last_confirmed().filter(|last| position <= *last) else {
             return Ok(None);
         };
-        if let Some(entry) = self.cache.and_then(|cache| cache.at_or_after(position)) {
-            return Ok(Some(entry.clone()));
-        }
         let read = self.reader.read(position, 1, 1, last).await;
         let read = read.map_err(|error| TopicError::Persistence(error.to_string()))?;
         Ok(read.into_iter().next().map(|(position, bytes)| parse(position, bytes)))

@@ -225,7 +225,7 @@ impl History {
     }
 
     fn finder(&self) -> Finder<'_> {
-        Finder::from_snapshot(&self.ledgers, self.reader.clone())
+        Finder::new(&self.ledgers, self.reader.clone())
     }
 }
 

@@ -1,29 +1,27 @@
-//! Builds a topic's index by counting its stored messages, and recovers the index and the idempotent
-//! producers after a load.
+//! Builds a topic's index by counting its stored messages, and recovers the index after a load.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures::FutureExt;
-use magnetar_broker_log::managed_ledger::{Indexes, ManagedLedger, MlError, RESTORED_END_PROPERTY};
+use magnetar_broker_log::managed_ledger::{Indexes, LogChanges, ManagedLedger, MlError};
 use magnetar_proto_base::ids::LedgerId;
 use tokio::sync::watch;
 
 use super::idempotence::Producers;
 use super::ledger_view::LedgerView;
-use super::replay::{Replay, Span};
-use super::{Bounds, Index, Locator, saved};
+use super::{Bounds, Index, Locator};
 use crate::actor::Topic;
 use crate::base::Base;
 use crate::error::TopicError;
 use crate::handle::Handle;
+use crate::operation::{OPERATION_TIMEOUT, Operation, Subject};
 use crate::rates::Counter;
 
-/// Maximum bytes that are counted while the topic's task is blocked. More are counted in the background,
+/// Maximum bytes that are counted while publishing is paused. More are counted in the background,
 /// followed by the entries that arrived meanwhile.
 const INLINE_COUNT_BYTES_MAX: u64 = 4 << 20;
 
-/// Producers may write as fast as the counting reads, so from this round on the topic is blocked until everything is
+/// Producers may write as fast as the counting reads, so from this round on publishing is paused until everything is
 /// counted. Offloaded ledgers are never counted that way.
 const ROUNDS: usize = 8;
 
@@ -35,11 +33,16 @@ impl Handle {
     /// topic closes. Returns `NotReady` while another caller is indexing. Cancel-safe: indexing continues.
     #[magnetar_common::boxed]
     pub async fn index(&self) -> Result<watch::Receiver<Bounds>, TopicError> {
-        let known = self.run_sync(|topic| match &topic.base.index {
-            Some(index) => Ok(Ok(index.bounds.subscribe())),
+        let claim = |topic: &mut Topic| match topic.bounds() {
+            Some(bounds) => Ok(Ok(bounds)),
             None => Ok(Err(Arc::clone(&topic.counting).try_lock_owned())),
-        });
-        let turn = match known.await? {
+        };
+        let mut known = self.run_sync(claim).await?;
+        if matches!(known, Err(Err(_))) {
+            // The other caller's operation is probably the last one that it needs.
+            known = self.operate(Subject::Other, async move |operation| operation.step(claim).await).await?;
+        }
+        let turn = match known {
             Ok(bounds) => return Ok(bounds),
             Err(turn) => turn.map_err(|_| busy())?,
         };
@@ -53,15 +56,17 @@ impl Handle {
         loop {
             round += 1;
             let known = counted.clone();
-            let left =
-                match self.run(move |topic| topic.index_for_reader(known, round >= ROUNDS).boxed()).await? {
-                    Ok(bounds) => return Ok(bounds),
-                    Err(left) => left,
-                };
+            let is_last = round >= ROUNDS;
+            let attempt =
+                self.operate(Subject::Other, async move |operation| operation.index(known, is_last).await);
+            let left = match attempt.await? {
+                Ok(bounds) => return Ok(bounds),
+                Err(left) => left,
+            };
             for view in left {
                 match view.count().await {
                     Ok(indexes) => _ = counted.insert(view.id, indexes),
-                    Err(error) if round >= ROUNDS => return Err(error),
+                    Err(error) if is_last => return Err(error),
                     // The ledger may have been deleted.
                     Err(_) => {}
                 }
@@ -70,16 +75,25 @@ impl Handle {
     }
 }
 
-impl Topic {
-    /// Indexes the topic if necessary, and blocks the topic's task while it counts. If ledgers are offloaded, it counts
+/// The bounds of an index, or the ledgers that must first be counted outside an operation.
+type Indexed = Result<watch::Receiver<Bounds>, Vec<LedgerView>>;
+
+impl Operation {
+    /// Indexes the topic if necessary, and pauses publishing while it counts. If ledgers are offloaded, it counts
     /// in the background for a later call, and returns `NotReady`.
-    pub(crate) async fn index_now(&mut self) -> Result<(), TopicError> {
-        if self.base.index.is_some() {
-            return Ok(());
-        }
-        let mut counted = Arc::clone(&self.counting).try_lock_owned().map_err(|_| busy())?;
-        let known = LedgerIndexes::clone(&counted);
-        let Err(left) = self.begin_index(known, true).await? else {
+    #[magnetar_common::boxed]
+    pub(crate) async fn index_now(&self) -> Result<(), TopicError> {
+        let claim = self.step(|topic| {
+            topic
+                .base
+                .index
+                .is_none()
+                .then(|| Arc::clone(&topic.counting).try_lock_owned())
+                .transpose()
+                .map_err(|_| busy())
+        });
+        let Some(mut counted) = claim.await? else { return Ok(()) };
+        let Err(left) = self.index(LedgerIndexes::clone(&counted), true).await? else {
             counted.clear();
             return Ok(());
         };
@@ -93,68 +107,86 @@ impl Topic {
         Err(busy())
     }
 
-    /// Indexes the topic like [`Self::begin_index`], and then applies its retention. The log may hold expired
-    /// entries for a subscription, which a reader by index must not see.
-    async fn index_for_reader(
-        &mut self,
-        counted: LedgerIndexes,
-        is_last: bool,
-    ) -> Result<Result<watch::Receiver<Bounds>, Vec<LedgerView>>, TopicError> {
-        let indexed = self.begin_index(counted, is_last).await?;
-        if indexed.is_ok() {
-            self.clean_before_serving().await;
-        }
-        Ok(indexed)
-    }
-
     /// Indexes the topic, or returns the uncounted ledgers if they are large or offloaded. First
     /// closes the current ledger, so that no ledger is only partly stamped.
-    async fn begin_index(
-        &mut self,
-        mut counted: LedgerIndexes,
-        is_last: bool,
-    ) -> Result<Result<watch::Receiver<Bounds>, Vec<LedgerView>>, TopicError> {
-        self.base.log.stored()?;
-        self.finish_appends().await;
-        if !self.publishing.is_settled() {
-            return Err(TopicError::NotReady(
-                "cannot assign offsets while published messages are still being stored; retry later".into(),
-            ));
+    #[magnetar_common::boxed]
+    async fn index(&self, mut counted: LedgerIndexes, is_last: bool) -> Result<Indexed, TopicError> {
+        self.pause_for_metadata_write().await?;
+        let failure = "could not close the topic's ledger to assign offsets";
+        let uncounted = self.until(OPERATION_TIMEOUT, failure, |topic| {
+            let ml = topic.base.log.stored_mut()?;
+            let is_closed = ml.uncounted().is_empty() || ml.try_close_ledger().map_err(not_ready)?;
+            let view = |id| Some((LedgerView::of(ml, id)?, ml.ledgers().get(id)?.clone()));
+            Ok(is_closed.then(|| Vec::from_iter(ml.uncounted().into_iter().filter_map(view))))
+        });
+        let mut left = uncounted.await?;
+        left.retain(|(view, _)| !counted.contains_key(&view.id));
+        let bytes: u64 = left.iter().map(|(_, info)| info.closed_size()).sum();
+        if left.iter().any(|(_, info)| info.is_released()) || (bytes > INLINE_COUNT_BYTES_MAX && !is_last) {
+            return Ok(Err(left.into_iter().map(|(view, _)| view).collect()));
         }
-        let ml = self.base.log.stored_mut()?;
-        if !ml.uncounted().is_empty() {
-            ml.close_ledger().await.map_err(not_ready)?;
-        }
-        let left = ml.uncounted().into_iter().filter(|id| !counted.contains_key(id));
-        let left: Vec<_> = left.filter_map(|id| LedgerView::of(ml, id)).collect();
-        let bytes: u64 = left.iter().filter_map(|view| Some(ml.ledgers().get(view.id)?.closed_size())).sum();
-        let needs_objects =
-            left.iter().any(|view| ml.ledgers().get(view.id).is_some_and(|info| info.is_released()));
-        if needs_objects || (bytes > INLINE_COUNT_BYTES_MAX && !is_last) {
-            return Ok(Err(left));
-        }
-        for view in left {
+        for (view, _) in left {
             counted.insert(view.id, view.count().await?);
         }
-        if let Err(error) = record(ml, &counted).await {
-            // The ledger list is now indexed but the topic is not, so the topic must be reloaded.
-            self.base.fail(&error.to_string());
-            return Err(error);
+        let outcome = self.store_index(counted).await;
+        self.step(|topic| {
+            topic.is_indexing = false;
+            // Only a new load brings the topic in line with a ledger list that is indexed.
+            topic.fail_on_error(outcome.clone());
+            outcome?;
+            topic.publish_bounds();
+            topic.bounds().map(Ok).ok_or_else(TopicError::closed)
+        })
+        .await
+    }
+
+    async fn store_index(&self, counted: LedgerIndexes) -> Result<(), TopicError> {
+        let begin = self.record(move |topic| {
+            let ml = topic.base.log.stored_mut()?;
+            ml.record_indexes(placed_in_order(ml, &counted));
+            // The cached entries have no indexes.
+            topic.base.cache.clear();
+            topic.upkeep.on_indexed(&topic.base);
+            topic.take_up_index()?.producers = Some(Producers::default());
+            topic.is_indexing = true;
+            let ml = topic.base.log.stored()?;
+            let expired = ml.ledgers().expired().and_then(|last| Some((last, Locator::new(ml)?)));
+            Ok((topic.base.unlocated_transactions(), expired, topic.first_review()))
+        });
+        let (transactions, expired, review) = begin.await?;
+        if let Some(search) = transactions {
+            let found = search.run().await?;
+            let note = self.step(|topic| {
+                topic.base.set_first_indexes(found);
+                Ok(())
+            });
+            note.await?;
         }
-        // The cached entries have no indexes.
-        self.base.cache.clear();
-        self.upkeep.on_indexed(&self.base);
-        let index = self.take_up_index()?;
-        index.producers = Some(Producers::default());
-        let bounds = index.bounds.subscribe();
-        if let Err(error) = self.base.locate_open_transactions().await {
-            // Readers by index would see nothing until these transactions end.
-            self.base.fail(&error.to_string());
-            return Err(error);
+        // The entries that expired before the topic was indexed have indexes, but must not be read.
+        if let Some((last, locator)) = expired {
+            let end_index = locator.locate(last, None).await?.end_index;
+            let skip = self.step(move |Topic { base, .. }| {
+                let index = base.index.as_mut().ok_or_else(TopicError::closed)?;
+                index.move_start(base.log.stored_mut()?, Some(end_index), None);
+                Ok(())
+            });
+            skip.await?;
         }
-        self.skip_expired_indexes().await?;
-        self.publish_bounds();
-        Ok(Ok(bounds))
+        self.resume_publishing().await?;
+        // The log may hold expired entries for a subscription, which a reader by index must not see.
+        let Some(review) = review else { return Ok(()) };
+        let reviewed = review.run(&self.clock).await;
+        self.step(|topic| {
+            topic.on_first_review(reviewed);
+            Ok(())
+        })
+        .await
+    }
+}
+
+impl Topic {
+    fn bounds(&self) -> Option<watch::Receiver<Bounds>> {
+        self.base.index.as_ref().filter(|_| !self.is_indexing).map(|index| index.bounds.subscribe())
     }
 
     /// Restores the index when a topic is opened. Finds the index ranges of the ledgers that were recovered
@@ -172,21 +204,9 @@ impl Topic {
             found.insert(view.id, indexes);
         }
         if !found.is_empty() {
-            record(ml, &found).await?;
+            ml.index(placed_in_order(ml, &found)).await.map_err(not_ready)?;
         }
         self.take_up_index().map(drop)
-    }
-
-    /// Moves the log start past the entries that expired before the topic was indexed. They have indexes but
-    /// must not be read.
-    async fn skip_expired_indexes(&mut self) -> Result<(), TopicError> {
-        let ml = self.base.log.stored_mut()?;
-        let (Some(last), Some(locator)) = (ml.ledgers().expired(), Locator::new(ml)) else { return Ok(()) };
-        let end_index = locator.locate(last, None).await?.end_index;
-        if let Some(index) = &mut self.base.index {
-            index.move_start(ml, Some(end_index), None);
-        }
-        Ok(())
     }
 
     fn take_up_index(&mut self) -> Result<&mut Index, TopicError> {
@@ -206,14 +226,14 @@ fn placed(indexes: Indexes, next: u64) -> Indexes {
     if indexes.is_stamped { indexes } else { Indexes { first: next, end: next + indexes.end, ..indexes } }
 }
 
-async fn record(ml: &mut ManagedLedger, found: &LedgerIndexes) -> Result<(), TopicError> {
+fn placed_in_order(ml: &ManagedLedger, found: &LedgerIndexes) -> Vec<(LedgerId, Indexes)> {
     let mut next = ml.ledgers().next_index().unwrap_or(0);
     let place = |id| {
         let indexes = placed(found[&id], next);
         next = indexes.end;
         (id, indexes)
     };
-    ml.index(ml.uncounted().into_iter().map(place).collect()).await.map_err(not_ready)
+    ml.uncounted().into_iter().map(place).collect()
 }
 
 fn busy() -> TopicError {
@@ -227,58 +247,13 @@ fn not_ready(error: MlError) -> TopicError {
 }
 
 impl Base {
-    /// Durably makes `first` the index of the first message of an indexed topic that has never had one.
-    pub(crate) async fn start_index_at(&mut self, first: u64) -> Result<(), TopicError> {
+    /// Makes `first` the index of the first message of an indexed topic that has never had one.
+    pub(crate) fn start_index_at(&mut self, first: u64) -> Result<(), TopicError> {
         let ml = self.log.stored_mut()?;
         let index = self.index.as_mut().ok_or_else(TopicError::closed)?;
         index.end = first;
         index.move_start(ml, Some(first), Some(first));
-        let started = ml.start_indexes_at(first).await.map_err(not_ready);
-        started.inspect_err(|error| self.fail(&error.to_string()))
-    }
-
-    /// Recovers the idempotent producers from the newest snapshot and the batches after it. Must run before
-    /// the first producer is accepted.
-    pub(crate) async fn recover_producers(&mut self) -> Result<(), TopicError> {
-        let Some(index) = self.index.as_mut().filter(|index| index.producers.is_none()) else {
-            return Ok(());
-        };
-        let ml = self.log.stored_mut()?;
-        let first =
-            ml.ledgers().iter().find_map(|(_, info)| info.indexes).map_or(index.end, |indexes| indexes.first);
-        // Ignore an outdated saved state. A broker version that does not maintain it may have deleted batches
-        // that followed it.
-        let (saved_at, saved) = saved::read(ml).filter(|(at, _)| *at >= first).unwrap_or_default();
-        // The saved state takes the place of the ledgers that only an object store has.
-        let released_end = saved::released_end(ml).filter(|end| saved_at >= *end);
-        let first = released_end.unwrap_or(first);
-        let last = LedgerView::at(ml, u64::MAX)
-            .filter(|(_, indexes)| released_end.is_none_or(|end| indexes.end > end));
-        index.snapshot_at = newest_snapshot(last).await?;
-        let from = index.snapshot_at.map_or(index.end, |at| at.max(first));
-        // The log may lack consumed ledgers, and the saved state has only the latest producers, so both are needed.
-        let mut replay = Replay::default();
-        if index.snapshot_at.is_some_and(|at| at < first) {
-            replay.note_gap();
-        }
-        replay.read(Span::of(ml, from..saved_at)).await?;
-        replay.producers.update_from(saved);
-        replay.read(Span::of(ml, from.max(saved_at)..index.end)).await?;
-        index.since_snapshot = (replay.entries, replay.bytes);
-        let mut producers = replay.producers;
-        // A producer numbers its batches for each topic, so those of the original say nothing about a copy.
-        let copied =
-            ml.property(RESTORED_END_PROPERTY).and_then(|text| text.strip_suffix(" copy")?.parse().ok());
-        if let Some(end) = copied {
-            producers.forget_before(end);
-        }
-        index.producers = Some(producers);
+        ml.record_first_index(first);
         Ok(())
     }
-}
-
-async fn newest_snapshot(last: Option<(LedgerView, Indexes)>) -> Result<Option<u64>, TopicError> {
-    let Some((last, indexes)) = last else { return Ok(None) };
-    let stamp = last.stamp(last.last()).await?.filter(|_| indexes.is_stamped);
-    Ok(stamp.and_then(|(first, stamp)| first.checked_sub(stamp.since_snapshot?)))
 }

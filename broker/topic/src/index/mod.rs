@@ -11,6 +11,7 @@ mod isolation;
 mod ledger_view;
 mod locator;
 mod reader;
+mod recovering;
 mod replay;
 mod saved;
 mod search;

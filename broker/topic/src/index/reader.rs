@@ -14,13 +14,14 @@ use tokio::sync::watch;
 
 use super::isolation::{Isolation, Visible};
 use super::ledger_view::{IndexedPosition, LedgerView, READ_ENTRIES};
-use super::{Bounds, Index, START_PROPERTY};
+use super::{Bounds, Index};
 use crate::actor::Topic;
 use crate::compaction::Compacted;
 use crate::converter::Converter;
 use crate::delivery::CatchUp;
 use crate::error::TopicError;
 use crate::handle::Handle;
+use crate::operation::Subject;
 use crate::transactions::PositionSet;
 
 /// A reader of a topic by message index. While it exists, the topic stays loaded and its newest entries stay
@@ -158,7 +159,11 @@ impl Handle {
     /// Durably advances the start index to `start`, and trims the earlier ledgers that no subscription needs.
     #[magnetar_common::boxed]
     pub async fn delete_before(&self, start: u64) -> Result<(), TopicError> {
-        self.run(move |topic| topic.delete_before(start).boxed()).await
+        self.operate(Subject::Other, async move |operation| {
+            operation.check_owner().await?;
+            operation.record(move |topic| topic.delete_before(start)).await
+        })
+        .await
     }
 }
 
@@ -450,14 +455,14 @@ impl Topic {
         Ok(())
     }
 
-    #[magnetar_common::boxed]
-    async fn delete_before(&mut self, start: u64) -> Result<(), TopicError> {
+    fn delete_before(&mut self, start: u64) -> Result<(), TopicError> {
         if start <= self.index()?.deleted_before {
             return Ok(());
         }
         let ml = self.base.log.stored_mut()?;
-        let stored = ml.set_property(START_PROPERTY, &start.to_string()).await;
-        stored.map_err(|error| TopicError::Metadata(error.to_string()))?;
+        if let Some(index) = &mut self.base.index {
+            index.move_start(ml, None, Some(start));
+        }
         // The current ledger is never trimmed here, because more entries may be appended before it could be
         // closed.
         let passed = ml.ledgers().iter().rev().find_map(|(id, info)| {
@@ -471,7 +476,6 @@ impl Topic {
             self.upkeep.truncate(last);
             self.base.due.trim = true;
         }
-        self.index()?.deleted_before = start;
         Ok(())
     }
 }

@@ -55,15 +55,13 @@ impl Base {
     }
 
     /// Saves the idempotent producers while the bookies still have the closed ledgers, so that publishing can start
-    /// while the object store is down. It runs before each trim, which follows each load and each rollover.
-    pub(crate) async fn save_producers_for_offloading(&mut self) {
-        let Some(last) = self.index.as_ref().and_then(|_| self.last_offloadable()) else { return };
-        let is_local = self.log.ledgers().get(last).is_some_and(|info| !info.is_released());
-        // After a failure, a producer's state is read from the object store.
-        if is_local && self.can_recover_from_bookies() {
-            _ = Box::pin(self.recover_producers()).await;
-        }
+    /// while the object store is down. It runs before each trim, which follows each load and each rollover. Returns whether
+    /// the producers must be recovered first.
+    pub(crate) fn save_producers_for_offloading(&mut self) -> bool {
+        let Some(last) = self.index.as_ref().and_then(|_| self.last_offloadable()) else { return false };
         _ = self.save_known_producers(last);
+        let is_local = self.log.ledgers().get(last).is_some_and(|info| !info.is_released());
+        self.lacks_producers() && is_local && self.can_recover_from_bookies()
     }
 
     /// Returns whether the recovery of the producers reads no ledger from an object store.
@@ -72,14 +70,8 @@ impl Base {
         released_end(ml).is_none_or(|end| read(ml).is_some_and(|(at, _)| at >= end))
     }
 
-    /// Ensures that the idempotent producers can be recovered without the ledgers up to `leaving`. The
-    /// metadata record that drops those ledgers is written with this change or after it.
-    pub(crate) async fn save_producers(&mut self, leaving: LedgerId) -> Result<(), TopicError> {
-        self.recover_producers().await?;
-        self.save_known_producers(leaving)
-    }
-
-    /// Saves the producers like [`Self::save_producers`], but does nothing if their state has not been
+    /// Ensures that the idempotent producers can be recovered without the ledgers up to `leaving`. The metadata record
+    /// that drops those ledgers is written with this change or after it. Does nothing if their state has not been
     /// recovered since the topic was loaded.
     pub(crate) fn save_known_producers(&mut self, leaving: LedgerId) -> Result<(), TopicError> {
         let now_ms = self.now_ms();

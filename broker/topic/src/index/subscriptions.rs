@@ -5,15 +5,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures::FutureExt;
 use magnetar_broker_message::Entry;
 use magnetar_proto_base::ids::Position;
 use tokio::sync::oneshot;
 
 use super::{EntryIndex, IndexReader, Locator, Read};
+use crate::actor::Topic;
 use crate::delivery::after;
 use crate::dispatch::MessageId;
-use crate::request::{Acked, Acks, SeekTarget, StartPosition};
+use crate::operation::Subject;
+use crate::request::{Acked, Acks, Name, SeekTarget, StartPosition};
 use crate::subscription::{BacklogTtl, Subscriptions, Way};
 use crate::{AckError, AckWaiter, Handle, TopicError};
 
@@ -40,25 +41,37 @@ impl Handle {
     /// subscription. The topic must be indexed. The call counts as a use of the subscription, which postpones its expiry.
     #[magnetar_common::boxed]
     pub async fn subscription_index(&self, subscription: &str) -> Result<Option<u64>, TopicError> {
-        let name = subscription.to_owned();
-        let found = self.run(move |topic| {
-            async move {
-                let Some(first) = topic.subscriptions.use_without_consumer(&name, &mut topic.base).await?
-                else {
-                    return Ok(None);
-                };
-                let last = topic.base.log.ledgers().previous(first);
-                let known = match last {
-                    None => Some(topic.log_from(0)?),
-                    Some(last) => topic.base.cache.get(last).map(|entry| entry.end_index()),
-                };
-                let locator = if known.is_none() { Locator::new(topic.base.log.stored()?) } else { None };
-                let left = topic.subscriptions.unacknowledged(&name, &[first])?.pop().flatten();
-                Ok(Some((known, locator.zip(last), first_of(&left.unwrap_or_default()))))
-            }
-            .boxed()
+        let name = Name::from(subscription);
+        let used = name.clone();
+        let look = move |topic: &mut Topic| {
+            let Some(first) = topic.subscriptions.use_without_consumer(&used, &topic.base) else {
+                return Ok(None);
+            };
+            let last = topic.base.log.ledgers().previous(first);
+            let known = match last {
+                None => Some(topic.log_from(0)?),
+                Some(last) => topic.base.cache.get(last).map(|entry| entry.end_index()),
+            };
+            let locator = if known.is_none() { Locator::new(topic.base.log.stored()?) } else { None };
+            let left = topic.subscriptions.unacknowledged(&used, &[first])?.pop().flatten();
+            Ok(Some((known, locator.zip(last), first_of(&left.unwrap_or_default()))))
+        };
+        let checked = name.clone();
+        let look_at_once = look.clone();
+        let at_once = self.run_sync(move |topic| {
+            (!topic.subscriptions.is_changing(&checked, &topic.base)).then(|| look_at_once(topic)).transpose()
         });
-        let Some((known, unknown, within_batch)) = found.await? else { return Ok(None) };
+        let found = match at_once.await? {
+            Some(found) => found,
+            None => {
+                let in_turn = self.operate(Subject::Other, async |operation| {
+                    operation.record_use(name).await?;
+                    operation.step(look).await
+                });
+                in_turn.await?
+            }
+        };
+        let Some((known, unknown, within_batch)) = found else { return Ok(None) };
         let of_entry = match unknown {
             Some((locator, last)) => locator.locate(last, None).await?.end_index,
             None => known.ok_or_else(not_indexed)?,
@@ -213,12 +226,7 @@ impl Handle {
             topic.subscriptions.acknowledge_without_consumer(&name, acks, waiter, &topic.base.context(None))
         })
         .await?;
-        match outcome.await.unwrap_or(Err(AckError::Gone)) {
-            Ok(()) => Ok(()),
-            Err(AckError::Gone) => Err(TopicError::closed()),
-            Err(AckError::NotDurable(reason)) => Err(TopicError::Persistence(reason)),
-            Err(AckError::NotAllowed(reason)) => Err(TopicError::NotAllowed(reason)),
-        }
+        Ok(outcome.await.unwrap_or(Err(AckError::Gone))?)
     }
 }
 

@@ -106,7 +106,7 @@ impl Publishing {
     }
 
     pub(super) fn enqueue(&mut self, queued: Queued, base: &mut Base) {
-        if self.deferred.is_empty() {
+        if self.deferred.is_empty() && !self.is_paused {
             self.is_throttled = !self.may_publish(queued.arrived);
             if !self.is_throttled {
                 return self.append(queued, Arrival::Now, base);
@@ -133,7 +133,7 @@ impl Publishing {
 
     /// Retries the messages that the log or the rate limit deferred, in order.
     pub(crate) fn retry_deferred(&mut self, base: &mut Base) {
-        if self.deferred.is_empty() {
+        if self.deferred.is_empty() || self.is_paused {
             return;
         }
         self.is_throttled = !self.may_publish(base.now());
@@ -161,6 +161,34 @@ impl Publishing {
         for key in closing {
             self.finish_closing(key, base);
         }
+    }
+
+    pub(crate) fn pause(&mut self) {
+        self.is_paused = true;
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.is_paused
+    }
+
+    pub(crate) fn resume(&mut self, base: &mut Base) {
+        if std::mem::take(&mut self.is_paused) && base.failed.is_none() {
+            base.due.trim = true;
+            self.append_markers(base);
+            self.retry_deferred(base);
+        }
+    }
+
+    /// Drops the messages that wait for the end of a pause, because the topic closes. Their producers resend them.
+    pub(crate) fn drop_paused(&mut self) {
+        if self.is_paused {
+            self.deferred.clear();
+            self.deferred_bytes = 0;
+        }
+    }
+
+    pub(crate) fn has_in_flight(&self) -> bool {
+        !self.in_flight.is_empty()
     }
 
     /// Appends one producer's deferred messages, ignoring the rate limit.
@@ -192,6 +220,10 @@ impl Publishing {
     fn append(&mut self, queued: Queued, arrival: Arrival, base: &mut Base) {
         let Queued { mut publish, membership, arrived } = queued;
         assert!(self.deferred.is_empty(), "a message must not overtake deferred messages");
+        assert!(
+            !self.is_paused,
+            "no message may be appended while an operation relies on the end of the log"
+        );
         let Some(producer) = self.producers.get_mut(publish.key) else { return };
         // Ignore messages that arrive after CLOSE_PRODUCER. Messages that were deferred before it are still
         // stored.

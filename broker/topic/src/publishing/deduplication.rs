@@ -16,11 +16,14 @@ use magnetar_proto_base::ids::Position;
 use super::Publishing;
 use super::identity::Identity;
 use super::sequences::Sequences;
+use crate::actor::Topic;
 use crate::base::Base;
 use crate::error::TopicError;
+use crate::operation::Operation;
+use crate::reading::LogSnapshot;
 use crate::replication::is_replicator;
 use crate::request::Name;
-use crate::subscription::{Durability, create_cursor, take_up_cursor};
+use crate::subscription::{Durability, PendingWrite, RecordChange};
 
 /// Name of the deduplication cursor, the same as in Pulsar.
 pub(crate) const CURSOR: &str = "pulsar.dedup";
@@ -104,11 +107,6 @@ impl Deduplication {
         self.sequences.stored(producer).filter(|_| self.is_for_all)
     }
 
-    /// Deletes the cursor durably. After an error the cursor may still exist, and the call can be retried.
-    pub(crate) async fn delete(&mut self) -> Result<(), TopicError> {
-        self.durability.delete().await
-    }
-
     pub(crate) fn cursor(&self) -> &Cursor {
         &self.cursor
     }
@@ -117,10 +115,14 @@ impl Deduplication {
         &mut self.durability
     }
 
-    /// Takes a snapshot, and returns when it is durable.
-    pub(crate) async fn persist_snapshot(&mut self, list: &LedgerList) -> Result<(), TopicError> {
+    pub(crate) fn write_snapshot(&mut self, list: &LedgerList, now: Duration) -> PendingWrite {
         self.take_snapshot(list);
-        self.durability.persist_now(&self.cursor).await
+        self.durability.write_now(now)
+    }
+
+    /// Makes the next snapshot due, if there are entries that the last one does not cover.
+    pub(crate) fn hasten_snapshot(&mut self, now: Duration) {
+        self.snapshot_at = self.snapshot_at.map(|_| now);
     }
 
     fn take_snapshot(&mut self, list: &LedgerList) {
@@ -132,25 +134,54 @@ impl Deduplication {
     }
 }
 
-impl Publishing {
+/// The inputs for rebuilding the table outside the topic's task. No entry may be appended meanwhile.
+pub(crate) struct DeduplicationRecovery {
+    topic: Name,
+    log: LogSnapshot,
+    is_for_all: bool,
+    snapshot_after: Duration,
+    now: Duration,
+    now_ms: u64,
+}
+
+impl DeduplicationRecovery {
+    pub(crate) fn new(base: &Base) -> Result<Self, TopicError> {
+        Ok(DeduplicationRecovery {
+            topic: base.name.clone(),
+            log: base.log_snapshot()?,
+            is_for_all: base.policies.deduplication,
+            snapshot_after: base.policies.deduplication_snapshot.unwrap_or(SNAPSHOT_AFTER),
+            now: base.now(),
+            now_ms: base.now_ms(),
+        })
+    }
+
+    fn table(&self, sequences: Sequences, store: CursorStore, cursor: Cursor, entries: u64) -> Deduplication {
+        Deduplication {
+            sequences,
+            is_for_all: self.is_for_all,
+            durability: Durability::new(store, cursor.mark_delete()),
+            cursor,
+            entries,
+            snapshot_at: (entries > 0).then(|| self.now + self.snapshot_after),
+            up_to: self.log.list.last_confirmed(),
+            snapshot_after: self.snapshot_after,
+        }
+    }
+
     /// Rebuilds the table from an earlier owner's cursor and the log. Deletes the cursor instead if
     /// deduplication has been disabled and no other cluster has replicated to the topic.
-    pub(crate) async fn recover_deduplication(
-        &mut self,
-        store: CursorStore,
+    pub(crate) async fn run(
+        self,
+        mut store: CursorStore,
         cursor: Cursor,
-        base: &mut Base,
-    ) -> Result<(), TopicError> {
-        let mut durability = Durability::new(store, cursor.mark_delete());
-
-        let now_ms = base.now_ms();
+    ) -> Result<Option<Deduplication>, TopicError> {
+        let LogSnapshot { list, reader, .. } = &self.log;
+        let now_ms = self.now_ms;
         let (mut sequences, is_unversioned) = Sequences::restore(cursor.properties(), now_ms);
-        if is_unversioned && base.policies.deduplication {
-            let reader = base.log.stored()?.reader();
-            verify(&mut sequences, cursor.mark_delete(), base.log.ledgers(), reader, &base.name).await;
+        if is_unversioned && self.is_for_all {
+            verify(&mut sequences, cursor.mark_delete(), list, reader.clone(), &self.topic).await;
         }
-        let list = base.log.ledgers();
-        let reader = base.log.stored()?.reader();
         let mut from = list.next_after(cursor.mark_delete());
         let mut entries = 0;
         while let Some(last) = list.last_confirmed().filter(|last| from <= *last) {
@@ -168,81 +199,103 @@ impl Publishing {
                 sequences.replay(&entry.bytes, &entry.summary, now_ms);
             }
         }
-        let is_for_all = base.policies.deduplication;
-        if !is_for_all && !sequences.keep_only_clusters() {
-            return durability.delete().await;
+        if !self.is_for_all && !sequences.keep_only_clusters() {
+            store.delete().await.map_err(|error| TopicError::Persistence(error.to_string()))?;
+            return Ok(None);
         }
-        let snapshot_after = base.policies.deduplication_snapshot.unwrap_or(SNAPSHOT_AFTER);
-        let snapshot_at = (entries > 0).then(|| base.now() + snapshot_after);
-        let up_to = list.last_confirmed();
-        self.deduplication = Some(Deduplication {
-            sequences,
-            is_for_all,
-            cursor,
-            durability,
-            entries,
-            snapshot_at,
-            up_to,
-            snapshot_after,
-        });
-        Ok(())
+        Ok(Some(self.table(sequences, store, cursor, entries)))
     }
+}
 
-    /// Returns whether a joining producer starts deduplication. The caller must then finish the in-flight appends
-    /// first, because the new table would not track them.
-    pub(crate) fn begins_deduplication(&self, is_replicator: bool, base: &Base) -> bool {
-        match &self.deduplication {
-            None => base.policies.deduplication || is_replicator,
-            Some(running) => base.policies.deduplication && !running.is_for_all,
-        }
-    }
+/// A change of deduplication that must precede a new producer.
+pub(super) enum Change {
+    /// Deduplication begins, or begins to cover all producers.
+    Begin,
+    End,
+}
 
+impl Operation {
     /// Starts or stops deduplication to match the policy. Runs before a producer is accepted.
-    pub(crate) async fn settle_deduplication(
-        &mut self,
-        is_replicator: bool,
-        base: &mut Base,
-    ) -> Result<(), TopicError> {
-        let is_for_all = base.policies.deduplication;
-        let has_clusters = self.deduplication.as_mut().is_some_and(|running| {
-            running.is_for_all = is_for_all;
-            !is_for_all && running.sequences.keep_only_clusters()
-        });
-        let has_replicator =
-            is_replicator || self.producers.iter_mut().any(|producer| self::is_replicator(&producer.name));
-        match (is_for_all || has_clusters || has_replicator, self.deduplication.take()) {
-            (true, Some(running)) => self.deduplication = Some(running),
-            (true, None) => {
-                let cursor = Cursor::new(base.log.ledgers().latest());
-                let mark = cursor.mark_delete();
-                let Some(store) = create_cursor(base, CURSOR, &cursor, Default::default()).await? else {
-                    let (store, cursor, _) = take_up_cursor(base, CURSOR).await?;
-                    self.recover_deduplication(store, cursor, base).await?;
-                    // A table that nothing needed was deleted, but the replicator needs one.
-                    let retry = || TopicError::NotReady("deduplication has not started yet; retry".into());
-                    return self.deduplication.as_ref().map(drop).ok_or_else(retry);
-                };
-                self.deduplication = Some(Deduplication {
-                    sequences: Sequences::default(),
-                    is_for_all: base.policies.deduplication,
-                    cursor,
-                    durability: Durability::new(store, mark),
-                    entries: 0,
-                    snapshot_at: None,
-                    up_to: None,
-                    snapshot_after: base.policies.deduplication_snapshot.unwrap_or(SNAPSHOT_AFTER),
-                });
+    #[magnetar_common::boxed]
+    pub(super) async fn settle_deduplication(&self, is_replicator: bool) -> Result<(), TopicError> {
+        let next = move |topic: &mut Topic| {
+            Ok(topic.publishing.next_deduplication_change(is_replicator, &topic.base))
+        };
+        while let Some(change) = self.step(next).await? {
+            match change {
+                Change::Begin => self.begin_deduplication().await?,
+                Change::End => self.end_deduplication().await?,
             }
-            (false, Some(mut running)) => {
-                if let Err(error) = running.delete().await {
-                    self.deduplication = Some(running);
-                    return Err(error);
-                }
-                base.due.trim = true;
-            }
-            (false, None) => {}
         }
         Ok(())
+    }
+
+    async fn begin_deduplication(&self) -> Result<(), TopicError> {
+        // The new table would not track the entries in flight.
+        self.pause_for_metadata_write().await?;
+        let begin = self.step(|Topic { publishing, base, .. }| {
+            let Some(running) = &mut publishing.deduplication else {
+                return DeduplicationRecovery::new(base).map(Some);
+            };
+            running.is_for_all |= base.policies.deduplication;
+            Ok(None)
+        });
+        let Some(recovery) = begin.await? else { return Ok(()) };
+        let added = self.add_cursor(CURSOR, recovery.log.list.latest(), Default::default()).await?;
+        let (store, cursor, _) = added.cursor.restore(&recovery.log.list);
+        let table = if added.is_new {
+            Some(recovery.table(Sequences::default(), store, cursor, 0))
+        } else {
+            recovery.run(store, cursor).await?
+        };
+        self.step(|topic| {
+            topic.publishing.set_deduplication(table);
+            Ok(())
+        })
+        .await
+    }
+
+    async fn end_deduplication(&self) -> Result<(), TopicError> {
+        self.check_owner().await?;
+        let begin = self.step(|Topic { publishing, base, .. }| {
+            let is_unneeded = matches!(publishing.next_deduplication_change(false, base), Some(Change::End));
+            let ending = publishing.deduplication.as_mut().filter(|_| is_unneeded);
+            Ok(ending.map(|ending| ending.durability.change_record(RecordChange::Delete)))
+        });
+        let Some(deletion) = begin.await? else { return Ok(()) };
+        deletion.wait().await?;
+        self.step(|topic| {
+            topic.publishing.set_deduplication(None);
+            topic.base.due.trim = true;
+            Ok(())
+        })
+        .await
+    }
+}
+
+impl Publishing {
+    /// Returns the change that needs an operation. A table that the policy no longer needs is first reduced to the
+    /// entries from other clusters.
+    pub(super) fn next_deduplication_change(&mut self, is_replicator: bool, base: &Base) -> Option<Change> {
+        let is_for_all = base.policies.deduplication;
+        let Some(running) = &mut self.deduplication else {
+            return (is_for_all || is_replicator).then_some(Change::Begin);
+        };
+        if running.durability.is_ending() {
+            return Some(Change::End);
+        }
+        if is_for_all {
+            return (!running.is_for_all).then_some(Change::Begin);
+        }
+        running.is_for_all = false;
+        let is_needed = running.sequences.keep_only_clusters()
+            || is_replicator
+            || self.producers.iter_mut().any(|producer| self::is_replicator(&producer.name));
+        (!is_needed).then_some(Change::End)
+    }
+
+    pub(crate) fn set_deduplication(&mut self, table: Option<Deduplication>) {
+        self.deduplication = table;
     }
 
     pub(crate) fn deduplication_mut(&mut self) -> Option<&mut Deduplication> {

@@ -4,8 +4,6 @@
 //! the resent one would count as a duplicate. No later message is therefore stored, and the client reconnects
 //! and resends its pending messages in order.
 
-use futures::FutureExt;
-
 use super::Publishing;
 use super::appending::cost;
 use crate::error::TopicError;
@@ -37,7 +35,6 @@ impl Handle {
             {
                 topic.publishing.interrupt(key, Interruption::Reported);
             }
-            std::future::ready(()).boxed()
         })));
     }
 }

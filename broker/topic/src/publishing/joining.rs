@@ -7,28 +7,144 @@ use magnetar_broker_log::managed_ledger::{ManagedLedger, TOPIC_EPOCH_PROPERTY};
 use super::Publishing;
 use super::encryption::{Encryption, encryption_required};
 use super::producers::{Admission, Producer};
+use crate::actor::Topic;
 use crate::base::Base;
 use crate::error::TopicError;
-use crate::request::{AddProducer, Origin, ProducerReady};
+use crate::mailbox::AdmissionReply;
+use crate::operation::{Operation, Requester, Subject};
+use crate::replication::is_replicator;
+use crate::request::{AccessMode, AddProducer, Name, Origin, ProducerKey, ProducerReady};
 
 /// Returns the topic epoch that earlier owners stored.
 pub(super) fn stored_epoch(ml: &ManagedLedger) -> Option<u64> {
     ml.property(TOPIC_EPOCH_PROPERTY).and_then(|text| text.parse().ok())
 }
 
-impl Publishing {
-    pub(crate) fn check_policies(
-        &self,
-        request: &AddProducer,
+impl Topic {
+    /// Adds a producer at once, or after an operation has made the topic ready for it.
+    pub(crate) fn add_producer(
+        &mut self,
+        mut request: Box<AddProducer>,
         origin: Origin,
-        base: &Base,
-    ) -> Result<(), TopicError> {
+        asked: AdmissionReply<ProducerReady>,
+    ) {
+        if let Err(error) = self.check_producer(&request, origin) {
+            return asked.answer(Err(error));
+        }
+        let base = &self.base;
+        let is_needed = |name: &String| !name.is_empty() && base.log.is_stored();
+        let subscription = request.initial_subscription.take().filter(is_needed).map(Name::from);
+        let is_replicator = request.name.as_deref().is_some_and(is_replicator) && base.log.is_stored();
+        let is_ready = subscription.as_ref().is_none_or(|name| self.subscriptions.contains(name))
+            && !base.lacks_producers()
+            && base.log.is_writable()
+            && self.publishing.next_deduplication_change(is_replicator, base).is_none();
+        if is_ready {
+            return self.admit_producer(*request, origin, asked);
+        }
+        let prepare = async move |operation: Operation| {
+            if let Some(name) = subscription {
+                operation.ensure_earliest(name).await?;
+            }
+            operation.recover_producers().await?;
+            operation.open_ledger().await?;
+            operation.settle_deduplication(is_replicator).await
+        };
+        self.request_operation(
+            Subject::Other,
+            Requester::Producer(request.key),
+            prepare,
+            move |topic, outcome| match outcome.and_then(|()| topic.check_producer(&request, origin)) {
+                Ok(()) => topic.admit_producer(*request, origin, asked),
+                Err(error) => asked.answer(Err(error)),
+            },
+        );
+    }
+
+    fn check_producer(&self, request: &AddProducer, origin: Origin) -> Result<(), TopicError> {
+        if self.base.terminated {
+            return Err(TopicError::Terminated);
+        }
+        if self.base.policies.is_mirror {
+            let reason =
+                "the topic mirrors a Kafka topic, and accepts no messages before `magnetar migrate finish`";
+            return Err(TopicError::NotAllowed(reason.into()));
+        }
+        if let Some(breach) = self.upkeep.breach() {
+            return Err(breach);
+        }
+        self.publishing.check_policies(request, origin, &self.base)
+    }
+
+    fn admit_producer(&mut self, request: AddProducer, origin: Origin, asked: AdmissionReply<ProducerReady>) {
+        let key = request.key;
+        let admitted = self.publishing.add_producer(request, origin, &mut self.base);
+        self.answer_producer(key, admitted, |outcome| asked.answer(outcome));
+    }
+
+    /// Grants exclusive access to the longest-waiting producer, if no producer is connected.
+    pub(crate) fn admit_waiting(&mut self) {
+        let publishing = &mut self.publishing;
+        publishing.producer_left = false;
+        let Some((producer, epoch)) = publishing.producers.next_exclusive() else { return };
+        let key = producer.key;
+        let request_id = producer.request_id();
+        let client = Arc::clone(&producer.client);
+        let joined = publishing.check_predecessor(&producer);
+        let joined = joined.map(|()| publishing.join_exclusive(producer, epoch, &mut self.base));
+        // The next waiting producer gets its turn if this one was rejected.
+        publishing.producer_left |= joined.is_err();
+        // Every error is reported as `NotReady`, so that the producer retries.
+        self.answer_producer(key, joined, move |outcome| {
+            client.admit(request_id, outcome.map_err(|error| TopicError::NotReady(error.to_string())));
+        });
+    }
+
+    /// Answers a producer once the topic epoch is durable. It keeps its exclusive access meanwhile.
+    fn answer_producer(
+        &mut self,
+        key: ProducerKey,
+        admitted: Result<ProducerReady, TopicError>,
+        answer: impl FnOnce(Result<ProducerReady, TopicError>) + Send + 'static,
+    ) {
+        let producers = &self.publishing.producers;
+        let is_exclusive = |producer: &&Producer| producer.access_mode != AccessMode::Shared;
+        let serial = producers.get(key).filter(is_exclusive).map(|producer| producer.serial);
+        if admitted.is_err() || serial.is_none() || producers.durable_epoch == producers.topic_epoch {
+            return answer(admitted);
+        }
+        let store = async |operation: Operation| {
+            let epoch = operation.record(|topic| Ok(topic.publishing.producers.topic_epoch)).await?;
+            let note = operation.step(move |topic| {
+                topic.publishing.producers.durable_epoch = epoch;
+                Ok(())
+            });
+            note.await
+        };
+        self.request_operation(Subject::Other, Requester::Producer(key), store, move |topic, outcome| {
+            let publishing = &mut topic.publishing;
+            if publishing.producers.get(key).map(|producer| producer.serial) != serial {
+                return answer(Err(TopicError::NotReady(
+                    "the producer was disconnected while it joined".into(),
+                )));
+            }
+            if outcome.is_err() {
+                publishing.producers.remove(key);
+                publishing.producer_left = true;
+            }
+            answer(outcome.and(admitted));
+        });
+    }
+}
+
+impl Publishing {
+    fn check_policies(&self, request: &AddProducer, origin: Origin, base: &Base) -> Result<(), TopicError> {
         if base.policies.encryption_required && Encryption::of(request, origin) == Encryption::Absent {
             return Err(encryption_required());
         }
         let full = base.policies.producers_max.is_some_and(|max| self.producers.len() >= max as usize);
         if full
-            && !request.name.as_deref().is_some_and(crate::replication::is_replicator)
+            && !request.name.as_deref().is_some_and(is_replicator)
             && self.producers.get(request.key).is_none()
         {
             let message =
@@ -39,7 +155,7 @@ impl Publishing {
         Ok(())
     }
 
-    pub(crate) async fn add_producer(
+    fn add_producer(
         &mut self,
         mut request: AddProducer,
         origin: Origin,
@@ -68,16 +184,14 @@ impl Publishing {
                 Ok(self.ready(known))
             }
             Admission::Join => Ok(self.join(producer)),
-            Admission::JoinExclusive { topic_epoch } => {
-                self.join_exclusive(producer, topic_epoch, base).await
-            }
+            Admission::JoinExclusive { topic_epoch } => Ok(self.join_exclusive(producer, topic_epoch, base)),
             Admission::Fence { topic_epoch } => {
                 // No other producer may store anything once the new one has exclusive access. The
                 // disconnected producers reconnect, and are then rejected for their old epoch.
                 self.disconnect(&TopicError::ProducerFenced(
                     "another producer took exclusive access to the topic with ExclusiveWithFencing".into(),
                 ));
-                self.join_exclusive(producer, topic_epoch, base).await
+                Ok(self.join_exclusive(producer, topic_epoch, base))
             }
             Admission::Wait => {
                 let mut answer = self.ready(&producer);
@@ -111,45 +225,20 @@ impl Publishing {
         answer
     }
 
-    /// Adds an exclusive producer after persisting its topic epoch. A non-persistent topic keeps the epoch
+    /// Adds an exclusive producer, and starts to store its topic epoch. A non-persistent topic keeps the epoch
     /// only in memory.
-    async fn join_exclusive(
-        &mut self,
-        mut producer: Producer,
-        epoch: u64,
-        base: &mut Base,
-    ) -> Result<ProducerReady, TopicError> {
-        if self.producers.topic_epoch != Some(epoch) {
-            if let Ok(ml) = base.log.stored_mut() {
-                let stored = ml.set_property(TOPIC_EPOCH_PROPERTY, &epoch.to_string()).await;
-                stored.map_err(|error| TopicError::Metadata(error.to_string()))?;
-            }
-            self.producers.topic_epoch = Some(epoch);
+    fn join_exclusive(&mut self, mut producer: Producer, epoch: u64, base: &mut Base) -> ProducerReady {
+        self.producers.topic_epoch = Some(epoch);
+        match base.log.stored_mut() {
+            Ok(ml) => ml.set_property_in_background(TOPIC_EPOCH_PROPERTY, Some(epoch.to_string())),
+            Err(_) => self.producers.durable_epoch = Some(epoch),
         }
         producer.topic_epoch = Some(epoch);
-        Ok(self.join(producer))
+        self.join(producer)
     }
 
     pub(crate) fn has_producer_left(&self) -> bool {
         self.producer_left
-    }
-
-    /// Grants exclusive access to the longest-waiting producer, if no producer is connected.
-    pub(crate) async fn admit_waiting(&mut self, base: &mut Base) {
-        if !std::mem::take(&mut self.producer_left) {
-            return;
-        }
-        let Some((producer, epoch)) = self.producers.next_exclusive() else { return };
-        let request_id = producer.request_id();
-        let client = Arc::clone(&producer.client);
-        let joined = match self.check_predecessor(&producer) {
-            Ok(()) => self.join_exclusive(producer, epoch, base).await,
-            Err(error) => Err(error),
-        };
-        // The next waiting producer gets its turn if this one was rejected.
-        self.producer_left |= joined.is_err();
-        // Every error is reported as `NotReady`, so that the producer retries.
-        client.admit(request_id, joined.map_err(|error| TopicError::NotReady(error.to_string())));
     }
 
     fn ready(&self, producer: &Producer) -> ProducerReady {

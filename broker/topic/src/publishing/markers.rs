@@ -12,8 +12,8 @@ use crate::transactions::Outcome;
 impl Publishing {
     /// Appends the markers that are due, as far as the log accepts them. The log's next event retries the others.
     pub(crate) fn append_markers(&mut self, base: &mut Base) {
-        if base.index.as_ref().is_some_and(|index| !index.can_append()) {
-            // The topic's task recovers the state of the producers first, and then calls this again.
+        if self.is_paused || base.lacks_producers() {
+            // This is called again after the pause, and after the state of the producers is recovered.
             return;
         }
         while let Some(transactions) = &base.transactions

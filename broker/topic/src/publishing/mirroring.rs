@@ -6,7 +6,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::FutureExt;
 use magnetar_broker_log::managed_ledger::{AppendErrorKind, AppendRefused};
 use magnetar_broker_message::{Format, conversion, marker};
 use magnetar_proto_kafka_batch::batch::Header;
@@ -17,6 +16,7 @@ use super::appending::{InFlight, store};
 use super::encryption::encryption_required;
 use crate::actor::Topic;
 use crate::base::Base;
+use crate::operation::Subject;
 use crate::{BATCH_BYTES_MAX, Handle, TopicError};
 
 /// All records that the source has within a range of offsets.
@@ -31,7 +31,31 @@ impl Handle {
     /// Appends those of the copies that the topic lacks, as far as its log and its rate limit allow. Returns the offset that
     /// the topic's end reaches when they are durable. A topic that has never had a message starts at the copies' first offset.
     pub async fn append_copies(&self, copies: Arc<Copies>) -> Result<u64, TopicError> {
-        self.run(move |topic| async move { topic.append_copies(&copies).await }.boxed()).await
+        let offered = Arc::clone(&copies);
+        let at_once = self.run_sync(move |topic| {
+            let base = &topic.base;
+            let is_ready = !base.lacks_producers() && base.log.is_writable() && next_index(base)? > 0;
+            is_ready.then(|| topic.append_copies(&offered)).transpose()
+        });
+        if let Some(end) = at_once.await? {
+            return Ok(end);
+        }
+        self.operate(Subject::Other, async move |operation| {
+            let offsets = copies.offsets.clone();
+            let start = operation.record(move |topic| {
+                topic.check_mirror()?;
+                if next_index(&topic.base)? == 0 && offsets.start > 0 {
+                    topic.base.start_index_at(offsets.start)?;
+                }
+                Ok(offsets.contains(&next_index(&topic.base)?))
+            });
+            if start.await? {
+                operation.recover_producers().await?;
+                operation.open_ledger().await?;
+            }
+            operation.step(move |topic| topic.append_copies(&copies)).await
+        })
+        .await
     }
 }
 
@@ -40,8 +64,8 @@ fn next_index(base: &Base) -> Result<u64, TopicError> {
 }
 
 impl Topic {
-    async fn append_copies(&mut self, copies: &Copies) -> Result<u64, TopicError> {
-        let base = &mut self.base;
+    fn check_mirror(&self) -> Result<(), TopicError> {
+        let base = &self.base;
         if !base.policies.is_mirror {
             return Err(TopicError::NotAllowed("the topic is not a mirror".into()));
         }
@@ -49,19 +73,17 @@ impl Topic {
             base.terminated.then_some(TopicError::Terminated),
             base.policies.encryption_required.then(encryption_required),
         ];
-        if let Some(error) = refusals.into_iter().flatten().next().or_else(|| self.upkeep.breach()) {
-            return Err(error);
-        }
-        if next_index(base)? == 0 && copies.offsets.start > 0 {
-            base.start_index_at(copies.offsets.start).await?;
-        }
+        refusals.into_iter().flatten().next().or_else(|| self.upkeep.breach()).map_or(Ok(()), Err)
+    }
+
+    fn append_copies(&mut self, copies: &Copies) -> Result<u64, TopicError> {
+        self.check_mirror()?;
+        let base = &mut self.base;
         let next = next_index(base)?;
         if next < copies.offsets.start {
             return Err(TopicError::NotReady(format!("the topic needs the records from offset {next} on")));
         }
         if next < copies.offsets.end {
-            base.recover_producers().await?;
-            base.log.make_writable().await?;
             self.publishing.append_copies(copies, base)?;
         }
         next_index(base)
@@ -112,7 +134,7 @@ impl Publishing {
         header: Option<&Header>,
         base: &mut Base,
     ) -> Result<bool, TopicError> {
-        if !self.may_publish(base.now()) {
+        if self.is_paused || !self.may_publish(base.now()) {
             return Ok(false);
         }
         let (format, summary) = match header {

@@ -22,7 +22,7 @@ use serde_json::json;
 
 use appending::InFlight;
 pub use appending::PUBLISH_COST_BYTES;
-pub(super) use deduplication::{CURSOR as DEDUPLICATION_CURSOR, Deduplication};
+pub(super) use deduplication::{CURSOR as DEDUPLICATION_CURSOR, Deduplication, DeduplicationRecovery};
 pub use encryption::ENCRYPTION_REQUIRED;
 pub(super) use identity::source_of;
 pub use mirroring::Copies;
@@ -50,13 +50,15 @@ pub(super) struct Publishing {
     /// Entries that are appended and not durable yet, in order of position. The publish budget bounds the
     /// queue.
     in_flight: VecDeque<InFlight>,
-    /// Messages that wait because the log was not writable or the publish rate was exceeded. The publish
-    /// budget bounds the queue.
+    /// Messages that wait because the log was not writable, the publish rate was exceeded or publishing is
+    /// paused. The publish budget bounds the queue.
     deferred: VecDeque<holding::Queued>,
     /// Memory used by the messages in [`Self::deferred`].
     deferred_bytes: usize,
     /// Whether the first deferred message is waiting for [`Self::throttle`].
     is_throttled: bool,
+    /// Whether an operation keeps all entries from being appended.
+    is_paused: bool,
     gate: Gate,
     throttle: Throttle,
     /// The deduplication state, or `None` if deduplication is disabled.
@@ -79,6 +81,7 @@ impl Publishing {
             deferred: VecDeque::new(),
             deferred_bytes: 0,
             is_throttled: false,
+            is_paused: false,
             gate,
             throttle: Throttle::default(),
             deduplication: None,
@@ -107,7 +110,7 @@ impl Publishing {
     /// do.
     pub(super) fn deadline(&self) -> Option<Duration> {
         let opens_at = Some(self.throttle.opens_at());
-        let waiting = opens_at.filter(|_| self.is_throttled && !self.deferred.is_empty());
+        let waiting = opens_at.filter(|_| self.is_throttled && !self.deferred.is_empty() && !self.is_paused);
         waiting.into_iter().chain(self.deduplication.as_ref().and_then(Deduplication::deadline)).min()
     }
 

@@ -64,7 +64,7 @@ pub(super) enum Admission {
     Known(ProducerKey),
     /// The producer may join at once.
     Join,
-    /// The producer may join once this topic epoch is durable.
+    /// The producer may join with this topic epoch.
     JoinExclusive { topic_epoch: u64 },
     /// The producer may join with this topic epoch once all other producers are disconnected.
     Fence { topic_epoch: u64 },
@@ -85,8 +85,10 @@ pub(super) struct Producers {
     /// The connections whose connected producers have written in a transaction. A connection leaves with any of its
     /// producers, and returns with its next transaction.
     pub(super) transactional: HashSet<ConnectionId>,
-    /// The persisted topic epoch, or `None` before the first exclusive producer.
+    /// The topic epoch, or `None` before the first exclusive producer.
     pub topic_epoch: Option<u64>,
+    /// The last topic epoch that is known to be durable. No producer learns of any other.
+    pub(super) durable_epoch: Option<u64>,
 }
 
 impl Producer {
@@ -141,7 +143,8 @@ impl Producer {
 impl Producers {
     /// Creates an empty table, with the topic epoch stored in `ml` if there is one.
     pub(super) fn new(ml: Option<&ManagedLedger>) -> Self {
-        Producers { topic_epoch: ml.and_then(stored_epoch), ..Producers::default() }
+        let topic_epoch = ml.and_then(stored_epoch);
+        Producers { topic_epoch, durable_epoch: topic_epoch, ..Producers::default() }
     }
 
     /// Decides whether a new producer may join. Removes a stale instance of the same producer from before a

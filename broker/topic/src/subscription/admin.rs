@@ -1,20 +1,24 @@
-//! Implements the admin operations on a subscription: skip, expire, peek and property changes.
+//! Implements the admin operations on a subscription: skip, expire and snapshots.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use magnetar_broker_message::Entry;
 use magnetar_proto_base::ids::Position;
 
 use super::Subscriptions;
-use super::filter::Wish;
-use super::selecting::KnownFilters;
+use super::durability::PendingWrite;
 use super::state::Subscription;
 use crate::base::Base;
-use crate::delivery::{Backlog, Finder, History};
+use crate::delivery::{Backlog, History};
 use crate::error::TopicError;
 use crate::request::Acked;
+
+pub(crate) struct Skipped {
+    entries: u64,
+    pub(crate) write: PendingWrite,
+}
 
 impl Subscriptions {
     pub(super) fn find(&self, name: &str) -> Result<&Subscription, TopicError> {
@@ -25,27 +29,9 @@ impl Subscriptions {
         self.by_name.get_mut(name).ok_or_else(|| not_found(name))
     }
 
-    /// Returns the subscription's properties, after replacing them with `new` if that is given. A change is
-    /// durable on return.
-    pub(crate) async fn properties(
-        &mut self,
-        name: &str,
-        new: Option<BTreeMap<String, String>>,
-        base: &mut Base,
-    ) -> Result<BTreeMap<String, String>, TopicError> {
+    pub(crate) fn properties(&self, name: &str, base: &Base) -> Result<BTreeMap<String, String>, TopicError> {
         base.log.stored()?;
-        let subscription = self.find_mut(name)?;
-        if let Some(new) = new {
-            Wish::parse(&new)?;
-            if let Some(durability) = &mut subscription.durability {
-                durability.change_properties(new.clone(), &subscription.cursor).await?;
-            }
-            subscription.properties = new;
-            subscription.known_filters = KnownFilters::default();
-            // The change may have ended a pause.
-            subscription.due = true;
-        }
-        Ok(subscription.properties.clone())
+        Ok(self.find(name)?.properties.clone())
     }
 
     /// Returns the position of the n-th entry of the backlog, counting from 1, or of its last entry if the
@@ -72,35 +58,32 @@ impl Subscriptions {
         Ok(found)
     }
 
-    /// Durably acknowledges all entries up to `target`. Returns the number of newly acknowledged entries.
-    pub(crate) async fn skip_to(
+    /// Acknowledges all entries up to `target`.
+    pub(crate) fn skip_to(
         &mut self,
         name: &str,
         target: Option<Position>,
         base: &mut Base,
-    ) -> Result<u64, TopicError> {
+    ) -> Result<Skipped, TopicError> {
         let subscription = self.find_mut(name)?;
-        let Some(target) = target else { return Ok(0) };
+        let Some(target) = target else { return Ok(Skipped { entries: 0, write: PendingWrite::NONE }) };
         let skipped = subscription.skip_through(target, base.log.ledgers());
         if skipped > 0 && base.log.ledgers().next_index().is_some() {
             super::seek::mark_skip(&mut subscription.cursor, target);
         }
-        if let Some(durability) = &mut subscription.durability {
-            durability.persist_now(&subscription.cursor).await?;
-        }
         base.due.trim = true;
         base.due.release = true;
-        Ok(skipped)
+        Ok(Skipped { entries: skipped, write: subscription.write_now(base.now()) })
     }
 
-    /// Durably acknowledges individual entries or parts of batches. Changes nothing if one of the entries
+    /// Acknowledges individual entries or parts of batches. Changes nothing if one of the entries
     /// does not exist.
-    pub(crate) async fn skip_ids(
+    pub(crate) fn skip_ids(
         &mut self,
         name: &str,
         ids: Vec<Acked>,
         base: &mut Base,
-    ) -> Result<(), TopicError> {
+    ) -> Result<PendingWrite, TopicError> {
         let list = base.log.stored()?.ledgers();
         if let Some(missing) = ids.iter().map(|id| id.position).find(|position| !list.holds(*position)) {
             return Err(TopicError::Invalid(format!(
@@ -119,12 +102,9 @@ impl Subscriptions {
             subscription.ack_one(id, &base.context(None)).ok_or_else(refused)?;
         }
         subscription.due = true;
-        if let Some(durability) = &mut subscription.durability {
-            durability.persist_now(&subscription.cursor).await?;
-        }
         base.due.trim = true;
         base.due.release = true;
-        Ok(())
+        Ok(subscription.write_now(base.now()))
     }
 
     /// Returns a search for the last entry that was published more than `seconds` ago. It runs outside the topic's
@@ -146,17 +126,17 @@ impl Subscriptions {
         Ok(search.boxed())
     }
 
-    pub(crate) async fn expire_to(
+    pub(crate) fn expire_to(
         &mut self,
         name: &str,
         last: Option<Position>,
         base: &mut Base,
-    ) -> Result<(), TopicError> {
-        let expired = self.skip_to(name, last, base).await?;
+    ) -> Result<PendingWrite, TopicError> {
+        let expired = self.skip_to(name, last, base)?;
         let counters = &mut self.find_mut(name)?.counters;
-        counters.expired.add(expired, 0);
+        counters.expired.add(expired.entries, 0);
         counters.last_expire_ms = base.now_ms();
-        Ok(())
+        Ok(expired.write)
     }
 
     /// Returns a snapshot of the subscription's backlog, which can be read outside the topic's task.
@@ -187,19 +167,11 @@ impl Subscriptions {
             base.converter().clone(),
         ))
     }
+}
 
-    pub(crate) async fn peek(
-        &self,
-        name: &str,
-        n: u64,
-        base: &mut Base,
-    ) -> Result<Option<Entry>, TopicError> {
-        let Some(position) = self.nth_unacked(name, n.max(1), base)? else { return Ok(None) };
-        let fewer = n > 1 && self.nth_unacked(name, n - 1, base)? == Some(position);
-        if fewer {
-            return Ok(None);
-        }
-        Finder::of(base)?.read_at_or_after(position).await
+impl Subscription {
+    pub(super) fn write_now(&mut self, now: Duration) -> PendingWrite {
+        self.durability.as_mut().map_or(PendingWrite::NONE, |durability| durability.write_now(now))
     }
 }
 

@@ -25,6 +25,7 @@ use tokio::sync::oneshot;
 use crate::client::{AckError, Client};
 use crate::error::TopicError;
 use crate::event::Events;
+use crate::mailbox::Reply;
 use crate::request::Name;
 use crate::upkeep::with_grace_period;
 
@@ -60,8 +61,14 @@ pub(crate) struct CursorWriteReady(pub Name);
 pub struct AckWaiter(Option<Recipient>);
 
 enum Recipient {
-    Client { client: Arc<dyn Client>, consumer_id: u64, request_id: u64 },
+    Client {
+        client: Arc<dyn Client>,
+        consumer_id: u64,
+        request_id: u64,
+    },
     Callback(Box<dyn FnOnce(Result<(), AckError>) + Send + Sync>),
+    /// The caller of [`Durability::write_now`].
+    Request(Reply<()>),
 }
 
 impl AckWaiter {
@@ -84,6 +91,7 @@ impl AckWaiter {
                 client.acknowledged(consumer_id, request_id, outcome)
             }
             Some(Recipient::Callback(callback)) => callback(outcome),
+            Some(Recipient::Request(reply)) => drop(reply.send(outcome.map_err(TopicError::from))),
             None => {}
         }
     }
@@ -95,7 +103,43 @@ impl Drop for AckWaiter {
     }
 }
 
-type WriteOutcome = (CursorStore, Result<Written, CursorError>);
+impl From<AckError> for TopicError {
+    fn from(error: AckError) -> Self {
+        match error {
+            AckError::Gone => TopicError::closed(),
+            AckError::NotDurable(reason) => TopicError::Persistence(reason),
+            AckError::NotAllowed(reason) => TopicError::NotAllowed(reason),
+        }
+    }
+}
+
+/// A write of a cursor, for which a request waits outside the topic's handlers.
+#[must_use]
+pub(crate) struct PendingWrite(Option<oneshot::Receiver<Result<(), TopicError>>>);
+
+impl PendingWrite {
+    pub(crate) const NONE: PendingWrite = PendingWrite(None);
+
+    pub(crate) async fn wait(self) -> Result<(), TopicError> {
+        let Some(outcome) = self.0 else { return Ok(()) };
+        outcome.await.unwrap_or_else(|_| Err(TopicError::closed()))
+    }
+}
+
+/// A change of the cursor's record in the metadata store.
+pub(crate) enum RecordChange {
+    Properties(BTreeMap<String, String>),
+    /// The time since which the cursor has had no consumer, or `None` if it may have one.
+    Unused(Option<u64>),
+    Delete,
+}
+
+enum Outcome {
+    State(Result<Written, CursorError>),
+    Record(RecordChange, Reply<()>, Result<(), CursorError>),
+}
+
+type WriteOutcome = (CursorStore, Outcome);
 
 /// A write in progress, which returns the store when it ends.
 struct Write {
@@ -122,9 +166,15 @@ impl Wake for WriteWaker {
 /// The persistence state of one cursor. Versions count the cursor's changes, and
 /// `durable <= writing <= version` always holds.
 pub(crate) struct Durability {
-    /// The cursor's store. It is `None` exactly while `write` is in progress and owns it.
+    /// The cursor's store. It is `None` while `write` is in progress and owns it, and once the cursor is deleted.
     store: Option<CursorStore>,
     write: Option<Box<Write>>,
+    /// The change of the record that follows the write in progress.
+    change: Option<Box<(RecordChange, Reply<()>)>>,
+    /// Whether the cursor is deleted, or its deletion is in progress.
+    is_ending: bool,
+    /// Whether the next write starts without regard to `not_before`.
+    is_urgent: bool,
     version: u64,
     writing: u64,
     durable: u64,
@@ -173,6 +223,9 @@ impl Durability {
             is_recorded_as_unused: false,
             store: Some(store),
             write: None,
+            change: None,
+            is_ending: false,
+            is_urgent: false,
             version: 0,
             writing: 0,
             durable: 0,
@@ -210,20 +263,20 @@ impl Durability {
         self.is_recorded_as_unused
     }
 
-    /// Records since when the cursor has had no consumer, or with `None` that it may have one. Durable when this returns.
-    pub(crate) async fn record_unused(
-        &mut self,
-        since_ms: Option<u64>,
-        cursor: &Cursor,
-    ) -> Result<(), TopicError> {
-        self.on_stored(Duration::ZERO).await?;
-        let Some(store) = &mut self.store else { return Err(TopicError::closed()) };
-        // Set the flag first, because a write that reports failure may still have been applied.
-        self.is_recorded_as_unused = true;
-        let recorded = store.record_unused(since_ms, cursor.snapshot()).await;
-        recorded.map_err(|error| TopicError::Metadata(error.to_string()))?;
-        self.is_recorded_as_unused = since_ms.is_some();
-        Ok(())
+    pub(crate) fn is_ending(&self) -> bool {
+        self.is_ending
+    }
+
+    /// Schedules a change of the record. Only an operation calls this, so no other change is pending. After an error,
+    /// the change may have been applied, and a cursor that was to be deleted remains in effect.
+    pub(crate) fn change_record(&mut self, change: RecordChange) -> PendingWrite {
+        assert!(self.change.is_none(), "the changes of a cursor's record must take turns");
+        self.is_ending |= matches!(change, RecordChange::Delete);
+        // The flag is set first, because a write that reports failure may still have been applied.
+        self.is_recorded_as_unused |= matches!(change, RecordChange::Unused(_));
+        let (reply, outcome) = oneshot::channel();
+        self.change = Some(Box::new((change, reply)));
+        PendingWrite(Some(outcome))
     }
 
     /// Returns the mark-delete position that would be recovered after a crash. This cursor does not need the
@@ -263,6 +316,14 @@ impl Durability {
         self.version
     }
 
+    /// Schedules an immediate write of the cursor's current state. After an error, the write is still retried.
+    pub(crate) fn write_now(&mut self, now: Duration) -> PendingWrite {
+        let (reply, outcome) = oneshot::channel();
+        self.changed(Some(AckWaiter(Some(Recipient::Request(reply)))), now);
+        self.is_urgent = true;
+        PendingWrite(Some(outcome))
+    }
+
     /// Returns the cursor version that would be recovered after a crash.
     pub(crate) fn durable_version(&self) -> u64 {
         self.durable
@@ -270,48 +331,71 @@ impl Durability {
 
     /// Returns whether all changes are durable and no write is in progress.
     pub(crate) fn is_settled(&self) -> bool {
-        self.write.is_none() && self.due.is_none()
+        self.write.is_none() && self.due.is_none() && self.change.is_none()
+    }
+
+    fn next_write_at(&self) -> Option<Duration> {
+        self.store.as_ref()?;
+        if self.change.is_some() || self.is_urgent {
+            return Some(Duration::ZERO);
+        }
+        self.due.map(|due| due.max(self.not_before))
     }
 
     pub(crate) fn deadline(&self) -> Option<Duration> {
-        let write = self.due.filter(|_| self.write.is_none()).map(|due| due.max(self.not_before));
         let overdue = self.waiters.front().map(|(_, since, _)| *since + ACK_TIMEOUT);
-        write.into_iter().chain(overdue).min()
+        self.next_write_at().into_iter().chain(overdue).min()
     }
 
     pub(crate) fn is_write_due(&self, now: Duration) -> bool {
-        self.write.is_none() && self.due.is_some_and(|due| due.max(self.not_before) <= now)
+        self.next_write_at().is_some_and(|at| at <= now)
     }
 
-    /// Starts a write of the cursor if one is due.
+    /// Starts a write of the cursor if one is due, and fails the requests that have waited too long.
     pub(crate) fn write_if_due(&mut self, cursor: &Cursor, name: &Name, events: &Events, now: Duration) {
+        self.refuse_overdue(now);
         if !self.is_write_due(now) {
             return;
         }
         let Some(mut store) = self.store.take() else { return };
-        self.due = None;
-        self.begin(cursor);
         let snapshot = cursor.snapshot();
         let (closing, close_signal) = oneshot::channel();
-        let closing_since = async move {
-            match close_signal.await {
-                Ok(since) => since,
-                Err(_) => std::future::pending().await,
-            }
-        };
-        let future = async move {
-            let result = store.persist_until_closing(snapshot, closing_since.boxed()).await;
-            (store, result)
+        let future = if let Some(change) = self.change.take() {
+            let (change, reply) = *change;
+            let apply = async move {
+                let result = match &change {
+                    RecordChange::Properties(new) => store.change_properties(new.clone(), snapshot).await,
+                    RecordChange::Unused(since_ms) => store.record_unused(*since_ms, snapshot).await,
+                    RecordChange::Delete => store.delete().await,
+                };
+                (store, Outcome::Record(change, reply, result))
+            };
+            apply.boxed()
+        } else {
+            self.due = None;
+            self.is_urgent = false;
+            self.begin(cursor);
+            let closing_since = async move {
+                match close_signal.await {
+                    Ok(since) => since,
+                    Err(_) => std::future::pending().await,
+                }
+            };
+            let persist = async move {
+                let result = store.persist_until_closing(snapshot, closing_since.boxed()).await;
+                (store, Outcome::State(result))
+            };
+            persist.boxed()
         };
         let waker = Waker::from(Arc::new(WriteWaker { name: name.clone(), events: events.clone() }));
-        let future = Mutex::new(maybe_done(future.boxed()));
+        let future = Mutex::new(maybe_done(future));
         self.write = Some(Box::new(Write { future, waker, closing: Some(closing) }));
         if self.advance_write() {
             events.send(CursorWriteReady(name.clone()));
         }
     }
 
-    /// Continues the write in progress. Returns true if it has ended, so that [`Self::on_stored`] does not wait.
+    /// Continues the write in progress. Returns true if it has ended, and [`Self::on_stored`] must follow.
     pub(crate) fn advance_write(&mut self) -> bool {
         let Some(write) = &mut self.write else { return false };
         write.future.get_mut().poll_unpin(&mut Context::from_waker(&write.waker)).is_ready()
@@ -323,16 +407,56 @@ impl Durability {
         self.writing_runs = cursor.leading_runs();
     }
 
-    /// Waits for the write in progress and handles its result. Returns whether a write succeeded. A transient
-    /// failure schedules a retry.
-    pub(crate) async fn on_stored(&mut self, now: Duration) -> Result<bool, TopicError> {
+    /// Handles the result of the write that has ended. Returns whether a newer state is durable. A transient failure
+    /// schedules a retry.
+    pub(crate) fn on_stored(&mut self, now: Duration) -> Result<bool, TopicError> {
+        let Some(MaybeDone::Done(outcome)) = self.write.take().map(|write| write.future.into_inner()) else {
+            unreachable!("the caller has seen the write end");
+        };
+        self.on_outcome(outcome, now)
+    }
+
+    /// Waits for the write in progress, and handles its result. This is for a topic that serves no request.
+    pub(crate) async fn finish_write(&mut self) -> Result<bool, TopicError> {
         let Some(write) = self.write.take() else { return Ok(false) };
-        let (store, result) = match write.future.into_inner() {
+        let outcome = match write.future.into_inner() {
             MaybeDone::Future(future) => future.await,
             MaybeDone::Done(outcome) => outcome,
-            MaybeDone::Gone => unreachable!("only this function takes the outcome of a write"),
+            MaybeDone::Gone => unreachable!("the outcome of a write is taken together with the write"),
         };
+        self.on_outcome(outcome, Duration::ZERO)
+    }
+
+    fn on_outcome(&mut self, (store, outcome): WriteOutcome, now: Duration) -> Result<bool, TopicError> {
         self.store = Some(store);
+        let (change, reply, result) = match outcome {
+            Outcome::State(result) => return self.on_state_written(result, now),
+            Outcome::Record(change, reply, result) => (change, reply, result),
+        };
+        let failure = if matches!(change, RecordChange::Delete) {
+            TopicError::Persistence
+        } else {
+            TopicError::Metadata
+        };
+        match change {
+            RecordChange::Delete if result.is_ok() => self.store = None,
+            RecordChange::Delete => {
+                self.is_ending = false;
+                self.has_ledger = false;
+            }
+            RecordChange::Unused(None) if result.is_ok() => self.is_recorded_as_unused = false,
+            RecordChange::Unused(_) | RecordChange::Properties(_) => {}
+        }
+        // The send fails if the topic is closing, and has dropped its operations.
+        drop(reply.send(result.map_err(|error| failure(error.to_string()))));
+        Ok(false)
+    }
+
+    fn on_state_written(
+        &mut self,
+        result: Result<Written, CursorError>,
+        now: Duration,
+    ) -> Result<bool, TopicError> {
         self.has_ledger = matches!(result, Ok(Written::Ledger(_)));
         match result {
             Ok(written) => {
@@ -356,14 +480,20 @@ impl Durability {
 
     /// Sends an error to the clients that have waited too long. Their acknowledgements stay applied in
     /// memory, may already be durable, and are still retried. A client that acknowledges again waits again.
-    pub(crate) fn refuse_overdue(&mut self, now: Duration) {
+    fn refuse_overdue(&mut self, now: Duration) {
         while self.waiters.front().is_some_and(|(_, since, _)| *since + ACK_TIMEOUT <= now) {
             let Some((.., waiter)) = self.waiters.pop_front() else { return };
             let reason = self.last_error.as_deref().unwrap_or("the bookies have not responded yet");
-            let text = format!(
-                "the acknowledgement was not confirmed as durable within {ACK_TIMEOUT:?}: {reason}; \
-                 acknowledge the message again"
-            );
+            let text = if matches!(waiter.0, Some(Recipient::Request(_))) {
+                format!(
+                    "the change was not confirmed as durable within {ACK_TIMEOUT:?}: {reason}; repeat the request"
+                )
+            } else {
+                format!(
+                    "the acknowledgement was not confirmed as durable within {ACK_TIMEOUT:?}: {reason}; \
+                     acknowledge the message again"
+                )
+            };
             waiter.answer(Err(AckError::NotDurable(text)));
         }
     }
@@ -396,46 +526,15 @@ impl Durability {
         }
     }
 
-    /// Persists the cursor's current state, after waiting for any write in progress.
-    pub(crate) async fn persist_now(&mut self, cursor: &Cursor) -> Result<(), TopicError> {
-        self.on_stored(Duration::ZERO).await?;
-        self.version += 1;
-        self.begin(cursor);
-        let Some(store) = &mut self.store else { return Err(TopicError::closed()) };
-        let result = store.persist(cursor.snapshot()).await;
-        self.has_ledger = matches!(result, Ok(Written::Ledger(_)));
-        if let Err(error) = result {
-            // Schedule a retry, because the cursor has changed in memory although the write failed.
-            self.due = Some(self.not_before);
-            return Err(TopicError::Persistence(error.to_string()));
-        }
-        self.due = None;
-        self.written();
-        Ok(())
-    }
-
-    /// Stores these subscription properties with the cursor, after waiting for any write in progress. They
-    /// are durable on return.
-    pub(crate) async fn change_properties(
-        &mut self,
-        properties: BTreeMap<String, String>,
-        cursor: &Cursor,
-    ) -> Result<(), TopicError> {
-        self.on_stored(Duration::ZERO).await?;
-        let Some(store) = &mut self.store else { return Err(TopicError::closed()) };
-        let changed = store.change_properties(properties, cursor.snapshot()).await;
-        changed.map_err(|error| TopicError::Metadata(error.to_string()))
-    }
-
     /// Writes the cursor's final state and closes its store, so that the next owner can load it quickly.
     pub(crate) async fn close(mut self, cursor: &Cursor, closing_since: Duration) -> Result<(), TopicError> {
         if let Some(closing) = self.write.as_mut().and_then(|write| write.closing.take()) {
             // The send fails if the write has ended or has no timeout.
             _ = closing.send(closing_since);
         }
-        self.on_stored(Duration::ZERO).await?;
+        self.finish_write().await?;
         self.begin(cursor);
-        let Some(store) = self.store.take() else { return Err(TopicError::closed()) };
+        let Some(store) = self.store.take() else { return Ok(()) };
         let result = store.close_with_topic(cursor.snapshot(), self.last_active_ms, closing_since).await;
         result.map_err(|error| TopicError::Persistence(error.to_string()))?;
         self.version = self.version.max(self.writing);
@@ -443,12 +542,11 @@ impl Durability {
         Ok(())
     }
 
-    /// Deletes the cursor durably. After an error the cursor may still exist and remains in effect, and the
-    /// call can be retried.
+    /// Durably deletes the cursor of a topic that serves no request. After an error the cursor may still exist.
     pub(crate) async fn delete(&mut self) -> Result<(), TopicError> {
         // The result of the last write is irrelevant, because the cursor is being deleted.
-        let _ = self.on_stored(Duration::ZERO).await;
-        let Some(store) = &mut self.store else { return Err(TopicError::closed()) };
+        let _ = self.finish_write().await;
+        let Some(store) = &mut self.store else { return Ok(()) };
         store.delete().await.map_err(|error| TopicError::Persistence(error.to_string()))
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::durability::PendingWrite;
 use super::state::Subscription;
 use super::{Context, Subscriptions};
 use crate::base::Base;
@@ -18,11 +19,11 @@ impl Subscriptions {
     }
 
     /// Persists the subscription's acknowledgements now, unless they are already durable.
-    pub(crate) async fn make_durable(&mut self, name: &str) -> Result<(), TopicError> {
+    pub(crate) fn make_durable(&mut self, name: &str, now: Duration) -> Result<PendingWrite, TopicError> {
         let subscription = self.find_mut(name)?;
         match subscription.durability.as_mut().filter(|durability| !durability.is_settled()) {
-            Some(durability) => durability.persist_now(&subscription.cursor).await,
-            None => Ok(()),
+            Some(durability) => Ok(durability.write_now(now)),
+            None => Ok(PendingWrite::NONE),
         }
     }
 

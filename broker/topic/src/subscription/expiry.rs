@@ -7,10 +7,10 @@ use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete};
 use magnetar_proto_base::ids::Position;
 
 use super::Subscriptions;
+use super::durability::{PendingWrite, RecordChange};
 use super::state::Subscription;
 use crate::base::Base;
 use crate::delivery::after;
-use crate::error::TopicError;
 use crate::request::Name;
 use crate::upkeep::millis;
 
@@ -85,29 +85,22 @@ impl Subscriptions {
         self.durable().filter_map(left).min()
     }
 
-    /// Persists the start of the idle time for subscriptions that have been unused for a while but for less
-    /// than `age`.
-    pub(crate) async fn record_unused(&mut self, age: Duration, now_ms: u64) -> Result<(), TopicError> {
-        for subscription in self.by_name.values_mut() {
-            let Some(since_ms) = subscription.unused_since_ms() else { continue };
-            let is_due =
-                (millis(age / UNUSED_RECORD_DIVISOR)..millis(age)).contains(&now_ms.saturating_sub(since_ms));
-            if let Some(durability) =
-                subscription.durability.as_mut().filter(|found| is_due && !found.is_recorded_as_unused())
-            {
-                durability.record_unused(Some(since_ms), &subscription.cursor).await?;
-            }
-        }
-        Ok(())
+    /// Returns the subscriptions that have been unused for a while but for less than `age`, and have not recorded that.
+    pub(crate) fn newly_unused(&self, age: Duration, base: &Base) -> Vec<Name> {
+        let now_ms = base.now_ms();
+        let is_due = |subscription: &&Subscription| {
+            let unused_ms = subscription.unused_since_ms().map(|since_ms| now_ms.saturating_sub(since_ms));
+            unused_ms.is_some_and(|ms| (millis(age / UNUSED_RECORD_DIVISOR)..millis(age)).contains(&ms))
+                && subscription.durability.as_ref().is_some_and(|found| !found.is_recorded_as_unused())
+        };
+        self.durable().filter(is_due).map(|subscription| subscription.name.clone()).collect()
     }
 
-    /// Clears a subscription's persisted idle time before a consumer joins. After a crash, the stale time
-    /// could otherwise expire a subscription that was in use.
-    pub(super) async fn record_use(&mut self, name: &str) -> Result<(), TopicError> {
-        let Some(subscription) = self.by_name.get_mut(name) else { return Ok(()) };
-        match subscription.durability.as_mut().filter(|durability| durability.is_recorded_as_unused()) {
-            Some(durability) => durability.record_unused(None, &subscription.cursor).await,
-            None => Ok(()),
+    /// Persists the start of a subscription's idle time, if it is still unused.
+    pub(crate) fn record_unused(&mut self, name: &str) -> PendingWrite {
+        match self.by_name.get(name).and_then(Subscription::unused_since_ms) {
+            Some(since_ms) => self.change_record(name, RecordChange::Unused(Some(since_ms))),
+            None => PendingWrite::NONE,
         }
     }
 
@@ -121,12 +114,13 @@ impl Subscriptions {
 
     /// Returns the durable subscriptions that have had no consumer for at least `age`.
     pub(crate) fn unused_for(&self, age: Duration, base: &Base) -> Vec<Name> {
-        let now_ms = base.now_ms();
-        let is_over = |subscription: &&Subscription| {
-            let since = subscription.unused_since_ms();
-            since.is_some_and(|since| u128::from(now_ms.saturating_sub(since)) >= age.as_millis())
-        };
-        self.durable().filter(is_over).map(|subscription| subscription.name.clone()).collect()
+        let names = self.durable().map(|subscription| &subscription.name);
+        names.filter(|name| self.is_unused_for(name, age, base)).cloned().collect()
+    }
+
+    pub(crate) fn is_unused_for(&self, name: &str, age: Duration, base: &Base) -> bool {
+        let since_ms = self.by_name.get(name).and_then(Subscription::unused_since_ms);
+        since_ms.is_some_and(|since_ms| u128::from(base.now_ms().saturating_sub(since_ms)) >= age.as_millis())
     }
 
     /// Returns whether any subscription has a backlog.

@@ -2,6 +2,7 @@
 
 mod ack;
 mod admin;
+mod changing;
 mod consumer;
 mod dead_letter;
 mod delayed;
@@ -40,7 +41,7 @@ pub use dead_letter::{
     DeadLetterError, DeadLetterWriter, Returned, notes as dead_letter_notes, returned, returned_within,
 };
 pub use durability::AckWaiter;
-pub(super) use durability::{CursorWriteReady, Durability};
+pub(super) use durability::{CursorWriteReady, Durability, PendingWrite, RecordChange};
 pub(super) use filter::Filters;
 pub use name::check_subscription_name;
 pub(super) use pending_acks::AckReply;
@@ -52,7 +53,7 @@ pub(crate) use seek::BacklogTtl;
 use state::Subscription;
 pub(super) use stats::BacklogStart;
 pub use stats::Depth;
-pub(super) use storing::{create_cursor, take_over_cursors, take_up_cursor};
+pub(super) use storing::take_over_cursors;
 pub(crate) use unattended::Way;
 pub use usage::ConsumerUsage;
 
@@ -327,9 +328,12 @@ impl Subscriptions {
         clients
     }
 
-    /// Returns the lowest durable mark-delete position, or `None` if there is no durable subscription.
+    /// Returns the place after which the durable subscriptions need the log, or `None` if there are none. A cursor that
+    /// has moved back needs its entries before that move is durable.
     pub(super) fn slowest_durable(&self) -> Option<MarkDelete> {
-        self.by_name.values().filter_map(|s| s.durability.as_ref()).map(Durability::durable_mark_delete).min()
+        let needed =
+            |s: &Subscription| Some(s.durability.as_ref()?.durable_mark_delete().min(s.cursor.mark_delete()));
+        self.by_name.values().filter_map(needed).min()
     }
 
     /// Returns whether a durable subscription exists that is not a replicator's.

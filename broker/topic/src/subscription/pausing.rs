@@ -4,11 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use futures::FutureExt;
-
 use super::Subscriptions;
 use super::state::Subscription;
+use crate::operation::Subject;
 use crate::replication::is_replicator;
+use crate::request::Name;
 use crate::{Handle, SubscriptionStats, TopicError};
 
 const PAUSED_PROPERTY: &str = "magnetar.paused";
@@ -20,26 +20,21 @@ impl Handle {
         if is_replicator(subscription) {
             return Err(TopicError::NotAllowed("a replicator's own subscription cannot be paused".into()));
         }
-        let name = subscription.to_owned();
-        self.run(move |topic| {
-            async move {
-                if topic.subscriptions.find(&name)?.durability.is_none() {
-                    return Err(TopicError::NotAllowed(
-                        "only a durable subscription can be paused, because any other ends when its \
-                         topic moves"
-                            .into(),
-                    ));
-                }
-                let mut properties = topic.subscriptions.properties(&name, None, &mut topic.base).await?;
-                if is_paused {
-                    properties.insert(PAUSED_PROPERTY.to_owned(), "true".to_owned());
-                } else {
-                    properties.remove(PAUSED_PROPERTY);
-                }
-                topic.subscriptions.properties(&name, Some(properties), &mut topic.base).await?;
-                Ok(())
+        let name = Name::from(subscription);
+        self.operate(Subject::Other, async move |operation| {
+            let found = name.clone();
+            if operation.step(move |topic| Ok(topic.subscriptions.find(&found)?.durability.is_none())).await?
+            {
+                return Err(TopicError::NotAllowed(
+                    "only a durable subscription can be paused, because any other ends when its topic moves"
+                        .into(),
+                ));
             }
-            .boxed()
+            let edit = move |properties: &mut BTreeMap<_, _>| {
+                properties.remove(PAUSED_PROPERTY);
+                properties.extend(is_paused.then(|| (PAUSED_PROPERTY.to_owned(), "true".to_owned())));
+            };
+            operation.edit_properties(name, edit).await.map(drop)
         })
         .await
     }

@@ -2,17 +2,21 @@
 
 use std::time::Duration;
 
-use magnetar_broker_log::cursor::Cursor;
+use magnetar_broker_log::cursor::{Cursor, MarkDelete};
 use magnetar_proto_base::ids::Position;
 
+use super::durability::PendingWrite;
 use super::state::dispatcher;
-use super::subscribing::cursor_at;
+use super::subscribing::{cursor_after, cursor_at};
 use super::{Context, Subscriptions};
+use crate::actor::Topic;
 use crate::base::Base;
 use crate::compaction::Compacted;
-use crate::delivery::Finder;
 use crate::error::TopicError;
-use crate::request::{SeekTarget, StartPosition};
+use crate::handle::Handle;
+use crate::operation::Subject;
+use crate::request::{ConsumerKey, Name, SeekTarget, StartPosition};
+use crate::upkeep::millis;
 
 /// How long a non-durable subscription is kept for its reader to reconnect after a seek. Clients normally
 /// retry within a second.
@@ -40,6 +44,88 @@ pub(crate) enum BacklogTtl {
     Renewed,
     /// Expired messages stay expired.
     Kept,
+}
+
+/// The target of a seek, after any search by time.
+enum Place {
+    At(StartPosition),
+    After(MarkDelete),
+}
+
+impl Handle {
+    /// Moves the cursor of the consumer's subscription. On return, all consumers of the subscription are
+    /// disconnected and the new position is durable.
+    #[magnetar_common::boxed]
+    pub async fn seek(&self, key: ConsumerKey, target: SeekTarget) -> Result<(), TopicError> {
+        let name = self.run_sync(move |topic| Ok(topic.subscriptions.of(key).cloned())).await?;
+        let name = name.ok_or_else(|| TopicError::Invalid("Consumer not found".into()))?;
+        self.move_cursor(&name, target, BacklogTtl::Renewed).await
+    }
+
+    /// Moves the cursor of the named subscription, like [`Self::seek`].
+    #[magnetar_common::boxed]
+    pub async fn reset_cursor(&self, subscription: &str, target: SeekTarget) -> Result<(), TopicError> {
+        self.move_cursor(subscription, target, BacklogTtl::Renewed).await
+    }
+
+    #[magnetar_common::boxed]
+    pub(crate) async fn move_cursor(
+        &self,
+        subscription: &str,
+        target: SeekTarget,
+        ttl: BacklogTtl,
+    ) -> Result<(), TopicError> {
+        let name = Name::from(subscription);
+        self.end_decided_transactions(name.clone()).await?;
+        let place = self.find_place(name.clone(), target).await?;
+        let reset = move |topic: &mut Topic, name: &str| {
+            let compacted = topic.compacted();
+            topic.subscriptions.reset_cursor(name, place, ttl, &mut topic.base, compacted.as_ref())
+        };
+        let moved = name.clone();
+        let at_once = self.run_sync(move |topic| {
+            if topic.subscriptions.has_stored_cursor(&moved) {
+                return Ok(Some(reset));
+            }
+            reset(topic, &moved).map(|_| None)
+        });
+        let Some(reset) = at_once.await? else { return Ok(()) };
+        self.operate(Subject::Reset(name.clone()), async move |operation| {
+            let moved = name.clone();
+            if operation.step(move |topic| Ok(topic.subscriptions.needs_cursor_ledger(&moved))).await? {
+                operation.check_owner().await?;
+            }
+            operation.step(move |topic| reset(topic, &name)).await?.wait().await
+        })
+        .await
+    }
+
+    async fn find_place(&self, subscription: Name, target: SeekTarget) -> Result<Place, TopicError> {
+        let unix_ms = match target {
+            SeekTarget::Id(start) => return Ok(Place::At(start)),
+            SeekTarget::PublishTime(unix_ms) => unix_ms,
+        };
+        let snapshot = self.run_sync(move |topic| {
+            let compacted = topic.compacted().filter(|_| topic.subscriptions.reads_compacted(&subscription));
+            Ok((topic.base.log_snapshot()?, compacted))
+        });
+        let (log, compacted) = snapshot.await?;
+        // The compacted ledger may have older entries than the log.
+        if let Some(compacted) = compacted
+            && let Some(position) = compacted.find_by_time(unix_ms).await?
+        {
+            return Ok(Place::At(StartPosition::At { position, ack_set: Vec::new() }));
+        }
+        log.mark_by_time(unix_ms).await.map(Place::After)
+    }
+
+    /// Returns the place before the entries of the last `age`, or `None` if the topic stores nothing.
+    #[magnetar_common::boxed]
+    pub(crate) async fn mark_by_age(&self, age: Duration) -> Result<Option<MarkDelete>, TopicError> {
+        let snapshot = self.run_sync(|topic| Ok((topic.base.log_snapshot().ok(), topic.base.now_ms())));
+        let (Some(log), now_ms) = snapshot.await? else { return Ok(None) };
+        log.mark_by_time(now_ms.saturating_sub(millis(age))).await.map(Some)
+    }
 }
 
 impl Subscriptions {
@@ -75,35 +161,18 @@ impl Subscriptions {
 
     /// Moves a subscription's cursor to `target`. All its consumers are disconnected first, because a client
     /// that stayed connected would lose the permits of the messages that it discards.
-    pub(crate) async fn reset_cursor(
+    fn reset_cursor(
         &mut self,
         name: &str,
-        target: SeekTarget,
+        place: Place,
         ttl: BacklogTtl,
         base: &mut Base,
         compacted: Option<&Compacted>,
-    ) -> Result<(), TopicError> {
+    ) -> Result<PendingWrite, TopicError> {
         base.log.stored()?;
-        let compacted = compacted.filter(|_| self.reads_compacted(name));
-        let found = match (&target, compacted) {
-            (SeekTarget::PublishTime(unix_ms), Some(compacted)) => compacted.find_by_time(*unix_ms).await?,
-            _ => None,
-        };
-        let target = match found {
-            Some(position) => SeekTarget::Id(StartPosition::At { position, ack_set: Vec::new() }),
-            None => target,
-        };
-        let mut cursor = match target {
-            SeekTarget::Id(start) => cursor_at(base, &start, compacted),
-            SeekTarget::PublishTime(unix_ms) => {
-                let found = Finder::of(base)?.find_by_time(unix_ms).await?;
-                let list = base.log.ledgers();
-                Cursor::new(
-                    found
-                        .map_or(list.latest(), |position| list.mark_before(position))
-                        .min(base.stable_mark()),
-                )
-            }
+        let mut cursor = match place {
+            Place::At(start) => cursor_at(base, &start, compacted.filter(|_| self.reads_compacted(name))),
+            Place::After(mark) => cursor_after(base, mark),
         };
         if base.log.ledgers().next_index().is_some() {
             cursor.set_properties(vec![(PENDING_RESET_PROPERTY.to_owned(), 1)]);
@@ -122,15 +191,13 @@ impl Subscriptions {
             subscription.set_at_ms = base.now_ms();
         }
         subscription.rewind(base.log.ledgers());
-        if let Some(durability) = &mut subscription.durability {
-            durability.persist_now(&subscription.cursor).await?;
-        } else {
+        if subscription.durability.is_none() {
             // A non-durable subscription normally ends with its last consumer, but this consumer is about to
             // reconnect.
             subscription.reconnect_deadline = Some(base.now() + SEEK_RECONNECT_TIMEOUT);
         }
         base.due.age_check = true;
         base.due.trim = true;
-        Ok(())
+        Ok(subscription.write_now(base.now()))
     }
 }

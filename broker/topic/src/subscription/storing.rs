@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use magnetar_broker_log::cursor::{Cursor, CursorError, CursorHoles, CursorStore, StoredCursor, TakenOver};
+use magnetar_broker_log::cursor::{Cursor, CursorHoles, CursorStore, StoredCursor, TakenOver};
 use magnetar_broker_log::managed_ledger::Capture;
 use magnetar_broker_log::managed_ledger::{Conditions, LedgerList, MlConfig, MlEnv};
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
@@ -48,7 +48,6 @@ impl Subscriptions {
             }
             if let Some(durability) = &mut subscription.durability {
                 durability.write_if_due(&subscription.cursor, &subscription.name, &base.events, now);
-                durability.refuse_overdue(now);
             }
         }
     }
@@ -104,28 +103,20 @@ impl Subscriptions {
     }
 
     pub(crate) fn has_stored_cursor(&self, name: &str) -> bool {
-        self.by_name.get(name).is_some_and(|subscription| subscription.durability.is_some())
+        self.durability(name).is_some()
     }
 
     /// Returns whether the next write of the subscription's cursor must first create a ledger.
     pub(crate) fn needs_cursor_ledger(&self, name: &str) -> bool {
-        let durability = self.by_name.get(name).and_then(|subscription| subscription.durability.as_ref());
-        durability.is_some_and(|durability| !durability.has_ledger())
+        self.durability(name).is_some_and(|durability| !durability.has_ledger())
+    }
+
+    pub(super) fn durability(&self, name: &str) -> Option<&Durability> {
+        self.by_name.get(name)?.durability.as_ref()
     }
 
     pub(crate) fn durability_mut(&mut self, name: &str) -> Option<&mut Durability> {
         self.by_name.get_mut(name)?.durability.as_mut()
-    }
-
-    /// Deletes a subscription's cursor. After an error the cursor may still exist, so the caller must keep
-    /// the subscription and its messages.
-    pub(super) async fn delete_cursor(&mut self, name: &str, base: &mut Base) -> Result<(), TopicError> {
-        let now = base.now();
-        let Some(durability) = self.durability_mut(name) else { return Ok(()) };
-        if let Err(error) = durability.on_stored(now).await {
-            base.fail(&error.to_string());
-        }
-        durability.delete().await
     }
 
     /// Deletes the cursors of all subscriptions, including their ledgers.
@@ -177,47 +168,4 @@ pub(crate) fn take_over_cursors(
     };
     let taking: Vec<_> = cursors.into_iter().map(take_over).collect();
     stream::iter(taking).buffered(CURSOR_RECOVERY_CONCURRENCY).try_collect().boxed()
-}
-
-/// Stores a new cursor of the topic. Returns `None` if the cursor exists; the caller then uses [`take_up_cursor`].
-/// If another broker has taken the topic over, nothing is stored and the topic is marked as failed.
-pub(crate) async fn create_cursor(
-    base: &mut Base,
-    name: &str,
-    cursor: &Cursor,
-    properties: BTreeMap<String, String>,
-) -> Result<Option<CursorStore>, TopicError> {
-    let env = &base.env.managed_ledgers;
-    let config = &base.env.config;
-    let log = base.log.stored_mut()?;
-    match CursorStore::create_as_owner(env, config, log, name, cursor.snapshot(), properties).await {
-        Ok(store) => Ok(Some(store)),
-        Err(CursorError::Exists(_)) => Ok(None),
-        Err(error @ CursorError::Metadata(_)) => Err(TopicError::Metadata(error.to_string())),
-        Err(error) => {
-            base.fail(&error.to_string());
-            Err(TopicError::NotReady(error.to_string()))
-        }
-    }
-}
-
-/// Takes over a cursor that did not exist when the topic was opened. Either this owner created it and never
-/// got the response, or an earlier owner created it after the cursors were listed. Without this, the cursor
-/// would be unusable until the topic is reloaded.
-///
-/// The cursor may also belong to a newer owner that this broker does not know of yet, so ownership is checked
-/// twice. If the first check fails, the cursor is not touched. If the second fails, the topic closes having
-/// written back only the state that it found.
-pub(crate) async fn take_up_cursor(
-    base: &mut Base,
-    name: &str,
-) -> Result<(CursorStore, Cursor, BTreeMap<String, String>), TopicError> {
-    base.check_owner().await?;
-    let env = &base.env.managed_ledgers;
-    let config = &base.env.config;
-    let ml = base.log.stored()?;
-    let found = CursorStore::recover(env, config, ml.name(), name, None, ml.ledgers()).await;
-    let found = found.map_err(|error| TopicError::Metadata(error.to_string()))?;
-    base.check_owner().await?;
-    Ok(found)
 }

@@ -1,14 +1,13 @@
-//! Adds consumers to subscriptions, creates a subscription for its first consumer, and deletes subscriptions
-//! on request.
+//! Adds consumers to subscriptions, creates a subscription for its first consumer, and ends it for its last.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use magnetar_broker_log::cursor::Cursor;
 use magnetar_broker_log::managed_ledger::MarkDelete;
 use magnetar_proto_base::ids::{LedgerId, Position};
 
+use super::Subscriptions;
 use super::consumer::Consumer;
 use super::dead_letter::DeadLetterQueue;
 use super::delayed::Delayed;
@@ -17,14 +16,16 @@ use super::filter::Wish;
 use super::name::check_subscription_name;
 use super::selecting::KnownFilters;
 use super::state::{Counters, Subscription, dispatcher};
-use super::storing::{create_cursor, take_up_cursor};
-use super::{Context, Subscriptions};
 use crate::accounts::Purpose;
+use crate::actor::Topic;
 use crate::base::Base;
 use crate::compaction::Compacted;
-use crate::delivery::{Finder, Reads};
+use crate::delivery::Reads;
 use crate::dispatch::{ConsumerId, ConsumerSpec, JoinError};
 use crate::error::{Holder, TopicError};
+use crate::handle::Handle;
+use crate::mailbox::AdmissionReply;
+use crate::operation::{Operation, Requester, Subject};
 use crate::rates::{Allowance, Throttle};
 use crate::replication::is_replicator;
 use crate::request::{
@@ -51,20 +52,178 @@ const CONSUMERS_REMEMBERED: usize = 10_000;
 /// Length of a generated consumer name.
 const CONSUMER_NAME_CHARS: usize = 10;
 
-impl Subscriptions {
-    pub(crate) async fn subscribe(
-        &mut self,
-        mut request: Subscribe,
-        base: &mut Base,
-        compacted: Option<&Compacted>,
-    ) -> Result<(), TopicError> {
-        if let Some(name) = self.of(request.key) {
-            if **name == *request.subscription {
-                return Ok(());
-            }
-            self.remove_consumer(request.key, &base.context(None));
+/// The parts of a consumer's request from which a missing durable subscription is created.
+#[derive(Clone)]
+struct Creation {
+    name: Name,
+    is_allowed: bool,
+    start: StartPosition,
+    rolled_back: Option<MarkDelete>,
+    read_compacted: bool,
+}
+
+impl Creation {
+    /// Returns the place at which the subscription starts, or `None` if it exists.
+    fn plan(&self, topic: &Topic) -> Result<Option<MarkDelete>, TopicError> {
+        if topic.subscriptions.contains(&self.name) {
+            return Ok(None);
         }
-        check(&request, base)?;
+        check_new_name(&self.name)?;
+        if !self.is_allowed {
+            return Err(TopicError::SubscriptionNotFound(self.name.to_string()));
+        }
+        topic.subscriptions.check_total_subscriptions(&topic.base)?;
+        let compacted = topic.compacted().filter(|_| self.read_compacted);
+        let initial = || cursor_at(&topic.base, &self.start, compacted.as_ref()).mark_delete();
+        Ok(Some(self.rolled_back.unwrap_or_else(initial)))
+    }
+}
+
+impl Topic {
+    /// Adds a consumer at once, or after an operation has made its subscription ready.
+    pub(crate) fn subscribe(
+        &mut self,
+        mut request: Box<Subscribe>,
+        rolled_back: Option<MarkDelete>,
+        asked: AdmissionReply<()>,
+    ) {
+        if self.subscriptions.rejoin(&request, &self.base) {
+            return asked.answer(Ok(()));
+        }
+        let wish = match self.subscriptions.check_request(&mut request, &self.base) {
+            Ok(wish) => wish,
+            Err(error) => return asked.answer(Err(error)),
+        };
+        let name = Name::from(request.subscription.as_str());
+        let is_missing = request.durable && !self.subscriptions.contains(&name);
+        if !is_missing && !self.subscriptions.is_changing(&name, &self.base) {
+            return asked.answer(self.join(&name, *request, wish, rolled_back));
+        }
+        let creation = request.durable.then(|| Creation {
+            name: name.clone(),
+            is_allowed: request.create_missing,
+            start: initial_position(&request),
+            rolled_back,
+            read_compacted: request.read_compacted,
+        });
+        // A request that fails anyway does not wait for its turn. A replicator's subscription may be about to appear.
+        if let Some(Err(error)) =
+            creation.as_ref().filter(|_| !is_replicator(&name)).map(|new| new.plan(self))
+        {
+            return asked.answer(Err(error));
+        }
+        let prepared = name.clone();
+        let properties = request.properties.clone();
+        let kind = request.kind;
+        let prepare = async move |operation: Operation| {
+            if let Some(creation) = creation
+                && let Some(mark) = operation.step(move |topic| creation.plan(topic)).await?
+            {
+                return operation.create_subscription(prepared, mark, properties, kind).await;
+            }
+            operation.record_use(prepared).await
+        };
+        self.request_operation(
+            Subject::Other,
+            Requester::Consumer(request.key),
+            prepare,
+            move |topic, outcome| {
+                asked.answer(outcome.and_then(|()| topic.join(&name, *request, wish, rolled_back)));
+            },
+        );
+    }
+
+    /// Adds a consumer to a subscription that exists or is not durable.
+    fn join(
+        &mut self,
+        name: &Name,
+        request: Subscribe,
+        wish: Wish,
+        rolled_back: Option<MarkDelete>,
+    ) -> Result<(), TopicError> {
+        let compacted = self.compacted().filter(|_| request.read_compacted);
+        let Topic { subscriptions, base, .. } = self;
+        if subscriptions.rejoin(&request, base) {
+            return Ok(());
+        }
+        if let Some(existing) = subscriptions.by_name.get(name) {
+            if existing.durability.is_some() != request.durable {
+                let not = if request.durable { "not " } else { "" };
+                return Err(TopicError::NotAllowed(format!(
+                    "subscription '{name}' exists and is {not}durable"
+                )));
+            }
+        } else if !request.durable {
+            check_new_name(name)?;
+            let start = request.start.clone().unwrap_or_else(|| initial_position(&request));
+            let cursor = match rolled_back {
+                Some(mark) => cursor_after(base, mark),
+                None => cursor_at(base, &start, compacted.as_ref()),
+            };
+            subscriptions.insert(name, cursor, None, request.properties.clone(), request.kind, base)?;
+        }
+        subscriptions.join(name, request, wish, base).inspect_err(|_| subscriptions.remove_if_abandoned(name))
+    }
+}
+
+impl Handle {
+    /// Deletes the consumer's subscription. Returns `ConsumerBusy` if other consumers are connected and
+    /// `force` is false.
+    #[magnetar_common::boxed]
+    pub async fn unsubscribe(&self, key: ConsumerKey, force: bool) -> Result<(), TopicError> {
+        let at_once = self.run_sync(move |Topic { subscriptions, base, .. }| {
+            let name = subscriptions.check_unsubscribe(key, force)?;
+            if subscriptions.has_stored_cursor(&name) {
+                return Ok(Some(name));
+            }
+            subscriptions.end_with_consumer(&name, key, base);
+            Ok(None)
+        });
+        let Some(name) = at_once.await? else { return Ok(()) };
+        self.operate(Subject::Other, async move |operation| {
+            operation.check_owner().await?;
+            let deleted = name.clone();
+            let check = move |topic: &mut Topic| {
+                let current = topic.subscriptions.check_unsubscribe(key, force)?;
+                if current == deleted { Ok(true) } else { Err(TopicError::ConsumerNotFound) }
+            };
+            operation.delete_cursor(name.clone(), check).await?;
+            let end = operation.step(move |Topic { subscriptions, base, .. }| {
+                subscriptions.end_with_consumer(&name, key, base);
+                Ok(())
+            });
+            end.await
+        })
+        .await
+    }
+}
+
+impl Operation {
+    /// Creates a durable subscription at the earliest position, unless it exists.
+    pub(crate) async fn ensure_earliest(&self, name: Name) -> Result<(), TopicError> {
+        let wanted = name.clone();
+        let plan = self.step(move |Topic { subscriptions, base, .. }| {
+            Ok((!subscriptions.contains(&wanted)).then(|| base.log.ledgers().earliest()))
+        });
+        let Some(mark) = plan.await? else { return Ok(()) };
+        check_subscription_name(&name)?;
+        self.create_subscription(name, mark, BTreeMap::new(), SubscriptionType::Exclusive).await
+    }
+}
+
+impl Subscriptions {
+    /// Returns whether the request's consumer is in its subscription already. Removes it from any other.
+    fn rejoin(&mut self, request: &Subscribe, base: &Base) -> bool {
+        if self.of(request.key).is_some_and(|name| **name == *request.subscription) {
+            return true;
+        }
+        self.remove_consumer(request.key, &base.context(None));
+        false
+    }
+
+    /// Checks a request against the topic's policies, and adjusts it to the topic.
+    fn check_request(&mut self, request: &mut Subscribe, base: &Base) -> Result<Wish, TopicError> {
+        check(request, base)?;
         let wish = Wish::parse(&request.metadata)?;
         Wish::parse(&request.properties)?;
         if !base.log.is_stored() {
@@ -72,22 +231,13 @@ impl Subscriptions {
             // message.
             request.durable = false;
             request.start = None;
-            request.rollback = None;
             request.initial_position = InitialPosition::Latest;
         }
         request.read_compacted |= is_replicator(&request.subscription)
             && request.kind.is_single()
             && base.policies.cleanup.compaction.is_some();
-        self.may_subscribe(&request, base)?;
-        let name: Name = Arc::from(request.subscription.as_str());
-        let compacted = compacted.filter(|_| request.read_compacted);
-        self.ensure_subscription(&name, &request, base, compacted).await?;
-        self.record_use(&name).await?;
-        let joined = self.join(&name, request, wish, base);
-        if joined.is_err() {
-            self.remove_if_abandoned(&name);
-        }
-        joined
+        self.may_subscribe(request, base)?;
+        Ok(wish)
     }
 
     /// Enforces the subscribe rate limit for the requesting consumer.
@@ -116,116 +266,25 @@ impl Subscriptions {
         Ok(())
     }
 
-    async fn ensure_subscription(
-        &mut self,
-        name: &Name,
-        request: &Subscribe,
-        base: &mut Base,
-        compacted: Option<&Compacted>,
-    ) -> Result<(), TopicError> {
-        if let Some(existing) = self.by_name.get(name) {
-            if existing.durability.is_some() != request.durable {
-                let not = if request.durable { "not " } else { "" };
-                let text = format!("subscription '{name}' exists and is {not}durable");
-                return Err(TopicError::NotAllowed(text));
-            }
-            return Ok(());
-        }
-        check_subscription_name(name)?;
-        if is_replicator(name) {
-            return Err(TopicError::NotAllowed(format!(
-                "the subscription name '{name}' is reserved for replication"
-            )));
-        }
-        let initial = match request.initial_position {
-            InitialPosition::Latest => StartPosition::Latest,
-            InitialPosition::Earliest => StartPosition::Earliest,
-        };
-        if !request.durable {
-            let start = request.start.clone().unwrap_or(initial);
-            let cursor = match request.rollback {
-                Some(back) => Cursor::new(mark_by_age(base, back).await?),
-                None => cursor_at(base, &start, compacted),
-            };
-            self.insert(name, cursor, None, request.properties.clone(), request.kind, base)
-        } else if request.create_missing {
-            self.check_total_subscriptions(base)?;
-            let mark = match request.rollback {
-                Some(back) => mark_by_age(base, back).await?,
-                None => cursor_at(base, &initial, compacted).mark_delete(),
-            };
-            self.create_durable(name, mark, request.properties.clone(), request.kind, base).await
-        } else {
-            Err(TopicError::SubscriptionNotFound(name.to_string()))
-        }
-    }
-
-    /// Creates a durable subscription at the earliest position, unless it exists or the topic is
-    /// non-persistent.
-    pub(crate) async fn ensure_earliest(&mut self, name: &str, base: &mut Base) -> Result<(), TopicError> {
-        if self.contains(name) || !base.log.is_stored() {
-            return Ok(());
-        }
-        check_subscription_name(name)?;
-        let mark = base.log.ledgers().earliest();
-        self.create_durable(&name.into(), mark, Default::default(), SubscriptionType::Exclusive, base).await
-    }
-
-    /// Creates a durable subscription at `start`, or returns `Exists` if there is one with this name.
-    pub(crate) async fn create(
-        &mut self,
-        name: &Name,
+    /// Returns the place at which a new durable subscription starts, or `Exists` if there is one with this name.
+    pub(crate) fn plan_creation(
+        &self,
+        name: &str,
         start: &StartPosition,
-        properties: BTreeMap<String, String>,
-        base: &mut Base,
-    ) -> Result<(), TopicError> {
+        properties: &BTreeMap<String, String>,
+        base: &Base,
+    ) -> Result<MarkDelete, TopicError> {
         base.log.stored()?;
         if self.contains(name) {
             return Err(TopicError::Exists(format!("subscription '{name}'")));
         }
-        Wish::parse(&properties)?;
-        let mark = cursor_at(base, start, None).mark_delete();
-        self.create_durable(name, mark, properties, SubscriptionType::Exclusive, base).await
-    }
-
-    /// Creates a replicator's subscription at the start of the log, or of the compacted ledger if that is given.
-    pub(crate) async fn create_replicator(
-        &mut self,
-        name: &Name,
-        properties: BTreeMap<String, String>,
-        base: &mut Base,
-        compacted: Option<&Compacted>,
-    ) -> Result<(), TopicError> {
-        let mark = cursor_at(base, &StartPosition::Earliest, compacted).mark_delete();
-        self.create_durable(name, mark, properties, SubscriptionType::Exclusive, base).await
-    }
-
-    /// Creates a subscription and its cursor. The cursor is durable on return.
-    async fn create_durable(
-        &mut self,
-        name: &Name,
-        mark: MarkDelete,
-        properties: BTreeMap<String, String>,
-        kind: SubscriptionType,
-        base: &mut Base,
-    ) -> Result<(), TopicError> {
-        if !is_replicator(name) {
-            self.check_subscription_limit(0, base)?;
-        }
-        self.check_hard_limit()?;
-        let cursor = Cursor::new(mark);
-        let created = create_cursor(base, name, &cursor, properties.clone()).await?;
-        let (store, cursor, properties) = match created {
-            Some(store) => (store, cursor, properties),
-            None => take_up_cursor(base, name).await?,
-        };
-        let durability = Durability::new(store, cursor.mark_delete());
-        self.insert(name, cursor, Some(durability), properties, kind, base)
+        Wish::parse(properties)?;
+        Ok(cursor_at(base, start, None).mark_delete())
     }
 
     /// Enforces the limit on subscriptions per topic. `outside` is the number of subscriptions held elsewhere
     /// that also count.
-    fn check_subscription_limit(&self, outside: usize, base: &Base) -> Result<(), TopicError> {
+    pub(super) fn check_subscription_limit(&self, outside: usize, base: &Base) -> Result<(), TopicError> {
         if base.policies.subscriptions_max.is_some_and(|max| self.by_name.len() + outside >= max as usize) {
             let text = "the topic has as many subscriptions as its policies allow; delete one, or raise \
                  maxSubscriptionsPerTopic";
@@ -244,7 +303,7 @@ impl Subscriptions {
         self.check_subscription_limit(self.outside.subscriptions, base)
     }
 
-    fn check_hard_limit(&self) -> Result<(), TopicError> {
+    pub(super) fn check_hard_limit(&self) -> Result<(), TopicError> {
         if self.by_name.len() >= SUBSCRIPTIONS_MAX {
             return Err(TopicError::NotAllowed("the topic has too many subscriptions; delete some".into()));
         }
@@ -373,50 +432,45 @@ impl Subscriptions {
         Ok(())
     }
 
-    pub(crate) async fn unsubscribe(
-        &mut self,
-        key: ConsumerKey,
-        force: bool,
-        base: &mut Base,
-    ) -> Result<(), TopicError> {
-        let Some((name, id)) = self.consumers.get(&key).cloned() else {
-            return Err(TopicError::ConsumerNotFound);
-        };
-        let others = self
-            .by_name
-            .get(&name)
-            .is_some_and(|s| s.queue.is_some() || s.consumers.keys().any(|c| *c != id));
+    /// Returns the name of the consumer's subscription, if the consumer may delete it.
+    fn check_unsubscribe(&self, key: ConsumerKey, force: bool) -> Result<Name, TopicError> {
+        let (name, id) = self.consumers.get(&key).ok_or(TopicError::ConsumerNotFound)?;
+        let others =
+            self.by_name.get(name).is_some_and(|s| s.queue.is_some() || s.consumers.keys().any(|c| c != id));
         if others && !force {
             return Err(busy(
                 "other consumers are connected to the subscription; close them, or unsubscribe with force",
                 None,
             ));
         }
-        self.delete_cursor(&name, base).await?;
-        self.consumers.remove(&key);
-        if let Some(subscription) = self.by_name.get_mut(&name) {
-            subscription.remove_consumer(id, &base.context(None));
+        Ok(name.clone())
+    }
+
+    /// Removes a subscription, and disconnects all its consumers but the one that has asked for that.
+    fn end_with_consumer(&mut self, name: &Name, key: ConsumerKey, base: &mut Base) {
+        if self.of(key) == Some(name) {
+            self.remove_consumer(key, &base.context(None));
         }
-        self.forget(&name, &base.context(None));
+        self.forget(name, base);
         base.due.release = true;
-        base.due.trim = true;
-        Ok(())
     }
+}
 
-    /// Deletes a subscription and its cursor, and disconnects its consumers. After an error the subscription
-    /// remains, and the call can be retried.
-    pub(crate) async fn delete(&mut self, name: &str, base: &mut Base) -> Result<(), TopicError> {
-        self.delete_cursor(name, base).await?;
-        self.forget(name, &base.context(None));
-        base.due.release = true;
-        base.due.trim = true;
-        Ok(())
+fn initial_position(request: &Subscribe) -> StartPosition {
+    match request.initial_position {
+        InitialPosition::Latest => StartPosition::Latest,
+        InitialPosition::Earliest => StartPosition::Earliest,
     }
+}
 
-    fn forget(&mut self, name: &str, cx: &Context<'_>) {
-        self.disconnect_consumers(name, cx);
-        self.by_name.remove(name);
+fn check_new_name(name: &str) -> Result<(), TopicError> {
+    check_subscription_name(name)?;
+    if is_replicator(name) {
+        return Err(TopicError::NotAllowed(format!(
+            "the subscription name '{name}' is reserved for replication"
+        )));
     }
+    Ok(())
 }
 
 /// Checks that the topic's type and policies allow this kind of subscription.
@@ -449,11 +503,17 @@ fn check(request: &Subscribe, base: &Base) -> Result<(), TopicError> {
     Ok(())
 }
 
-async fn mark_by_age(base: &mut Base, back: Duration) -> Result<MarkDelete, TopicError> {
-    let since = base.now_ms().saturating_sub(back.as_millis() as u64);
-    let first = Finder::of(base)?.find_by_time(since).await?;
+/// Returns a cursor at a place that was found in an earlier snapshot of the log.
+pub(super) fn cursor_after(base: &Base, mark: MarkDelete) -> Cursor {
     let list = base.log.ledgers();
-    Ok(first.map_or(list.latest(), |position| list.mark_before(position)).min(base.stable_mark()))
+    Cursor::new(list.skip_expired(list.clamp(mark)))
+}
+
+impl Base {
+    /// Returns the place before the log, or before the compacted ledger if that is given.
+    pub(crate) fn earliest_mark(&self, compacted: Option<&Compacted>) -> MarkDelete {
+        cursor_at(self, &StartPosition::Earliest, compacted).mark_delete()
+    }
 }
 
 /// Returns a cursor whose next entry is the one at `start`. If `compacted` is given, that entry may exist

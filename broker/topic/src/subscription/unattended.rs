@@ -22,16 +22,10 @@ pub(crate) enum Way {
 
 impl Subscriptions {
     /// Records a use of the subscription, and returns its first unacknowledged position if it exists.
-    pub(crate) async fn use_without_consumer(
-        &mut self,
-        name: &str,
-        base: &mut Base,
-    ) -> Result<Option<Position>, TopicError> {
-        self.record_use(name).await?;
-        Ok(self.by_name.get_mut(name).map(|subscription| {
-            subscription.note_active(base.now_ms());
-            subscription.first_position(base.log.ledgers())
-        }))
+    pub(crate) fn use_without_consumer(&mut self, name: &str, base: &Base) -> Option<Position> {
+        let subscription = self.by_name.get_mut(name)?;
+        subscription.note_active(base.now_ms());
+        Some(subscription.first_position(base.log.ledgers()))
     }
 
     pub(crate) fn expired(&self, name: &str, entries: &[(Position, u64)], cx: &Context<'_>) -> Vec<bool> {

@@ -329,7 +329,11 @@ async fn the_start_index_does_not_move_back_if_the_log_is_trimmed_during_the_fir
     publish(&mut producer, &[("a", "old"); 5]).await;
     compact(&topic).await;
     // A truncation does this, and may fail before it hides the log.
-    topic.run(|topic| Box::pin(topic.forget_compacted())).await.unwrap();
+    let forget = topic.operate(operation::Subject::Other, async |operation| {
+        let write = operation.step(|topic| Ok(topic.forget_compacted())).await?;
+        operation.delete_forgotten(write).await
+    });
+    forget.await.unwrap();
     publish(&mut producer, &[("a", "new")]).await;
 
     let slot = world.env.compactions.acquire().await.unwrap();

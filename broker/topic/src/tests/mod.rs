@@ -12,6 +12,7 @@ mod encryption;
 mod filters;
 mod inactivity;
 mod lifecycle;
+mod outages;
 mod pausing;
 mod policies;
 mod producing;

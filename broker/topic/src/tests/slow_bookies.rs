@@ -42,12 +42,14 @@ async fn check_close(
     let mut cursor = Cursor::new(log.ledgers().earliest());
     let store = CursorStore::create(&env, &config, NAME, &name, cursor.snapshot(), Default::default()).await;
     let mut durability = Durability::new(store.unwrap(), cursor.mark_delete());
+    let (events, _receiver) = Events::new();
     if has_ledger {
-        durability.persist_now(&cursor).await.unwrap();
+        durability.changed_now(clock.now());
+        durability.write_if_due(&cursor, &name.as_str().into(), &events, clock.now());
+        assert!(durability.finish_write().await.unwrap());
     }
 
     cursor.ack(positions[0], log.ledgers());
-    let (events, _receiver) = Events::new();
     if is_writing {
         durability.changed_now(clock.now());
         durability.write_if_due(&cursor, &name.as_str().into(), &events, clock.now());

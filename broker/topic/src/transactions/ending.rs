@@ -26,7 +26,7 @@ impl Handle {
             return Ok(());
         }
         // Without a write, a former owner could confirm a transaction of which only the new owner has entries.
-        self.run(|topic| Box::pin(topic.base.check_owner())).await
+        self.check_owner().await
     }
 }
 

@@ -12,6 +12,7 @@ use crate::base::Base;
 use crate::client::ConnectionId;
 use crate::handle::Handle;
 use crate::mailbox::Message;
+use crate::operation::{Operation, Requester, Subject};
 use crate::request::{Acks, ConsumerKey, ProducerKey};
 use crate::subscription::AckReply;
 
@@ -29,10 +30,7 @@ impl Handle {
     /// Starts to join a transaction whose first entry a connection is about to send, so that the entry waits less. This
     /// is only a hint. It is ignored unless the connection has a producer here that has used a transaction before.
     pub fn expect_transaction(&self, connection: ConnectionId, claim: Claim) {
-        self.send(Message::Request(Box::new(move |topic| {
-            topic.join_early(connection, &claim);
-            std::future::ready(()).boxed()
-        })));
+        self.send(Message::Request(Box::new(move |topic| topic.join_early(connection, &claim))));
     }
 
     /// Acknowledges messages as part of a transaction. The request is queued at once, and the future resolves when
@@ -44,10 +42,7 @@ impl Handle {
         claim: Claim,
     ) -> impl Future<Output = Result<(), TransactionError>> + use<> {
         let (reply, result) = oneshot::channel();
-        self.send(Message::Request(Box::new(move |topic| {
-            topic.ack_in(key, acks, claim, reply);
-            std::future::ready(()).boxed()
-        })));
+        self.send(Message::Request(Box::new(move |topic| topic.ack_in(key, acks, claim, reply))));
         let closed = |_| {
             Err(TransactionError::Unavailable(
                 "the topic closed before the acknowledgement was durable".into(),
@@ -146,13 +141,42 @@ impl Topic {
         self.base.join(&claim, participant).acks.push((key, acks, reply));
     }
 
-    pub(super) async fn on_joined(
+    pub(super) fn on_joined(&mut self, claim: Claim, result: Result<TransactionInfo, TransactionError>) {
+        // Another join may have made a change that is not durable yet.
+        let is_unsettled = self.base.operations.has(&Subject::Transactions);
+        self.prepare_join(claim, result, is_unsettled);
+    }
+
+    /// Stores what the waiting requests need from the topic's first transaction. More requests may join them meanwhile.
+    fn prepare_join(
         &mut self,
         claim: Claim,
         result: Result<TransactionInfo, TransactionError>,
+        must_wait: bool,
     ) {
+        let is_marked = self.base.log.stored().is_ok_and(|ml| crate::uses_transactions(ml.properties()));
+        let transactions = self.base.transactions();
+        let joining = &transactions.joining[&claim];
+        let needs_storage = !joining.producers.is_empty() && !transactions.has_storage();
+        let needs_mark = !joining.acks.is_empty() && (!is_marked || must_wait);
+        if result.is_err() || !(needs_storage || needs_mark) {
+            return self.finish_join(claim, result);
+        }
+        let prepare = async move |operation: Operation| {
+            if needs_mark {
+                operation.record(|topic| topic.base.note_transactional_acks()).await?;
+            }
+            if needs_storage { operation.prepare_transaction_storage().await } else { Ok(()) }
+        };
+        self.request_operation(Subject::Transactions, Requester::Other, prepare, |topic, outcome| {
+            let outcome = outcome.map_err(|error| TransactionError::Unavailable(error.to_string()));
+            topic.prepare_join(claim, outcome.and(result), false);
+        });
+    }
+
+    fn finish_join(&mut self, claim: Claim, result: Result<TransactionInfo, TransactionError>) {
         let joining = self.base.transactions().joining.remove(&claim).expect("each join has one response");
-        let mut joined = match result {
+        let joined = match result {
             Ok(_) if self.base.transactions().is_full() && !joining.producers.is_empty() => {
                 Err(TransactionError::NotAllowed(
                     "the topic stores too many aborted messages; reduce its backlog or its retention".into(),
@@ -170,23 +194,11 @@ impl Topic {
             Ok(_) => Err(TransactionError::Busy),
             Err(error) => Err(error),
         };
-        if joined.is_ok()
-            && !joining.acks.is_empty()
-            && let Err(error) = self.base.note_transactional_acks().await
-        {
-            joined = Err(TransactionError::Unavailable(error.to_string()));
-        }
         for (key, acks, reply) in joining.acks {
             match &joined {
                 Ok(id) => self.subscriptions.ack_pending(key, acks, *id, reply, &mut self.base),
                 Err(error) => drop(reply.send(Err(error.clone()))),
             }
-        }
-        if joined.is_ok()
-            && !joining.producers.is_empty()
-            && let Err(error) = self.base.prepare_transaction_storage().await
-        {
-            joined = Err(TransactionError::Unavailable(error.to_string()));
         }
         for producer in joining.producers {
             self.publishing.on_joined(producer, &claim, joined.as_ref().err(), &mut self.base);

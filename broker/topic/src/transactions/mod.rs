@@ -40,6 +40,7 @@ use self::storage::Storage;
 use crate::actor::Topic;
 use crate::base::Base;
 use crate::client::AckError;
+use crate::operation::{Operation, Subject};
 use crate::request::Name;
 
 /// The transactions of one topic.
@@ -117,9 +118,9 @@ impl Base {
 }
 
 impl Topic {
-    pub(crate) async fn on_transaction_event(&mut self, event: Event) {
+    pub(crate) fn on_transaction_event(&mut self, event: Event) {
         match event {
-            Event::Joined(claim, result) => self.on_joined(claim, result).await,
+            Event::Joined(claim, result) => self.on_joined(claim, result),
             Event::CursorWritten(id, subscription, result) => {
                 self.on_cursor_written(id, subscription, result)
             }
@@ -127,22 +128,17 @@ impl Topic {
         }
     }
 
-    /// Starts the snapshots, inquiries and markers that are due, and terminates a sealed topic after its last marker.
-    /// Runs after each batch of events.
-    pub(crate) async fn maintain_transactions(&mut self) {
-        self.snapshot_if_due();
+    /// Starts the inquiries and markers that are due, and terminates a sealed topic after its last marker. Runs after
+    /// each batch of events.
+    pub(crate) fn maintain_transactions(&mut self) {
         self.inquire_if_due();
-        if self.base.index.as_ref().is_some_and(|index| !index.can_append())
+        if self.base.lacks_producers()
             && !self.base.transactions().table.markers_due.is_empty()
+            && !self.base.operations.has(&Subject::Producers)
         {
-            match Box::pin(self.base.recover_producers()).await {
-                Ok(()) => self.publishing.append_markers(&mut self.base),
-                Err(error) => self.base.fail(&error.to_string()),
-            }
+            let work = async |operation: Operation| operation.recover_producers().await;
+            self.base.start_operation(Subject::Producers, work, Topic::fail_on_error);
         }
-        if self.base.is_sealing && self.base.unstable_from.is_none() && self.publishing.is_settled() {
-            let terminated = Box::pin(self.terminate()).await;
-            terminated.map(drop).unwrap_or_else(|error| self.base.fail(&error.to_string()));
-        }
+        self.finish_sealing();
     }
 }

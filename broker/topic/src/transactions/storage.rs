@@ -3,6 +3,7 @@
 //! The cursor's mark-delete position stays before the snapshot's position and before every open entry, so it keeps
 //! the ledgers that the replay and the open transactions need.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use magnetar_broker_log::cursor::{Cursor, CursorStore, MarkDelete};
@@ -19,8 +20,9 @@ use crate::actor::Topic;
 use crate::base::Base;
 use crate::error::TopicError;
 use crate::index::Locator;
+use crate::operation::Operation;
 use crate::request::Name;
-use crate::subscription::{Durability, create_cursor, take_up_cursor};
+use crate::subscription::{Durability, PendingWrite};
 
 pub(crate) const CURSOR: &str = "__magnetar_transactions";
 
@@ -133,45 +135,39 @@ impl Base {
         }
     }
 
-    /// Takes a snapshot of the transaction table, and returns when it is durable.
-    pub(crate) async fn persist_transactions(&mut self) -> Result<(), TopicError> {
+    pub(crate) fn write_transactions_snapshot(&mut self) -> PendingWrite {
         self.snapshot_transactions();
-        match self.transactions.as_mut().and_then(|transactions| transactions.storage.as_mut()) {
-            Some(storage) => storage.durability.persist_now(&storage.cursor).await,
-            None => Ok(()),
-        }
+        let now = self.now();
+        let durability = self.transactions.as_mut().and_then(|transactions| transactions.durability_mut());
+        durability.map_or(PendingWrite::NONE, |durability| durability.write_now(now))
     }
 
-    /// Makes sure that entries of transactions can be stored and recovered.
-    pub(super) async fn prepare_transaction_storage(&mut self) -> Result<(), TopicError> {
-        if self.transactions().has_storage() {
-            return Ok(());
-        }
+    /// Marks the topic as one that transactions use. That must be durable before the first acknowledgement in one.
+    pub(super) fn note_transactional_acks(&mut self) -> Result<(), TopicError> {
         let ml = self.log.stored_mut()?;
-        let since = ml.property(SINCE_PROPERTY).map_or_else(|| ml.latest().to_string(), str::to_owned);
-        let noted = ml.set_property(SINCE_PROPERTY, &since).await;
-        noted.map_err(|error| TopicError::Metadata(error.to_string()))?;
-        let (store, cursor) = self.create_transactions_cursor().await?;
-        self.attach_storage(store, cursor, None);
+        if !crate::uses_transactions(ml.properties()) {
+            ml.set_property_in_background(ACKS_PROPERTY, Some("1".to_owned()));
+        }
         Ok(())
     }
 
-    /// Durably marks the topic as one that transactions use, before the first acknowledgement in one.
-    pub(super) async fn note_transactional_acks(&mut self) -> Result<(), TopicError> {
-        let ml = self.log.stored_mut()?;
-        if crate::uses_transactions(ml.properties()) {
-            return Ok(());
-        }
-        ml.set_property(ACKS_PROPERTY, "1").await.map_err(|error| TopicError::Metadata(error.to_string()))
+    /// Returns the place at which a new cursor of the transactions starts.
+    fn first_transactions_mark(&self) -> Result<MarkDelete, TopicError> {
+        Ok(self.trusted_since()?.max(self.log.ledgers().earliest()))
     }
 
-    async fn create_transactions_cursor(&mut self) -> Result<(CursorStore, Cursor), TopicError> {
-        let ml = self.log.stored()?;
-        let cursor = Cursor::new(self.trusted_since()?.max(ml.ledgers().earliest()));
-        match create_cursor(self, CURSOR, &cursor, Default::default()).await? {
-            Some(store) => Ok((store, cursor)),
-            None => take_up_cursor(self, CURSOR).await.map(|(store, cursor, _)| (store, cursor)),
-        }
+    /// Creates the cursor while the topic is loaded, because an earlier owner has failed after it stored the property.
+    async fn replace_missing_cursor(&mut self) -> Result<(CursorStore, Cursor), TopicError> {
+        let snapshot = Cursor::new(self.first_transactions_mark()?).snapshot();
+        // This leaves no pending write of the record, for which nobody would poll the log.
+        let checked = self.log.stored_mut()?.check_owner().await;
+        checked.map_err(|error| self.on_owner_error(&error))?;
+        let mut owner = self.owner()?;
+        let added = owner.add_cursor(&self.env.config, CURSOR, snapshot, Default::default()).await;
+        let added = added
+            .map_err(|error| TopicError::NotReady(format!("could not create cursor {CURSOR}: {error}")))?;
+        let (store, cursor, _) = added.cursor.restore(self.log.ledgers());
+        Ok((store, cursor))
     }
 
     fn attach_storage(&mut self, store: CursorStore, cursor: Cursor, applied: Option<Position>) {
@@ -205,7 +201,7 @@ impl Base {
         }
         let (store, cursor) = match found {
             Some(found) => found,
-            None => self.create_transactions_cursor().await?,
+            None => self.replace_missing_cursor().await?,
         };
         let mut mark = self.trusted_since()?;
         let table = &mut self.transactions.get_or_insert_default().table;
@@ -236,27 +232,70 @@ impl Base {
         Ok(())
     }
 
-    /// Finds the first index of each open transaction that began before the topic was indexed.
-    pub(crate) async fn locate_open_transactions(&mut self) -> Result<(), TopicError> {
-        let Some(transactions) = &mut self.transactions else { return Ok(()) };
-        let ml = self.log.stored()?;
-        let (Some(locator), ledgers) = (Locator::new(ml), ml.ledgers()) else { return Ok(()) };
-        let mut unlocated =
-            Vec::from_iter(transactions.table.open.values_mut().filter_map(|open| open.first.as_mut()));
-        unlocated.retain(|first| first.index.is_none());
-        unlocated.sort_unstable_by_key(|first| first.position);
-        let mut known = None;
-        for first in unlocated {
-            first.index = match first.position.entry_id.prev() {
-                Some(entry_id) => {
-                    known = Some(locator.locate(Position { entry_id, ..first.position }, known).await?);
-                    known.map(|previous| previous.end_index)
-                }
-                None => ledgers.get(first.position.ledger_id).and_then(|info| Some(info.indexes?.first)),
-            };
+    /// Returns a search for the first index of each open transaction that began before the topic was indexed.
+    pub(crate) fn unlocated_transactions(&self) -> Option<FirstIndexSearch> {
+        let firsts = self.transactions.as_ref()?.table.open.values().filter_map(|open| open.first.as_ref());
+        let mut positions =
+            Vec::from_iter(firsts.filter(|first| first.index.is_none()).map(|first| first.position));
+        positions.sort_unstable();
+        Some(FirstIndexSearch { locator: Locator::new(self.log.stored().ok()?)?, positions })
+    }
+
+    pub(crate) fn set_first_indexes(&mut self, found: BTreeMap<Position, u64>) {
+        for first in self.transactions().table.open.values_mut().filter_map(|open| open.first.as_mut()) {
+            first.index = first.index.or_else(|| found.get(&first.position).copied());
         }
         self.update_stable_position();
-        Ok(())
+    }
+}
+
+pub(crate) struct FirstIndexSearch {
+    locator: Locator,
+    /// The first entries of the transactions, in ascending order.
+    positions: Vec<Position>,
+}
+
+impl FirstIndexSearch {
+    pub(crate) async fn run(self) -> Result<BTreeMap<Position, u64>, TopicError> {
+        let mut found = BTreeMap::new();
+        let mut known = None;
+        for position in self.positions {
+            let index = match position.entry_id.prev() {
+                Some(entry_id) => {
+                    known = Some(self.locator.locate(Position { entry_id, ..position }, known).await?);
+                    known.map(|previous| previous.end_index)
+                }
+                None => {
+                    self.locator.ledgers().get(position.ledger_id).and_then(|info| Some(info.indexes?.first))
+                }
+            };
+            found.extend(index.map(|index| (position, index)));
+        }
+        Ok(found)
+    }
+}
+
+impl Operation {
+    /// Makes sure that entries of transactions can be stored and recovered.
+    pub(super) async fn prepare_transaction_storage(&self) -> Result<(), TopicError> {
+        let note = self.record(|Topic { base, .. }| {
+            if base.transactions().has_storage() {
+                return Ok(None);
+            }
+            let ml = base.log.stored_mut()?;
+            if ml.property(SINCE_PROPERTY).is_none() {
+                ml.set_property_in_background(SINCE_PROPERTY, Some(ml.latest().to_string()));
+            }
+            base.first_transactions_mark().map(Some)
+        });
+        let Some(mark) = note.await? else { return Ok(()) };
+        let added = self.add_cursor(CURSOR, mark, Default::default()).await?;
+        self.step(|Topic { base, .. }| {
+            let (store, cursor, _) = added.cursor.restore(base.log.ledgers());
+            base.attach_storage(store, cursor, base.log.last_confirmed());
+            Ok(())
+        })
+        .await
     }
 }
 
@@ -287,7 +326,7 @@ impl ProducerEpoch {
 }
 
 impl Topic {
-    pub(super) fn snapshot_if_due(&mut self) {
+    pub(crate) fn snapshot_if_due(&mut self) {
         let now = self.base.now();
         let storage = self.base.transactions.as_ref().and_then(|transactions| transactions.storage.as_ref());
         let Some(is_due) = storage.map(|storage| storage.is_snapshot_due(now)) else { return };

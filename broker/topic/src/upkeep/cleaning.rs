@@ -17,6 +17,7 @@ use std::time::Duration;
 use futures::future::OptionFuture;
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_log::managed_ledger::MarkDelete;
+use magnetar_common::clock::SharedClock;
 use magnetar_proto_base::ids::Position;
 
 use super::age::millis;
@@ -26,6 +27,7 @@ use crate::base::Base;
 use crate::compaction::{Compacted, Compaction, Summary};
 use crate::error::TopicError;
 use crate::index::Locator;
+use crate::operation::{Operation, Subject};
 use crate::publishing::Deduplication;
 use crate::validity;
 
@@ -41,6 +43,12 @@ const FIRST_REVIEW_TIMEOUT: Duration = Duration::from_secs(3);
 const OFFLOADED_REVIEW_TIMEOUT: Duration = Duration::from_secs(30);
 
 static REVIEW_FAILURES: FailureLog = FailureLog::new("apply retention and compaction settings");
+
+enum CompactionChange {
+    /// With `None`, only the compacted ledger is rewritten.
+    CompactUpTo(Option<Position>),
+    End,
+}
 
 /// The outcome of a retention review, reported to the topic's task.
 pub(crate) struct ReviewDone {
@@ -102,18 +110,45 @@ fn applies(base: &Base) -> bool {
     base.policies.retention_limits().is_some() || base.policies.cleanup != Default::default()
 }
 
-impl Topic {
-    /// Runs the first retention review after the topic was loaded or indexed, before it serves requests. If the
-    /// bookies are slow, the review is repeated in the background.
-    pub(crate) async fn clean_before_serving(&mut self) {
-        let Some(review) = self.check_cleaning() else { return };
-        let timeout = self.base.env.environment.clock.sleep(FIRST_REVIEW_TIMEOUT);
-        tokio::select! {
+/// The retention review for which the clients of a newly loaded or indexed topic wait.
+pub(crate) struct FirstReview {
+    review: Review,
+    generation: u64,
+    found: Option<Result<Findings, TopicError>>,
+}
+
+impl FirstReview {
+    /// Runs the review, but no longer than [`FIRST_REVIEW_TIMEOUT`].
+    pub(crate) async fn run(mut self, clock: &SharedClock) -> Self {
+        self.found = tokio::select! {
             biased;
-            found = review.run() => {
-                self.on_review_done(ReviewDone { generation: self.upkeep.cleaning.generation, found }).await;
-            }
-            () = timeout => self.spawn_review(review),
+            found = self.review.run() => Some(found),
+            () = clock.sleep(FIRST_REVIEW_TIMEOUT) => None,
+        };
+        self
+    }
+}
+
+impl Topic {
+    /// Runs the first retention review after a load, before the topic serves requests.
+    pub(crate) async fn clean_before_serving(&mut self) {
+        if let Some(review) = self.first_review() {
+            let clock = self.base.env.environment.clock.clone();
+            let reviewed = review.run(&clock).await;
+            self.on_first_review(reviewed);
+        }
+    }
+
+    pub(crate) fn first_review(&mut self) -> Option<FirstReview> {
+        let review = self.check_cleaning()?;
+        Some(FirstReview { review, generation: self.upkeep.cleaning.generation, found: None })
+    }
+
+    /// Acts on the first review. If the bookies were slow, it is repeated in the background.
+    pub(crate) fn on_first_review(&mut self, FirstReview { review, generation, found }: FirstReview) {
+        match found {
+            Some(found) => self.on_review_done(ReviewDone { generation, found }),
+            None => self.spawn_review(review, generation),
         }
     }
 
@@ -121,7 +156,7 @@ impl Topic {
     /// nothing is due.
     pub(crate) fn review_if_due(&mut self) {
         if let Some(review) = self.check_cleaning() {
-            self.spawn_review(review);
+            self.spawn_review(review, self.upkeep.cleaning.generation);
         }
     }
 
@@ -144,9 +179,8 @@ impl Topic {
         self.upkeep.cleaning.dirty_since_ms
     }
 
-    fn spawn_review(&self, review: Review) {
+    fn spawn_review(&self, review: Review, generation: u64) {
         let events = self.base.events.clone();
-        let generation = self.upkeep.cleaning.generation;
         let is_offloaded = review.log.list.iter().any(|(_, info)| info.is_released());
         let timeout = is_offloaded.then(|| self.base.env.environment.clock.sleep(OFFLOADED_REVIEW_TIMEOUT));
         tokio::spawn(async move {
@@ -248,7 +282,7 @@ impl Topic {
     }
 
     fn compaction_due_ms(&self) -> Option<u64> {
-        let rules = self.base.policies.cleanup.compaction.filter(|_| !self.is_compacting())?;
+        let rules = self.base.policies.cleanup.compaction.filter(|_| !self.has_compaction_work())?;
         let summary = self.summary();
         let threshold = self.base.policies.compaction_threshold;
         let bytes = self.base.log.stored().ok()?.bytes_after(self.compacted_mark());
@@ -265,7 +299,7 @@ impl Topic {
     fn ends_compaction(&self) -> bool {
         let is_over = self.base.policies.cleanup.expires_compacted && !self.base.policies.compacts();
         let is_empty = self.compacted().is_none_or(|compacted| compacted.summary().bytes == Some(0));
-        is_over && is_empty && self.compaction.is_some() && !self.is_compacting()
+        is_over && is_empty && self.compaction.is_some() && !self.has_compaction_work()
     }
 
     fn begin_review(&mut self, expires: bool, compacts: bool) -> Option<Review> {
@@ -302,7 +336,7 @@ impl Topic {
         Some(review)
     }
 
-    pub(crate) async fn on_review_done(&mut self, ReviewDone { generation, found }: ReviewDone) {
+    pub(crate) fn on_review_done(&mut self, ReviewDone { generation, found }: ReviewDone) {
         let cleaning = &mut self.upkeep.cleaning;
         cleaning.is_reviewing = false;
         cleaning.needs_plan = true;
@@ -313,10 +347,11 @@ impl Topic {
             cleaning.is_stale = true;
             return;
         }
-        let outcome = match found {
-            Ok(found) => self.act_on(found).await,
-            Err(error) => Err(error),
-        };
+        let outcome = found.and_then(|found| self.act_on(found));
+        self.note_review(outcome);
+    }
+
+    fn note_review(&mut self, outcome: Result<(), TopicError>) {
         match outcome {
             Ok(()) => REVIEW_FAILURES.succeeded(),
             Err(error) => {
@@ -326,17 +361,18 @@ impl Topic {
         }
     }
 
-    async fn act_on(&mut self, found: Findings) -> Result<(), TopicError> {
+    fn act_on(&mut self, found: Findings) -> Result<(), TopicError> {
         let cleaning = &mut self.upkeep.cleaning;
         cleaning.expired = found.expired;
         cleaning.oldest_ms = found.oldest_ms.or(cleaning.oldest_ms);
         cleaning.dirty_since_ms = found.dirty_since_ms.or(cleaning.dirty_since_ms);
         self.release();
-        if self.is_compacting() {
+        if self.has_compaction_work() {
             return Ok(());
         }
         if self.ends_compaction() {
-            return self.end_compaction().await;
+            self.change_compaction(CompactionChange::End);
+            return Ok(());
         }
         let now_ms = self.base.now_ms();
         let summary = self.summary();
@@ -348,7 +384,8 @@ impl Topic {
             let ml = self.base.log.stored()?;
             let bytes = ml.bytes_after(self.compacted_mark()).saturating_sub(ml.bytes_after(to.into()));
             if summary.log_due_ms(&rules, policies.compaction_threshold, since, bytes) <= now_ms {
-                return self.compact_up_to(Some(to)).await;
+                self.change_compaction(CompactionChange::CompactUpTo(Some(to)));
+                return Ok(());
             }
         }
         let drops_tombstone =
@@ -359,7 +396,40 @@ impl Topic {
             let is_hidden = expiry.last.is_some_and(|(last, _)| Some(last) <= hidden);
             is_hidden && (is_old || expiry.expired_bytes >= expiry.bytes / 4)
         });
-        if drops_tombstone || frees_space { self.compact_up_to(None).await } else { Ok(()) }
+        if drops_tombstone || frees_space {
+            self.change_compaction(CompactionChange::CompactUpTo(None));
+        }
+        Ok(())
+    }
+
+    /// Acts on a review in an operation, unless the policies or the compacted ledger have changed before its turn.
+    fn change_compaction(&mut self, change: CompactionChange) {
+        let generation = self.upkeep.cleaning.generation;
+        let work = async move |operation: Operation| {
+            let is_current = operation.step(move |topic| {
+                let is_current =
+                    topic.upkeep.cleaning.generation == generation && topic.base.has_current_policies();
+                topic.upkeep.cleaning.is_stale |= !is_current;
+                Ok(is_current && !topic.is_compacting())
+            });
+            if !is_current.await? {
+                return Ok(());
+            }
+            match change {
+                CompactionChange::CompactUpTo(to) => operation.compact_up_to(to).await,
+                CompactionChange::End => operation.end_compaction().await,
+            }
+        };
+        self.base.start_operation(Subject::Compaction, work, Topic::note_review);
+    }
+
+    /// Plans the next review again, because none was planned for a compaction while an operation was pending.
+    pub(crate) fn on_compaction_operation(&mut self) {
+        self.upkeep.cleaning.needs_plan = true;
+    }
+
+    fn has_compaction_work(&self) -> bool {
+        self.is_compacting() || self.base.operations.has(&Subject::Compaction)
     }
 
     /// Returns the last entry of the log that has expired or is replaced by the compacted ledger.
@@ -381,6 +451,7 @@ impl Topic {
             .into_iter()
             .chain(deduplication)
             .chain(self.base.transactions_mark())
+            .chain(self.base.replicators_mark(&self.subscriptions))
             .min()
         {
             Some(slowest) if !slowest.covers(last) => {

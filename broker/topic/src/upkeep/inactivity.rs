@@ -7,8 +7,10 @@ use magnetar_broker_log::managed_ledger::{ManagedLedger, Retention, SKIPPED_PROP
 
 use super::age::millis;
 use super::{READER_GRACE_PERIOD, TopicParts, Upkeep};
+use crate::actor::Topic;
 use crate::base::Base;
 use crate::error::TopicError;
+use crate::operation::{Operation, Subject};
 use crate::policies::Keeps;
 use crate::subscription::Subscriptions;
 use crate::validity;
@@ -91,6 +93,9 @@ impl Upkeep {
         base: &Base,
         subscriptions: &Subscriptions,
     ) -> Option<Duration> {
+        if base.operations.has(&Subject::SubscriptionExpiry) {
+            return None;
+        }
         let topic_check = base.policies.inactive.as_ref().and_then(|rule| {
             let since = self.inactivity.unused_since?;
             let again = self.inactivity.checked_at.map(|at| at + RECHECK_INTERVAL.max(rule.after));
@@ -107,7 +112,7 @@ impl Upkeep {
 
     /// Tracks whether the topic is in use, expires unused subscriptions and reports an inactive topic to the
     /// broker. Runs after each batch of events, and is cheap when nothing is due.
-    pub(super) async fn check_inactivity(&mut self, parts: &mut TopicParts<'_>) {
+    pub(super) fn check_inactivity(&mut self, parts: &mut TopicParts<'_>) {
         let now = parts.base.now();
         if parts.is_used() {
             self.inactivity.note_use()
@@ -125,7 +130,14 @@ impl Upkeep {
             return;
         }
         if self.next_expiry(now, parts.base, parts.subscriptions).is_some_and(|at| at <= now) {
-            Box::pin(self.expire_subscriptions(parts)).await;
+            let work = async |operation: Operation| operation.expire_subscriptions().await;
+            // The topic itself is checked afterwards.
+            return parts.base.start_operation(Subject::SubscriptionExpiry, work, |topic, outcome| {
+                if let Err(error) = outcome {
+                    tracing::warn!(topic = %topic.base.name, %error, "could not expire the unused subscriptions; retrying later");
+                    topic.upkeep.inactivity.expire_not_before = topic.base.now() + RETRY_DELAY;
+                }
+            });
         }
         let Some(rule) = &parts.base.policies.inactive else { return };
         if self.inactivity.unused_for(parts.base).is_some_and(|unused| unused >= rule.after) {
@@ -221,24 +233,32 @@ impl Upkeep {
         let first = subscriptions.next_unused_for(base.policies.subscription_expiry?, now, base)?;
         Some(first.max(self.inactivity.expire_not_before))
     }
+}
 
-    async fn expire_subscriptions(&mut self, parts: &mut TopicParts<'_>) {
-        let Some(age) = parts.base.policies.subscription_expiry else { return };
-        let now_ms = parts.base.now_ms();
-        if let Err(error) = parts.subscriptions.record_unused(age, now_ms).await {
-            tracing::warn!(topic = %parts.base.name, %error, "could not record that a subscription is unused; retrying later");
-            self.inactivity.expire_not_before = parts.base.now() + RETRY_DELAY;
+impl Operation {
+    /// Records the idle time of the subscriptions that have been unused for a while, and deletes the expired ones.
+    async fn expire_subscriptions(&self) -> Result<(), TopicError> {
+        let plan = self.step(|Topic { subscriptions, base, .. }| {
+            let due = |age| (subscriptions.newly_unused(age, base), subscriptions.unused_for(age, base));
+            Ok((base.policies.subscription_expiry.map(due).unwrap_or_default(), base.name.clone()))
+        });
+        let ((unused, expired), topic) = plan.await?;
+        if !unused.is_empty() || !expired.is_empty() {
+            self.check_owner().await?;
         }
-        for name in parts.subscriptions.unused_for(age, parts.base) {
-            match parts.subscriptions.delete(&name, parts.base).await {
-                Ok(()) => {
-                    tracing::info!(topic = %parts.base.name, subscription = %name, "deleted an expired subscription that had no consumer for {age:?}");
-                }
-                Err(error) => {
-                    tracing::warn!(topic = %parts.base.name, subscription = %name, %error, "could not delete an expired subscription; retrying later");
-                    self.inactivity.expire_not_before = parts.base.now() + RETRY_DELAY;
-                }
+        for name in unused {
+            self.step(move |topic| Ok(topic.subscriptions.record_unused(&name))).await?.wait().await?;
+        }
+        for name in expired {
+            let checked = name.clone();
+            let has_expired = move |Topic { subscriptions, base, .. }: &mut Topic| {
+                let age = base.policies.subscription_expiry.filter(|_| base.has_current_policies());
+                Ok(age.is_some_and(|age| subscriptions.is_unused_for(&checked, age, base)))
+            };
+            if self.delete_subscription(name.clone(), has_expired).await? {
+                tracing::info!(%topic, subscription = %name, "deleted an expired subscription that had no consumer");
             }
         }
+        Ok(())
     }
 }

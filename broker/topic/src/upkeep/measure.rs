@@ -20,7 +20,7 @@ pub(crate) async fn measure(
     now_ms: u64,
 ) -> Result<(), TopicError> {
     stats.backlog_size = 0;
-    let finder = Finder::from_snapshot(list, reader.clone());
+    let finder = Finder::new(list, reader.clone());
     for BacklogStart { subscription, first, around: (bytes, before) } in backlog_starts {
         let Some(one) = stats.subscriptions.get_mut(&**subscription) else { continue };
         let before = match before {

@@ -37,6 +37,7 @@ use super::base::Base;
 use super::compaction::Compaction;
 use super::error::TopicError;
 use super::opening::Purpose;
+use super::operation::{Operation, Subject};
 use super::publishing::{Deduplication, Publishing};
 use super::subscription::Subscriptions;
 
@@ -98,7 +99,13 @@ impl TopicParts<'_> {
         // yet.
         let wanted = || self.base.policies.compacts().then(|| self.base.log.ledgers().earliest());
         let compaction = self.compaction.map(Compaction::durable_mark_delete).or_else(wanted);
-        deduplication.into_iter().chain(compaction).chain(self.base.transactions_mark()).min()
+        let replicators = self.base.replicators_mark(self.subscriptions);
+        deduplication
+            .into_iter()
+            .chain(compaction)
+            .chain(self.base.transactions_mark())
+            .chain(replicators)
+            .min()
     }
 
     pub(super) fn is_used(&self) -> bool {
@@ -273,6 +280,7 @@ impl Upkeep {
             || is_age_check_pending
             || is_due
             || is_compacting
+            || !parts.base.operations.is_idle()
             || parts.base.is_asking_groups()
             || self.cleaning.is_busy(now)
             || !ml.is_at_rest();
@@ -281,7 +289,7 @@ impl Upkeep {
     }
 
     /// Does the maintenance that the last batch of events requested. The call is cheap when nothing changed.
-    pub(super) async fn settle(&mut self, parts: &mut TopicParts<'_>) {
+    pub(super) fn settle(&mut self, parts: &mut TopicParts<'_>) {
         if std::mem::take(&mut parts.base.due.age_check) {
             self.check_age_soon(parts.base);
         }
@@ -294,12 +302,12 @@ impl Upkeep {
             if let Ok(ml) = parts.base.log.stored_mut() {
                 ml.set_retention(retention);
             }
-            if self.prepare_trim(parts).await {
+            if self.prepare_trim(parts) {
                 self.trim(parts);
             }
         }
         self.plan(parts);
-        self.check_inactivity(parts).await;
+        self.check_inactivity(parts);
     }
 
     fn plan(&mut self, parts: &mut TopicParts<'_>) {
@@ -335,30 +343,60 @@ impl Upkeep {
     }
 
     /// Saves the idempotent producers before their ledgers are trimmed. Returns whether the trim may proceed.
-    async fn prepare_trim(&mut self, parts: &mut TopicParts<'_>) -> bool {
+    fn prepare_trim(&mut self, parts: &mut TopicParts<'_>) -> bool {
+        // An operation may be reading the ledgers. A trim follows the end of the pause.
+        if parts.publishing.is_paused() {
+            self.tidy_at = None;
+            return false;
+        }
         if self.truncate.is_none() && !parts.base.may_trim() {
             self.trim_not_before = Some(parts.base.now() + HELD_TRIM_DELAY);
             self.tidy_at = None;
             return false;
         }
-        parts.base.save_producers_for_offloading().await;
+        if parts.base.save_producers_for_offloading() {
+            self.recover_producers(parts.base);
+        }
         let Some(ml) = parts.base.index.as_ref().and(parts.base.log.stored().ok()) else { return true };
         let truncated = self.truncate.map(|last| last.ledger_id);
         let consumed = self.consumed_ledgers(parts).pop();
         let Some(leaving) = ml.last_trimmable(parts.slowest_durable()).max(truncated).max(consumed) else {
             return true;
         };
-        if self.trim_not_before.is_none()
-            && let Err(error) = Box::pin(parts.base.save_producers(leaving)).await
-        {
-            PRODUCER_SAVE_FAILURES.failed(parts.base.now(), &parts.base.name, &error);
-            self.trim_not_before = Some(parts.base.now() + TRIM_INTERVAL);
-        }
-        let may_trim = self.trim_not_before.is_none() || self.is_truncation_forced;
+        let may_trim = if self.trim_not_before.is_some() {
+            self.is_truncation_forced
+        } else if parts.base.lacks_producers() {
+            self.recover_producers(parts.base);
+            false
+        } else if let Err(error) = parts.base.save_known_producers(leaving) {
+            self.postpone_trim(&error, parts.base);
+            self.is_truncation_forced
+        } else {
+            true
+        };
         if !may_trim {
             self.tidy_at = None;
         }
         may_trim
+    }
+
+    /// Starts to recover the idempotent producers, and trims again afterwards.
+    fn recover_producers(&self, base: &mut Base) {
+        if self.trim_not_before.is_some() || base.operations.has(&Subject::Producers) {
+            return;
+        }
+        let work = async |operation: Operation| operation.recover_producers().await;
+        base.start_operation(Subject::Producers, work, |topic, outcome| {
+            topic.base.due.trim = true;
+            if let Err(error) = outcome {
+                topic.upkeep.postpone_trim(&error, &topic.base);
+            }
+        });
+    }
+
+    fn postpone_trim(&mut self, error: &TopicError, base: &Base) {
+        PRODUCER_SAVE_FAILURES.failed(base.now(), &base.name, error);
+        self.trim_not_before = Some(base.now() + TRIM_INTERVAL);
     }
 
     /// Deletes the ledgers that are not needed, including the current ledger if it is old or idle.

@@ -7,32 +7,56 @@ use magnetar_proto_base::ids::{EntryId, Position};
 
 use crate::actor::Topic;
 use crate::error::TopicError;
+use crate::operation::Operation;
+use crate::subscription::PendingWrite;
 
-impl Topic {
+/// The last entry that a truncation hides, and the index after it if the topic is indexed.
+type End = (Position, Option<u64>);
+
+impl Operation {
     /// Hides all readable entries durably. The entries from the oldest open transaction on stay, so that its commit
     /// delivers all of them.
-    pub(crate) async fn truncate(&mut self) -> Result<(), TopicError> {
-        self.base.log.stored()?;
-        self.handle_pending_log_events();
-        let Some(last) = self.base.readable_up_to() else {
+    pub(crate) async fn truncate(&self) -> Result<(), TopicError> {
+        self.check_owner().await?;
+        let begin = self.step(|topic| {
+            let (end, writes) = topic.move_cursors_to_end()?;
             // The compacted ledger may still have messages whose log was trimmed.
-            self.forget_compacted().await?;
-            self.publish_bounds();
-            return Ok(());
-        };
+            Ok((end, writes, topic.forget_compacted()))
+        });
+        let (end, writes, compaction) = begin.await?;
+        for write in writes {
+            write.wait().await?;
+        }
+        self.delete_forgotten(compaction).await?;
+        self.record(move |topic| {
+            if let Some(end) = end {
+                topic.hide_up_to(end)?;
+            }
+            topic.publish_bounds();
+            Ok(())
+        })
+        .await
+    }
+}
+
+impl Topic {
+    /// Moves all cursors past the readable entries, because no durable cursor may need an entry that expires.
+    fn move_cursors_to_end(&mut self) -> Result<(Option<End>, Vec<PendingWrite>), TopicError> {
+        self.handle_pending_log_events();
+        let Some(last) = self.base.readable_up_to() else { return Ok((None, Vec::new())) };
         self.publish_bounds();
         let end_index = self.base.index.as_ref().map(|index| index.stable_end());
-
-        // No durable cursor may need an entry that expires.
+        let mut writes = vec![self.base.write_transactions_snapshot()];
         for name in self.subscriptions.names() {
-            self.subscriptions.skip_to(&name, Some(last), &mut self.base).await?;
+            writes.push(self.subscriptions.skip_to(&name, Some(last), &mut self.base)?.write);
         }
         if let Some(deduplication) = self.publishing.deduplication_mut() {
-            deduplication.persist_snapshot(self.base.log.ledgers()).await?;
+            writes.push(deduplication.write_snapshot(self.base.log.ledgers(), self.base.now()));
         }
-        self.base.persist_transactions().await?;
-        self.forget_compacted().await?;
+        Ok((Some((last, end_index)), writes))
+    }
 
+    fn hide_up_to(&mut self, (last, end_index): End) -> Result<(), TopicError> {
         self.base.cache.expire(last);
         self.base.due.trim = true;
         let ml = self.base.log.stored_mut()?;
@@ -54,9 +78,6 @@ impl Topic {
                 }
             }
         }
-        // An empty change waits for the earlier ones.
-        let stored = ml.change_properties(Vec::new()).await;
-        self.publish_bounds();
-        stored.map_err(|error| TopicError::Metadata(error.to_string()))
+        Ok(())
     }
 }

@@ -24,6 +24,7 @@ use super::deliveries::QueueHistory;
 use super::state::Subscription;
 use super::{Context, Subscriptions};
 use crate::accounts::{Charge, Purpose};
+use crate::actor::Topic;
 use crate::base::Base;
 use crate::client::{Attached, Client};
 use crate::departed::RemovedClient;
@@ -31,6 +32,7 @@ use crate::dispatch::{Amount, ConsumerId, Leases, MessageId, Ranking};
 use crate::error::TopicError;
 use crate::handle::Handle;
 use crate::mailbox::Message;
+use crate::operation::{Operation, Requester, Subject};
 use crate::request::{Acked, ConsumerKey, KeySharedPolicy, Name, StartPosition, SubscriptionType};
 
 /// Maximum time for which a queue waits for the clients of its previous owner. They retry twice a second.
@@ -208,11 +210,24 @@ impl Handle {
         options: QueueOptions,
     ) -> Result<QueueOpened, TopicError> {
         let name = Name::from(subscription);
-        self.run(move |topic| {
-            Box::pin(async move {
+        self.ask(|reply| {
+            Message::Request(Box::new(move |topic| {
                 topic.upkeep.note_use();
-                topic.subscriptions.attach_queue(&name, key, client, options, &mut topic.base).await
-            })
+                let is_missing = topic.base.log.is_stored() && !topic.subscriptions.contains(&name);
+                let is_ready = !is_missing && !topic.subscriptions.is_changing(&name, &topic.base);
+                let prepared = name.clone();
+                let attach = move |Topic { subscriptions, base, .. }: &mut Topic,
+                                   outcome: Result<(), TopicError>| {
+                    let opened =
+                        outcome.and_then(|()| subscriptions.attach_queue(&name, key, client, options, base));
+                    drop(reply.send(opened));
+                };
+                if is_ready {
+                    return attach(topic, Ok(()));
+                }
+                let prepare = async |operation: Operation| operation.prepare_queue(prepared).await;
+                topic.request_operation(Subject::Other, Requester::Consumer(key), prepare, attach);
+            }))
         })
         .await
     }
@@ -224,8 +239,24 @@ impl Handle {
     }
 }
 
+impl Operation {
+    async fn prepare_queue(&self, name: Name) -> Result<(), TopicError> {
+        let wanted = name.clone();
+        let plan = self.step(move |Topic { subscriptions, base, .. }| {
+            let start = || super::subscribing::cursor_at(base, &StartPosition::Latest, None).mark_delete();
+            Ok((!subscriptions.contains(&wanted)).then(start))
+        });
+        match plan.await? {
+            Some(mark) => {
+                self.create_subscription(name, mark, BTreeMap::new(), SubscriptionType::Exclusive).await
+            }
+            None => self.record_use(name).await,
+        }
+    }
+}
+
 impl Subscriptions {
-    async fn attach_queue(
+    fn attach_queue(
         &mut self,
         name: &Name,
         key: ConsumerKey,
@@ -233,15 +264,10 @@ impl Subscriptions {
         options: QueueOptions,
         base: &mut Base,
     ) -> Result<QueueOpened, TopicError> {
-        if !self.contains(name) {
-            if base.log.is_stored() {
-                self.create(name, &StartPosition::Latest, BTreeMap::new(), base).await?;
-            } else {
-                let cursor = super::subscribing::cursor_at(base, &StartPosition::Latest, None);
-                self.insert(name, cursor, None, BTreeMap::new(), SubscriptionType::Shared, base)?;
-            }
+        if !self.contains(name) && !base.log.is_stored() {
+            let cursor = super::subscribing::cursor_at(base, &StartPosition::Latest, None);
+            self.insert(name, cursor, None, BTreeMap::new(), SubscriptionType::Shared, base)?;
         }
-        self.record_use(name).await?;
         self.next_consumer += 1;
         let id = ConsumerId(self.next_consumer);
         let subscription = self.find_mut(name)?;

@@ -1,0 +1,178 @@
+//! Implements the operations that create a durable subscription, change its record, or delete it.
+
+use std::collections::BTreeMap;
+
+use magnetar_broker_log::cursor::{AddedCursor, Cursor, CursorError};
+use magnetar_broker_log::managed_ledger::MarkDelete;
+
+use super::Subscriptions;
+use super::durability::{Durability, PendingWrite, RecordChange};
+use super::filter::Wish;
+use super::selecting::KnownFilters;
+use crate::actor::Topic;
+use crate::base::Base;
+use crate::error::TopicError;
+use crate::operation::{Operation, Subject};
+use crate::replication::is_replicator;
+use crate::request::{Name, SubscriptionType};
+
+type Properties = BTreeMap<String, String>;
+
+impl Operation {
+    /// Stores a new cursor of the topic, or takes over one of that name which the topic does not know of. If another
+    /// broker has taken the topic over, nothing is stored and the topic is marked as failed.
+    #[magnetar_common::boxed]
+    pub(crate) async fn add_cursor(
+        &self,
+        name: &str,
+        mark: MarkDelete,
+        properties: Properties,
+    ) -> Result<AddedCursor, TopicError> {
+        let begin = self.step(|topic| Ok((topic.base.owner()?, topic.base.env.config.clone())));
+        let (mut owner, config) = begin.await?;
+        match owner.add_cursor(&config, name, Cursor::new(mark).snapshot(), properties).await {
+            Ok(added) => Ok(added),
+            Err(error @ CursorError::Fenced(_)) => {
+                self.step(move |topic| {
+                    topic.base.fail(&error.to_string());
+                    Err(TopicError::NotReady(error.to_string()))
+                })
+                .await
+            }
+            Err(error) => Err(TopicError::Metadata(error.to_string())),
+        }
+    }
+
+    /// Creates a durable subscription after `mark`. The caller has checked that there is none of this name.
+    ///
+    /// The subscription holds no message until its cursor is durable, so it then starts at what the log still has.
+    #[magnetar_common::boxed]
+    pub(crate) async fn create_subscription(
+        &self,
+        name: Name,
+        mark: MarkDelete,
+        properties: Properties,
+        kind: SubscriptionType,
+    ) -> Result<(), TopicError> {
+        let is_limited = !is_replicator(&name);
+        let check = self.step(move |Topic { subscriptions, base, .. }| {
+            if is_limited {
+                subscriptions.check_subscription_limit(0, base)?;
+            }
+            subscriptions.check_hard_limit()
+        });
+        check.await?;
+        let added = self.add_cursor(&name, mark, properties).await?;
+        self.step(move |Topic { subscriptions, base, .. }| {
+            // A reader may have taken the name meanwhile.
+            subscriptions.forget(&name, base);
+            let (store, cursor, properties) = added.cursor.restore(base.log.ledgers());
+            let durability = Durability::new(store, cursor.mark_delete());
+            subscriptions.insert(&name, cursor, Some(durability), properties, kind, base)
+        })
+        .await
+    }
+
+    /// Deletes a subscription and its cursor, and disconnects its consumers. No consumer joins after `check` has allowed
+    /// that. After an error the subscription remains with its messages, and the call can be retried.
+    #[magnetar_common::boxed]
+    pub(crate) async fn delete_cursor(
+        &self,
+        name: Name,
+        check: impl FnOnce(&mut Topic) -> Result<bool, TopicError> + Send + 'static,
+    ) -> Result<bool, TopicError> {
+        let deleted = name.clone();
+        let begin = self.step(move |topic| {
+            Ok(check(topic)?.then(|| topic.subscriptions.change_record(&deleted, RecordChange::Delete)))
+        });
+        let Some(deletion) = begin.await? else { return Ok(false) };
+        deletion.wait().await?;
+        Ok(true)
+    }
+
+    /// Deletes a subscription like [`Self::delete_cursor`], and removes it from the topic.
+    pub(crate) async fn delete_subscription(
+        &self,
+        name: Name,
+        check: impl FnOnce(&mut Topic) -> Result<bool, TopicError> + Send + 'static,
+    ) -> Result<bool, TopicError> {
+        if !self.delete_cursor(name.clone(), check).await? {
+            return Ok(false);
+        }
+        self.step(move |Topic { subscriptions, base, .. }| {
+            subscriptions.forget(&name, base);
+            Ok(true)
+        })
+        .await
+    }
+
+    /// Replaces a subscription's properties with the result of `edit`, and returns that when it is durable.
+    #[magnetar_common::boxed]
+    pub(crate) async fn edit_properties(
+        &self,
+        name: Name,
+        edit: impl FnOnce(&mut Properties) + Send + 'static,
+    ) -> Result<Properties, TopicError> {
+        let found = name.clone();
+        let read = self.step(move |Topic { subscriptions, base, .. }| {
+            Ok((subscriptions.properties(&found, base)?, subscriptions.has_stored_cursor(&found)))
+        });
+        let (mut properties, is_stored) = read.await?;
+        edit(&mut properties);
+        Wish::parse(&properties)?;
+        if is_stored {
+            self.check_owner().await?;
+            self.change_record(name.clone(), RecordChange::Properties(properties.clone())).await?;
+        }
+        self.step(move |topic| {
+            let subscription = topic.subscriptions.find_mut(&name)?;
+            subscription.properties = properties.clone();
+            subscription.known_filters = KnownFilters::default();
+            // The change may have ended a pause.
+            subscription.due = true;
+            Ok(properties)
+        })
+        .await
+    }
+
+    /// Clears a subscription's persisted idle time before a consumer joins. After a crash, the stale time
+    /// could otherwise expire a subscription that was in use.
+    #[magnetar_common::boxed]
+    pub(crate) async fn record_use(&self, name: Name) -> Result<(), TopicError> {
+        let found = name.clone();
+        let is_recorded = self.step(move |topic| {
+            Ok(topic.subscriptions.durability(&found).is_some_and(Durability::is_recorded_as_unused))
+        });
+        if is_recorded.await? { self.change_record(name, RecordChange::Unused(None)).await } else { Ok(()) }
+    }
+
+    async fn change_record(&self, name: Name, change: RecordChange) -> Result<(), TopicError> {
+        self.step(move |topic| Ok(topic.subscriptions.change_record(&name, change))).await?.wait().await
+    }
+}
+
+impl Subscriptions {
+    /// Starts to change the record of a subscription's cursor. A subscription that is not durable has none.
+    pub(super) fn change_record(&mut self, name: &str, change: RecordChange) -> PendingWrite {
+        self.durability_mut(name).map_or(PendingWrite::NONE, |durability| durability.change_record(change))
+    }
+
+    /// Returns whether a consumer can use the subscription only after an operation.
+    pub(crate) fn is_changing(&self, name: &str, base: &Base) -> bool {
+        // A client discards the messages that it receives before the response to its seek.
+        let is_reset = matches!(base.operations.running(), Some(Subject::Reset(reset)) if **reset == *name);
+        let is_unusable =
+            |durability: &Durability| durability.is_ending() || durability.is_recorded_as_unused();
+        is_reset || self.durability(name).is_some_and(is_unusable)
+    }
+
+    /// Removes a subscription whose cursor is not stored, and disconnects its consumers.
+    pub(super) fn forget(&mut self, name: &str, base: &mut Base) {
+        if self.contains(name) {
+            self.disconnect_consumers(name, &base.context(None));
+            self.by_name.remove(name);
+            base.due.release = true;
+            base.due.trim = true;
+        }
+    }
+}
