@@ -15,6 +15,20 @@ pub trait Meter: Send + Sync + 'static {
     fn resident_bytes(&self) -> Option<u64>;
     /// See [`cores`].
     fn cores(&self) -> usize;
+
+    fn process(&self) -> Process {
+        Process::default()
+    }
+}
+
+/// Further facts about this process. A value is `None` if it is unknown.
+#[doc(hidden)]
+#[derive(Default)]
+pub struct Process {
+    pub(crate) open_files: Option<usize>,
+    pub(crate) open_files_max: Option<u64>,
+    /// The start of the process, in seconds since 1970.
+    pub(crate) start_time_seconds: Option<f64>,
 }
 
 struct Kernel;
@@ -39,6 +53,26 @@ impl Meter for Kernel {
     fn cores(&self) -> usize {
         std::thread::available_parallelism().map_or(1, usize::from)
     }
+
+    fn process(&self) -> Process {
+        Process {
+            open_files: fs::read_dir("/proc/self/fd").ok().map(Iterator::count),
+            open_files_max: rustix::process::getrlimit(rustix::process::Resource::Nofile).current,
+            start_time_seconds: start_time(),
+        }
+    }
+}
+
+fn start_time() -> Option<f64> {
+    static STARTED: OnceLock<Option<f64>> = OnceLock::new();
+    *STARTED.get_or_init(|| {
+        let system = fs::read_to_string("/proc/stat").ok()?;
+        let process = fs::read_to_string("/proc/self/stat").ok()?;
+        let boot: f64 = system.lines().find_map(|line| line.strip_prefix("btime "))?.parse().ok()?;
+        // The start time is field 22. Counting starts after the process name, which may contain spaces.
+        let ticks: f64 = process.rsplit(')').next()?.split_whitespace().nth(19)?.parse().ok()?;
+        Some(boot + ticks / rustix::param::clock_ticks_per_second() as f64)
+    })
 }
 
 /// Replaces the kernel's measurements with those of `meter`.
@@ -66,6 +100,10 @@ pub fn cpu_time() -> Option<Duration> {
 /// Returns the resident memory of this process, in bytes.
 pub fn resident_bytes() -> Option<u64> {
     meter().resident_bytes()
+}
+
+pub(crate) fn process() -> Process {
+    meter().process()
 }
 
 /// Returns the number of cores that this process can use.
