@@ -86,6 +86,9 @@ impl Topic {
             CloseReason::Unused if parts.base.log.stored().is_ok_and(|ml| ml.is_copying()) => {
                 Err(TopicError::InUse("the topic is being copied to an object store".into()))
             }
+            CloseReason::Inactive { .. } if parts.base.operations.have_requests() => Err(TopicError::InUse(
+                "the topic cannot be deleted as inactive: a request is changing it".into(),
+            )),
             CloseReason::Inactive { before } => upkeep.check_deletable(before, &parts),
             _ => Ok(()),
         };

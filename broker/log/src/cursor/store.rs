@@ -127,7 +127,7 @@ pub struct CursorStore {
 
 impl CursorStore {
     /// Creates a cursor, which is durable when this returns. No cursor ledger is created before the first
-    /// [`Self::persist`]. The owner of a loaded topic must use [`Self::create_as_owner`].
+    /// [`Self::persist`]. The owner of a loaded topic must use [`Self::create_as_owner`] or `Owner::add_cursor`.
     #[magnetar_common::boxed]
     pub async fn create(
         env: &MlEnv,

@@ -111,6 +111,10 @@ impl Operation {
     /// closes the current ledger, so that no ledger is only partly stamped.
     #[magnetar_common::boxed]
     async fn index(&self, mut counted: LedgerIndexes, is_last: bool) -> Result<Indexed, TopicError> {
+        // An operation whose requester has timed out may have indexed the topic since this one was queued.
+        if let Some(bounds) = self.step(|topic| Ok(topic.bounds())).await? {
+            return Ok(Ok(bounds));
+        }
         self.pause_for_metadata_write().await?;
         let failure = "could not close the topic's ledger to assign offsets";
         let uncounted = self.until(OPERATION_TIMEOUT, failure, |topic| {
@@ -210,6 +214,7 @@ impl Topic {
     }
 
     fn take_up_index(&mut self) -> Result<&mut Index, TopicError> {
+        assert!(self.base.index.is_none(), "a topic must not replace the index that its readers watch");
         let ml = self.base.log.stored()?;
         let is_compacted = self.compacted().is_some();
         let mut index = Index::new(ml, Counter::new(self.base.now()));

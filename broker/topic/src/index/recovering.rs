@@ -23,7 +23,7 @@ struct Sources {
 }
 
 impl Base {
-    /// Returns whether the producers have not been recovered yet. Nothing is appended or trimmed until they are.
+    /// Returns whether the producers have not been recovered yet. Nothing is appended until they are.
     pub(crate) fn lacks_producers(&self) -> bool {
         self.index.as_ref().is_some_and(|index| !index.can_append())
     }

@@ -273,7 +273,7 @@ impl IndexReader {
         match start {
             _ if goes_back && may_go_back => {
                 // The TTL may have moved the subscription past a consumer that is merely slow.
-                topic.move_cursor(subscription, SeekTarget::Id(start), BacklogTtl::Kept).await?;
+                topic.move_cursor(subscription, None, SeekTarget::Id(start), BacklogTtl::Kept).await?;
                 // The consumer has asked for this move itself.
                 topic.clear_pending_reset(subscription).await
             }

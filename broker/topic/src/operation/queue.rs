@@ -118,6 +118,10 @@ impl Operations {
         self.0.as_ref().is_some_and(|queue| queue.turns().any(is_client))
     }
 
+    pub(crate) fn have_requests(&self) -> bool {
+        self.deadline().is_some()
+    }
+
     pub(crate) fn deadline(&self) -> Option<Duration> {
         self.0.as_ref()?.turns().find_map(|turn| turn.deadline)
     }

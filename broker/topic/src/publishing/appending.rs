@@ -181,10 +181,16 @@ impl Publishing {
 
     /// Drops the messages that wait for the end of a pause, because the topic closes. Their producers resend them.
     pub(crate) fn drop_paused(&mut self) {
-        if self.is_paused {
-            self.deferred.clear();
-            self.deferred_bytes = 0;
+        if !self.is_paused {
+            return;
         }
+        for queued in std::mem::take(&mut self.deferred) {
+            if let Some(producer) = self.producers.get_mut(queued.publish.key) {
+                // A closing producer must not be told that all its messages are stored.
+                producer.closing = None;
+            }
+        }
+        self.deferred_bytes = 0;
     }
 
     pub(crate) fn has_in_flight(&self) -> bool {

@@ -134,7 +134,7 @@ impl Deduplication {
     }
 }
 
-/// The inputs for rebuilding the table outside the topic's task. No entry may be appended meanwhile.
+/// The inputs for rebuilding the table without access to the topic. No entry may be appended meanwhile.
 pub(crate) struct DeduplicationRecovery {
     topic: Name,
     log: LogSnapshot,

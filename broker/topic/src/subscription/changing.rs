@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 
 use magnetar_broker_log::cursor::{AddedCursor, Cursor, CursorError};
 use magnetar_broker_log::managed_ledger::MarkDelete;
+use magnetar_proto_base::ids::LedgerId;
 
 use super::Subscriptions;
 use super::durability::{Durability, PendingWrite, RecordChange};
 use super::filter::Wish;
 use super::selecting::KnownFilters;
+use super::subscribing::cursor_after;
 use crate::actor::Topic;
 use crate::base::Base;
 use crate::error::TopicError;
@@ -63,11 +65,22 @@ impl Operation {
         });
         check.await?;
         let added = self.add_cursor(&name, mark, properties).await?;
-        self.step(move |Topic { subscriptions, base, .. }| {
+        self.step(move |topic| {
+            let starts_compacted = mark == MarkDelete::before(LedgerId(0)) && topic.compacted().is_some();
+            let Topic { subscriptions, base, .. } = topic;
             // A reader may have taken the name meanwhile.
             subscriptions.forget(&name, base);
-            let (store, cursor, properties) = added.cursor.restore(base.log.ledgers());
-            let durability = Durability::new(store, cursor.mark_delete());
+            let (store, mut cursor, properties) = added.cursor.restore(base.log.ledgers());
+            let stored_mark = if added.is_new { mark } else { cursor.mark_delete() };
+            if added.is_new {
+                cursor = if starts_compacted { Cursor::new(mark) } else { cursor_after(base, mark) };
+            } else if !kind.is_single() {
+                cursor.wait_before_all(false, base.log.ledgers());
+            }
+            let mut durability = Durability::new(store, stored_mark);
+            if cursor.mark_delete() != stored_mark {
+                durability.changed(None, base.now());
+            }
             subscriptions.insert(&name, cursor, Some(durability), properties, kind, base)
         })
         .await

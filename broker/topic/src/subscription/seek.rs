@@ -52,26 +52,32 @@ enum Place {
     After(MarkDelete),
 }
 
+fn consumer_not_found() -> TopicError {
+    TopicError::Invalid("Consumer not found".into())
+}
+
 impl Handle {
     /// Moves the cursor of the consumer's subscription. On return, all consumers of the subscription are
     /// disconnected and the new position is durable.
     #[magnetar_common::boxed]
     pub async fn seek(&self, key: ConsumerKey, target: SeekTarget) -> Result<(), TopicError> {
         let name = self.run_sync(move |topic| Ok(topic.subscriptions.of(key).cloned())).await?;
-        let name = name.ok_or_else(|| TopicError::Invalid("Consumer not found".into()))?;
-        self.move_cursor(&name, target, BacklogTtl::Renewed).await
+        let name = name.ok_or_else(consumer_not_found)?;
+        self.move_cursor(&name, Some(key), target, BacklogTtl::Renewed).await
     }
 
     /// Moves the cursor of the named subscription, like [`Self::seek`].
     #[magnetar_common::boxed]
     pub async fn reset_cursor(&self, subscription: &str, target: SeekTarget) -> Result<(), TopicError> {
-        self.move_cursor(subscription, target, BacklogTtl::Renewed).await
+        self.move_cursor(subscription, None, target, BacklogTtl::Renewed).await
     }
 
+    /// Moves a cursor, unless the `consumer` that has asked for that has left meanwhile.
     #[magnetar_common::boxed]
     pub(crate) async fn move_cursor(
         &self,
         subscription: &str,
+        consumer: Option<ConsumerKey>,
         target: SeekTarget,
         ttl: BacklogTtl,
     ) -> Result<(), TopicError> {
@@ -79,6 +85,9 @@ impl Handle {
         self.end_decided_transactions(name.clone()).await?;
         let place = self.find_place(name.clone(), target).await?;
         let reset = move |topic: &mut Topic, name: &str| {
+            if consumer.is_some_and(|key| topic.subscriptions.of(key).is_none_or(|found| **found != *name)) {
+                return Err(consumer_not_found());
+            }
             let compacted = topic.compacted();
             topic.subscriptions.reset_cursor(name, place, ttl, &mut topic.base, compacted.as_ref())
         };

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use magnetar_broker_log::managed_ledger::MlConfig;
+use magnetar_broker_log::managed_ledger::{ManagedLedger, MlConfig};
 use magnetar_broker_log::offload::{MemoryObjects, OffloadPolicy, Store, StoreInfo, Tier, TierSettings};
 use magnetar_common::metadata::intercepting::{Interceptor, StoreFuture};
 use magnetar_common::metadata::{MetadataStore, Op, SharedMetadata, Value, Version};
@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::operation::OPERATION_TIMEOUT;
-use crate::policies::{Fixed, TopicPolicies};
+use crate::policies::{Fixed, Inactive, Keeps, TopicPolicies};
 use crate::testing::*;
 use crate::*;
 
@@ -285,6 +285,75 @@ async fn an_exclusive_producer_is_answered_only_when_its_epoch_is_durable() {
     assert_eq!(outcome(first).await.unwrap().topic_epoch, Some(0));
     assert_eq!(repeated.await.unwrap().topic_epoch, Some(0));
     assert_eq!(world.reload(&topic).await.stats().await.unwrap().topic_epoch, Some(0));
+}
+
+#[tokio::test]
+async fn a_new_subscription_of_any_type_advances_although_its_start_is_before_all_ledgers() {
+    let (world, store) = with_silent_store().await;
+    for kind in [SubscriptionType::Exclusive, SubscriptionType::Shared, SubscriptionType::KeyShared] {
+        let topic = world.named(&format!("{TOPIC}-{}", kind.name())).await;
+        let mut consumer = Peer::new(&topic);
+        let request = consumer.subscribe(0, "s", kind);
+        let asked = topic.clone();
+        // The topic's first ledger appears while the cursor is stored.
+        let log = topic.run_sync(|topic| topic.base.log_snapshot()).await.unwrap();
+        assert!(log.list.is_empty());
+        store.set(Silence::Writes);
+        let request = store.hold(async move { asked.subscribe(request).await }).await;
+        topic.run_sync(|topic| topic.base.log.stored_mut().map(ManagedLedger::start_writing)).await.unwrap();
+        let has_ledger =
+            async || topic.run_sync(|topic| Ok(!topic.base.log.ledgers().is_empty())).await.unwrap();
+        until("the ledger is listed", has_ledger).await;
+        store.set(Silence::None);
+        outcome(request).await.unwrap();
+
+        topic.flow(consumer.consumer(0), 10);
+        let sent = Peer::producing(&topic).await.send_all(["a"]).await;
+        consumer.message().await;
+        consumer.ack(0, &sent).await;
+        let mark = topic.run_sync(|topic| Ok(topic.subscriptions.slowest_durable())).await.unwrap();
+        assert_eq!(mark, Some(sent[0].into()), "{kind:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_repeated_request_keeps_the_index_of_one_that_has_timed_out() {
+    let (world, store) = with_silent_store().await;
+    let topic = world.topic().await;
+    let index = || {
+        let topic = topic.clone();
+        async move { topic.index().await }
+    };
+    store.set(Silence::Writes);
+    let first = store.hold(index()).await;
+    world.clock.advance(OPERATION_TIMEOUT);
+    assert!(outcome(first).await.is_err());
+    let repeated = tokio::spawn(index());
+    let is_queued = async || topic.run_sync(|topic| Ok(topic.base.operations.have_requests())).await.unwrap();
+    until("the repeated request waits for its turn", is_queued).await;
+    store.set(Silence::None);
+
+    let bounds = outcome(repeated).await.unwrap();
+    Peer::producing(&topic).await.send_all(["a"]).await;
+    until("the bounds include the message", async || bounds.borrow().end == 1).await;
+}
+
+#[tokio::test]
+async fn a_topic_is_not_deleted_as_inactive_while_it_gets_a_subscription() {
+    let (mut world, store) = with_silent_store().await;
+    let inactive = Some(Inactive { after: Duration::ZERO, keeps: Keeps::Subscriptions });
+    world.env.policies = Arc::new(Fixed(TopicPolicies { inactive, ..Default::default() }));
+    let topic = world.topic().await;
+    store.set(Silence::All);
+    let asked = topic.clone();
+    let creation = store.hold(async move { create(&asked, "s").await }).await;
+    let closed = topic.clone();
+    let deletion =
+        tokio::spawn(async move { closed.close(CloseReason::Inactive { before: Duration::ZERO }).await });
+    let refusal = outcome(deletion).await.unwrap_err().to_string();
+    assert!(refusal.contains("a request is changing it"), "{refusal}");
+    store.set(Silence::None);
+    outcome(creation).await.unwrap();
 }
 
 fn new_tier(world: &World, objects: &MemoryObjects) -> Arc<Tier> {
