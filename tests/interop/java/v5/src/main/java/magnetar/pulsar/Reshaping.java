@@ -150,7 +150,9 @@ final class Reshaping {
         reshape(20, 0);
         Await.progress("sealed segments leave", () -> topic.segments("SEALED").size());
         reshape(4, 0);
-        end(true);
+        // This takes long enough for the load balancer to move a bundle, which redelivers unacknowledged messages.
+        end(false);
+        Check.equal("sends that failed", 0, sent.failed());
     }
 
     /** Prints for how long the message waited that each change held up most; every other row is of a time without a change. */
