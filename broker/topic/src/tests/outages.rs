@@ -326,14 +326,23 @@ async fn a_repeated_request_keeps_the_index_of_one_that_has_timed_out() {
     };
     store.set(Silence::Writes);
     let first = store.hold(index()).await;
-    world.clock.advance(OPERATION_TIMEOUT);
+    // A request reaches the queue after a few round trips to the topic's task, which shares this thread.
+    let let_it_queue = async || {
+        for _ in 0..10 {
+            topic.subscriptions().await.unwrap();
+        }
+    };
+    world.clock.advance(OPERATION_TIMEOUT / 2);
+    let second = tokio::spawn(index());
+    let_it_queue().await;
+    world.clock.advance(OPERATION_TIMEOUT / 2);
     assert!(outcome(first).await.is_err());
     let repeated = tokio::spawn(index());
-    let is_queued = async || topic.run_sync(|topic| Ok(topic.base.operations.have_requests())).await.unwrap();
-    until("the repeated request waits for its turn", is_queued).await;
+    let_it_queue().await;
     store.set(Silence::None);
 
-    let bounds = outcome(repeated).await.unwrap();
+    let bounds = outcome(second).await.unwrap();
+    outcome(repeated).await.unwrap();
     Peer::producing(&topic).await.send_all(["a"]).await;
     until("the bounds include the message", async || bounds.borrow().end == 1).await;
 }
