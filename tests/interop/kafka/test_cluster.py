@@ -93,7 +93,9 @@ class Cluster(unittest.TestCase):
         consumed = lambda: {(e["partition"], e["offset"]): e["value"] for e in list(self.consumer.by_name["record_data"])}
         wait_for(lambda: consumed() == acknowledged, lambda: (len(consumed()), len(acknowledged)))
         self.consumer.stop()
-        self.assertEqual(self.producer.by_name["producer_send_error"], [])
+        # When the tool is stopped, it can close its producer while it is passing a last record to it.
+        errors = [e for e in self.producer.by_name["producer_send_error"] if e["message"] != "Producer closed while send in progress"]
+        self.assertEqual(errors, [])
         for partition in range(PARTITIONS):
             sent = sorted((value for (number, _), value in acknowledged.items() if number == partition), key=int)
             self.assertEqual(values(on.read("t", partition=partition)), sent)
