@@ -4,6 +4,7 @@
 //! head, which is its record in the metadata store, points to that ledger.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -153,6 +154,7 @@ impl CursorStore {
     ) -> Result<Self, CursorError> {
         let store = Self::at(env, config, log.name(), name);
         let mut owner = Owner::of(log);
+        owner.env.metadata = Arc::clone(&env.metadata);
         log.write_record_during(store.write_first_head(Some(&mut owner), snapshot, properties)).await
     }
 
