@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::balance::BrokerRecord;
 
-/// What a broker reaches and offers.
+/// The servers that a broker reaches, and the services that it offers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Condition {

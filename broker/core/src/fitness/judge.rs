@@ -17,7 +17,7 @@ pub(super) const PROBATION: Duration = Duration::from_secs(30);
 /// Time beyond the lease for which the other brokers must be silent. Those that had died have left the cluster by then.
 const SILENCE_BEYOND_LEASE: Duration = Duration::from_secs(3);
 
-/// What a broker does about its own condition.
+/// A broker's response to its own condition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Stance {
     /// The broker is fit, or no other one is fitter.

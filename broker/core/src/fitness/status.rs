@@ -24,7 +24,7 @@ const CONCURRENT_BROKERS: usize = 32;
 /// Maximum number of missing brokers that are named.
 const MISSING_MAX: usize = 32;
 
-/// What a broker says about itself.
+/// A broker's report about itself.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Report {

@@ -18,7 +18,7 @@ use crate::service::BrokerService;
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What one other broker has said.
+/// The answer of one other broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Statement {
     /// The broker has had the metadata store well after this one, so it may have confirmed changes and taken bundles.

@@ -15,7 +15,7 @@ use crate::cli::metadata;
 /// Flags of `magnetar bookie restore-mode`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli::bookie) struct Args {
-    /// What to do
+    /// The action on the restore mode
     action: Action,
     #[command(flatten)]
     metadata: metadata::Args,
