@@ -96,7 +96,8 @@ pub use stats::{
 pub use subscription::{
     AckWaiter, ConsumerUsage, DeadLetterError, DeadLetterTarget, DeadLetterWriter, Depth, Exit, LengthLimit,
     NO_HOLDER, PullTerms, Pulled, PulledMessage, QueueCommand, QueueOpened, QueueOptions, QueueStatus,
-    Returned, Settlement, Traits, check_subscription_name, dead_letter_notes, returned, returned_within,
+    ResetEpoch, Returned, Settlement, Traits, check_subscription_name, dead_letter_notes, returned,
+    returned_within,
 };
 pub use timeline::Timeline;
 pub use timer::Timer;

@@ -11,7 +11,8 @@ use magnetar_broker_topic::Timer;
 use magnetar_proto_base::ids::Position;
 
 use super::{
-    CHECKED_MAX, CheckBack, HeldMessage, Host, RETRY_DELAY, Schedule, WORKING_BYTES_MAX, WORKING_MAX,
+    CheckBack, HeldMessage, Host, RETRY_DELAY, SUBSCRIPTION, Schedule, WORKING_BYTES_MAX, WORKING_MAX,
+    acks_of,
 };
 use crate::client::ClientError;
 
@@ -56,7 +57,8 @@ impl Schedule {
                     let delivery = delivery?;
                     consumer.grant(1);
                     working_bytes += delivery.bytes.len();
-                    working.push(begin(delivery.position, Some(delivery.bytes), 0));
+                    let checks = self.state.lock().checks(delivery.position);
+                    working.push(begin(delivery.position, Some(delivery.bytes), checks));
                 }
                 () = timer.expired() => {
                     if let Some(((_, position), checks)) = later.pop_first() {
@@ -88,19 +90,23 @@ impl Schedule {
                 parsed
             }
         };
-        let Some(message) = message else { return Ok(None) };
-        self.note_check_back(position);
+        let Some(message) = message else {
+            self.state.lock().forget_checks(position);
+            return Ok(None);
+        };
         drop(turn);
         match host.check_back(self, &message, checks).await? {
             CheckBack::Again { after, counts } => {
+                if counts {
+                    self.save_checks(position, checks + 1).await?;
+                }
                 Ok(Some(Later { delay: after, checks: checks + u32::from(counts) }))
             }
             CheckBack::GiveUp(undecided) => {
                 let _turn = self.turns.lock(&position).await;
                 if self.are_held(vec![position]).await?[0] {
                     self.release(host, std::slice::from_ref(&undecided)).await?;
-                    self.note_outcome(position, false);
-                    self.acknowledge(vec![position]).await?;
+                    self.finish(position, false).await?;
                     tracing::warn!(topic = %message.target, moved_to = %undecided.target, "no producer has decided a half message; giving it up");
                 }
                 Ok(None)
@@ -108,11 +114,13 @@ impl Schedule {
         }
     }
 
-    fn note_check_back(&self, position: Position) {
-        let mut checked = self.checked.lock();
-        checked.entry(position).or_default();
-        if checked.len() > CHECKED_MAX {
-            checked.pop_first();
+    async fn save_checks(&self, position: Position, count: u32) -> Result<(), ClientError> {
+        if self.state.lock().note_checks(position, count) {
+            let state = Arc::clone(&self.state);
+            self.topic
+                .acknowledge_and_save(SUBSCRIPTION, acks_of(Vec::new()), move || state.lock().encode())
+                .await?;
         }
+        Ok(())
     }
 }

@@ -12,8 +12,8 @@ mod checking;
 mod held;
 mod logs;
 mod releasing;
+mod state;
 
-use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,6 +32,7 @@ use parking_lot::Mutex;
 pub use self::arrivals::{Arrivals, Release};
 pub use self::held::HeldMessage;
 pub use self::logs::{KnownLogs, Log, hold, logs_of_this_broker, policies};
+use self::state::State;
 use crate::client::{ClientError, Consumer, ConsumerOptions};
 use crate::service::{BrokerService, KeyedLocks};
 
@@ -46,10 +47,6 @@ const RELEASED_MAX: usize = 128;
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Allowance for the difference between the clocks of two brokers.
 const CLOCK_SKEW_MS: u64 = 10_000;
-/// Maximum number of half messages whose outcome is remembered after a check-back.
-const CHECKED_MAX: usize = 1_000;
-/// Maximum number of other messages whose outcome is remembered.
-const DECIDED_MAX: usize = 1_000;
 
 static FAILURES: FailureLog = FailureLog::new("release held messages");
 
@@ -100,7 +97,7 @@ pub enum Decision {
     Late,
     /// The message was decided the other way before.
     Contradicting,
-    /// The message is not held, and this owner does not remember its outcome.
+    /// The message is not held, and its outcome is not remembered.
     Unknown,
     /// An operator has truncated the log since the message was held. It is unknown whether it was decided before that.
     Truncated,
@@ -113,11 +110,7 @@ pub struct Schedule {
     pub topic: Handle,
     /// Serializes the decisions about each message.
     turns: KeyedLocks<Position, ()>,
-    /// The messages that were checked back, each with whether it was released once it is decided.
-    checked: Mutex<BTreeMap<Position, Option<bool>>>,
-    /// The latest outcomes of the other messages, oldest first. They are kept apart from `checked`, because they are many
-    /// and would displace those of slow transactions.
-    decided: Mutex<VecDeque<(Position, bool)>>,
+    state: Arc<Mutex<State>>,
     /// A message that could be released before this time may be in its target already. The time is in ms since 1970.
     doubtful_until_ms: AtomicU64,
 }
@@ -137,15 +130,16 @@ impl Schedule {
             Err(error) => return Err(error),
         }
         let doubtful_until_ms = AtomicU64::new(now_ms + CLOCK_SKEW_MS);
-        Ok(Schedule {
-            name,
-            log,
-            topic,
-            turns: KeyedLocks::default(),
-            checked: Mutex::default(),
-            decided: Mutex::default(),
-            doubtful_until_ms,
-        })
+        let mut state = State::decode(topic.protocol_state(SUBSCRIPTION).await?);
+        let checked = state.checked_messages();
+        for (position, held) in checked.iter().zip(topic.unacknowledged(SUBSCRIPTION, checked.clone()).await?)
+        {
+            if held.is_none() {
+                state.forget_checks(*position);
+            }
+        }
+        let state = Arc::new(Mutex::new(state));
+        Ok(Schedule { name, log, topic, turns: KeyedLocks::default(), state, doubtful_until_ms })
     }
 
     /// Releases the messages that are due, or checks the undecided ones. Runs until it is dropped.
@@ -184,7 +178,9 @@ impl Schedule {
             if self.topic.has_skipped(SUBSCRIPTION, position).await.map_err(ClientError::from)? {
                 return Ok(Decision::Truncated);
             }
-            return Ok(match self.outcome(position) {
+            // The write of the first decision may have failed or be in progress.
+            self.acknowledge(Vec::new()).await?;
+            return Ok(match self.state.lock().outcome(position) {
                 Some(was_released) if was_released == releases => Decision::Late,
                 Some(_) => Decision::Contradicting,
                 None => Decision::Unknown,
@@ -195,8 +191,7 @@ impl Schedule {
         if releases && self.release(host, std::slice::from_ref(&message)).await.is_err() {
             logs::append(host, Log::Delayed, &message.target, message.overdue()).await?;
         }
-        self.note_outcome(position, releases);
-        self.acknowledge(vec![position]).await?;
+        self.finish(position, releases).await?;
         Ok(Decision::First)
     }
 
@@ -230,23 +225,15 @@ impl Schedule {
         stored
     }
 
-    fn note_outcome(&self, position: Position, releases: bool) {
-        if let Some(outcome) = self.checked.lock().get_mut(&position) {
-            *outcome = Some(releases);
-            return;
-        }
-        let mut decided = self.decided.lock();
-        if decided.len() >= DECIDED_MAX {
-            decided.pop_front();
-        }
-        decided.push_back((position, releases));
-    }
-
-    /// Returns whether a decided message was released, if that is remembered.
-    fn outcome(&self, position: Position) -> Option<bool> {
-        let checked = self.checked.lock().get(&position).copied().flatten();
-        let decided = self.decided.lock();
-        checked.or_else(|| decided.iter().rfind(|(at, _)| *at == position).map(|(_, released)| *released))
+    /// Ends a message, and returns when that is durable together with its outcome.
+    async fn finish(&self, position: Position, was_released: bool) -> Result<(), ClientError> {
+        let state = Arc::clone(&self.state);
+        let save = move || {
+            let mut state = state.lock();
+            state.note_outcome(position, was_released);
+            state.encode()
+        };
+        Ok(self.topic.acknowledge_and_save(SUBSCRIPTION, acks_of(vec![position]), save).await?)
     }
 
     fn note_doubt(&self, host: &impl Host) {
@@ -276,8 +263,7 @@ impl Schedule {
     }
 
     async fn acknowledge(&self, positions: Vec<Position>) -> Result<(), ClientError> {
-        let entries = positions.into_iter().map(|position| MessageId::from(position).into()).collect();
-        Ok(self.topic.acknowledge_for(SUBSCRIPTION, Acks { cumulative: false, entries }).await?)
+        Ok(self.topic.acknowledge_for(SUBSCRIPTION, acks_of(positions)).await?)
     }
 
     /// Removes an entry that is no held message.
@@ -285,4 +271,9 @@ impl Schedule {
         tracing::warn!(topic = %self.name, %position, "skipping an entry that no broker has written; only brokers may write to this topic");
         self.acknowledge(vec![position]).await
     }
+}
+
+fn acks_of(positions: Vec<Position>) -> Acks {
+    let entries = positions.into_iter().map(|position| MessageId::from(position).into()).collect();
+    Acks { cumulative: false, entries }
 }

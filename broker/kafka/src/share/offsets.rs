@@ -99,7 +99,7 @@ async fn perform(
         Action::Reset(offset) => {
             let mut reader = topic.index_reader().await?;
             super::queue::check_start(&topic, offset).await?;
-            reader.move_subscription(group, offset, false).await?;
+            reader.advance_subscription(group, offset).await?;
             topic.reset_to_index(group, offset).await?;
         }
         Action::Delete => match topic.delete_subscription(group, true).await {

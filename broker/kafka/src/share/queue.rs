@@ -196,7 +196,7 @@ async fn create_subscription(
         }
     };
     check_start(&opened.handle, start).await?;
-    Ok(reader.move_subscription(name, start, false).await?)
+    Ok(reader.advance_subscription(name, start).await?)
 }
 
 /// Fails if a group that starts at `offset` would skip records, because the engine does not deliver compacted data.

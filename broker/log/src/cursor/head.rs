@@ -32,13 +32,18 @@ pub(super) struct Head {
     /// Time since which the cursor has had no consumer, in ms since the Unix epoch, if its owner recorded
     /// that.
     pub(super) unused_since_ms: Option<u64>,
+    /// The encoded state of a large cursor whose bookies were too slow when it closed. It is newer than the other two
+    /// places. Pulsar and releases up to bb1f8bf0 use those, and drop this one when they take the cursor over.
+    pub(super) final_record: Option<Bytes>,
 }
 
-/// A field that Magnetar adds to `ManagedCursorInfo`. Pulsar and older releases skip it as unknown.
+/// The fields that Magnetar adds to `ManagedCursorInfo`. Pulsar and older releases skip them as unknown.
 #[derive(Message)]
-struct NextLedger {
+struct Additions {
     #[prost(int64, optional, tag = "1002")]
-    id: Option<i64>,
+    next_ledger: Option<i64>,
+    #[prost(bytes = "bytes", optional, tag = "1005")]
+    final_record: Option<Bytes>,
 }
 
 impl Head {
@@ -65,7 +70,8 @@ impl Head {
             unused_since: self.unused_since_ms.and_then(|at| i64::try_from(at).ok()),
         };
         let mut bytes = info.encode_to_vec();
-        bytes.extend(NextLedger { id: self.next_ledger.map(LedgerId::to_wire) }.encode_to_vec());
+        let next_ledger = self.next_ledger.map(LedgerId::to_wire);
+        Additions { next_ledger, final_record: self.final_record.clone() }.encode_raw(&mut bytes);
         if let Some(inline) = inline {
             inline.extension.append_to(&mut bytes);
         }
@@ -93,8 +99,9 @@ impl Head {
             info.cursor_properties.into_iter().map(|property| (property.name, property.value)).collect();
         let last_active_ms = u64::try_from(info.last_active.unwrap_or(0)).unwrap_or(0);
         let unused_since_ms = info.unused_since.and_then(|at| u64::try_from(at).ok());
-        let next_ledger = NextLedger::decode(bytes)?.id.and_then(LedgerId::from_wire);
-        Ok(Self { ledger, next_ledger, snapshot, properties, last_active_ms, unused_since_ms })
+        let Additions { next_ledger, final_record } = Additions::decode(bytes)?;
+        let next_ledger = next_ledger.and_then(LedgerId::from_wire);
+        Ok(Self { ledger, next_ledger, snapshot, properties, last_active_ms, unused_since_ms, final_record })
     }
 }
 
@@ -123,6 +130,7 @@ mod tests {
             properties: BTreeMap::from([("k".into(), "v".into())]),
             last_active_ms: 77,
             unused_since_ms: Some(70),
+            final_record: Some(Bytes::from_static(b"state")),
         };
         assert_eq!(Head::decode(&inline.encode()), Ok(inline.clone()));
         let beside = Head { ledger: Some(LedgerId(9)), ..inline };

@@ -41,6 +41,9 @@ const MAX_RECORD_BYTES: usize = 128 << 20;
 /// cursor is closed or taken over, and while too few bookies are available. The metadata store is not suited
 /// to larger values. The size roughly matches Pulsar's limit of 1,000 ranges.
 const MAX_INLINE_BYTES: usize = 32 << 10;
+/// Maximum size of a state that a closing cursor stores in the metadata store because its bookies are slow. It is below
+/// the size of a request that etcd accepts.
+const MAX_FINAL_RECORD_BYTES: usize = 1 << 20;
 
 /// Backoff after a cursor ledger could not be created. Meanwhile the state is written to the metadata store.
 const LEDGER_RETRY_DELAY: Duration = Duration::from_secs(10);
@@ -87,7 +90,7 @@ impl StoredCursor {
     /// cursor ledger.
     pub fn state(&self, ledgers: &LedgerList) -> Result<Option<Cursor>, CursorError> {
         let head = Head::decode(&self.head.bytes).map_err(|error| error.for_cursor(&self.name))?;
-        let inline = head.snapshot.filter(|_| head.ledger.is_none());
+        let inline = head.snapshot.filter(|_| head.ledger.is_none() && head.final_record.is_none());
         Ok(inline.map(|snapshot| Cursor::restore(&snapshot, ledgers)))
     }
 }
@@ -111,6 +114,8 @@ pub struct CursorStore {
     ledger: Option<LedgerId>,
     /// The value of [`Head::next_ledger`] in the stored head.
     next_ledger: Option<LedgerId>,
+    /// Whether the stored head has a [`Head::final_record`]. It stays until a newer state is stored.
+    has_final_record: bool,
     /// The writer of `ledger`, while that ledger accepts records. Most cursors have no writer.
     writer: Exclusive<Option<Box<Writer>>>,
     /// Earliest time for the next attempt to create a cursor ledger, after an attempt failed for lack of
@@ -199,6 +204,7 @@ impl CursorStore {
             properties,
             last_active_ms: now_ms,
             unused_since_ms: None,
+            final_record: None,
         };
         Op::Put {
             key: layout::cursor(managed_ledger, name),
@@ -254,7 +260,7 @@ impl CursorStore {
     }
 
     /// Persists a snapshot like [`Self::persist`]. `closing_since` yields the time at which the topic began to close.
-    /// From then on, a small snapshot waits only briefly for slow bookies before it is written to the metadata store,
+    /// From then on, a snapshot waits only briefly for slow bookies before it is written to the metadata store,
     /// so that the close does not time out and lose it.
     #[magnetar_common::boxed]
     pub async fn persist_until_closing(
@@ -267,7 +273,7 @@ impl CursorStore {
         if record.len() > MAX_RECORD_BYTES {
             return Err(CursorError::TooLarge { name: self.name.clone(), bytes: record.len() });
         }
-        let mut timeout = if bytes <= MAX_INLINE_BYTES {
+        let mut timeout = if bytes <= MAX_FINAL_RECORD_BYTES {
             BookieTimeout::after(closing_since, self.env.clock.clone())
         } else {
             BookieTimeout::never()
@@ -286,7 +292,7 @@ impl CursorStore {
                 // If a new owner fenced the ledger, it also changed the head, so the next write of the head
                 // detects the fencing.
                 Some(Err(error)) => WRITE_FAILURES.failed(self.env.clock.now(), &self.key, &error),
-                None => self.create_not_before = self.env.clock.now() + LEDGER_RETRY_DELAY,
+                None => return self.write_without_bookies(snapshot, record).await,
             }
             *self.writer.get_mut() = None;
         }
@@ -294,10 +300,7 @@ impl CursorStore {
         if fits && self.env.clock.now() < self.create_not_before {
             return self.write_head(snapshot).await;
         }
-        if !fits {
-            timeout = BookieTimeout::never();
-        }
-        match self.switch_to_new_ledger(snapshot.clone(), record, !fits, timeout).await {
+        match self.switch_to_new_ledger(snapshot.clone(), record.clone(), !fits, timeout).await {
             Ok(true) => {
                 CREATE_FAILURES.succeeded();
                 return Ok(Written::Ledger(bytes));
@@ -308,8 +311,47 @@ impl CursorStore {
             }
             Err(error) => return Err(error),
         }
+        self.write_without_bookies(snapshot, record).await
+    }
+
+    /// Writes a snapshot to the metadata store. `record` is its encoding.
+    async fn write_without_bookies(
+        &mut self,
+        snapshot: Snapshot,
+        record: Bytes,
+    ) -> Result<Written, CursorError> {
         self.create_not_before = self.env.clock.now() + LEDGER_RETRY_DELAY;
-        self.write_head(snapshot).await
+        if self.is_small(&snapshot) {
+            return self.write_head(snapshot).await;
+        }
+        *self.writer.get_mut() = None;
+        let head = Head { final_record: Some(record), ..self.stored_head().await? };
+        self.replace_head(head, None).await?;
+        Ok(Written::Head)
+    }
+
+    /// Returns the stored head with this owner's properties and times. If another owner has written it, the next write fails.
+    async fn stored_head(&self) -> Result<Head, CursorError> {
+        let found = self.env.metadata.get(&self.key).await?;
+        let found = found.ok_or_else(|| CursorError::Fenced(self.name.clone()))?;
+        Ok(Head {
+            next_ledger: None,
+            properties: self.properties.clone(),
+            last_active_ms: self.env.clock.unix_ms(),
+            unused_since_ms: self.unused_since_ms,
+            ..Head::decode(&found.bytes).map_err(|error| self.corrupt(error))?
+        })
+    }
+
+    /// Returns a head that keeps the stored state, unless `snapshot` can take its place.
+    async fn head_in_place(&self, snapshot: Snapshot) -> Result<Head, CursorError> {
+        let is_only_copy = self.has_final_record || (self.ledger.is_none() && !self.is_small(&snapshot));
+        if is_only_copy { self.stored_head().await } else { Ok(self.head(self.ledger, snapshot)) }
+    }
+
+    async fn rewrite_head(&mut self, snapshot: Snapshot) -> Result<(), CursorError> {
+        let head = self.head_in_place(snapshot).await?;
+        self.replace_head(head, None).await.map(drop)
     }
 
     /// Prepares a ledger for this cursor. Without `wait_for_bookies` it fails at once if too few bookies are
@@ -357,7 +399,7 @@ impl CursorStore {
         self.persist_until_closing(snapshot.clone(), ready(closing_since).boxed()).await?;
         if self.version == version {
             // `unused_since_ms` is stored only in the head, which `persist` did not rewrite.
-            self.put_head(self.ledger, snapshot).await?;
+            self.rewrite_head(snapshot).await?;
         }
         if let Some(writer) = self.writer.get_mut().take() {
             writer.close().await?;
@@ -418,6 +460,7 @@ impl CursorStore {
             version: Version(0),
             ledger: None,
             next_ledger: None,
+            has_final_record: false,
             writer: Exclusive::default(),
             create_not_before: Duration::ZERO,
             properties: BTreeMap::new(),
@@ -459,6 +502,7 @@ impl CursorStore {
         let head = Head::decode(&value.bytes).map_err(|error| self.corrupt(error))?;
         self.ledger = head.ledger;
         self.next_ledger = head.next_ledger;
+        self.has_final_record = head.final_record.is_some();
         Ok(head)
     }
 
@@ -466,6 +510,10 @@ impl CursorStore {
         self.properties = head.properties;
         self.recovered_unused_since_ms = head.unused_since_ms;
         self.recovered_written_ms = head.last_active_ms;
+        if let Some(record) = head.final_record {
+            // The owner that wrote the record appends nothing more, so its ledger needs no recovery.
+            return codec::decode(&record).map_err(|error| self.corrupt(error));
+        }
         let recorded = match head.ledger {
             None => None,
             Some(id) => self.last_record(id).await?,
@@ -533,12 +581,11 @@ impl CursorStore {
     /// Writes the head. If the state fits, it is stored in the head and the cursor ledger is deleted. The
     /// head is written even if nothing has changed, because its new version fences the previous owner.
     pub(super) async fn write_final_head(&mut self, snapshot: Snapshot) -> Result<(), CursorError> {
-        let fits = self.fits_head(&snapshot);
-        let ledger = self.ledger.filter(|_| !fits);
-        self.put_head(ledger, snapshot).await?;
-        if fits {
-            *self.writer.get_mut() = None;
+        if !self.fits_head(&snapshot) && (self.ledger.is_some() || self.has_final_record) {
+            return self.rewrite_head(snapshot).await;
         }
+        self.put_head(None, snapshot).await?;
+        *self.writer.get_mut() = None;
         Ok(())
     }
 
@@ -564,16 +611,7 @@ impl CursorStore {
     /// Creates a ledger in the transaction that records it in the head, so that the next write of the head
     /// can delete it.
     async fn create_next_ledger(&mut self, draft: Draft, snapshot: &Snapshot) -> Result<Writer, CursorError> {
-        let head = if self.ledger.is_some() || self.is_small(snapshot) {
-            self.head(self.ledger, snapshot.clone())
-        } else {
-            // The head is the only copy of the previous state, and the new state does not fit into it. If
-            // another owner has written the head, the write below fails.
-            let found = self.env.metadata.get(&self.key).await?;
-            let found = found.ok_or_else(|| CursorError::Fenced(self.name.clone()))?;
-            Head::decode(&found.bytes).map_err(|error| self.corrupt(error))?
-        };
-        let head = Head { next_ledger: Some(draft.id()), ..head };
+        let head = Head { next_ledger: Some(draft.id()), ..self.head_in_place(snapshot.clone()).await? };
         let version = self.replace_head(head, Some(draft.put())).await?;
         Ok(self.env.ledgers.begin(draft, version.expect("the write created the ledger")))
     }
@@ -590,7 +628,7 @@ impl CursorStore {
             self.persist(snapshot.clone()).await?;
         }
         let before = std::mem::replace(&mut self.properties, properties);
-        let changed = self.put_head(self.ledger, snapshot).await;
+        let changed = self.rewrite_head(snapshot).await;
         if changed.is_err() {
             self.properties = before;
         }
@@ -623,6 +661,7 @@ impl CursorStore {
         self.version = versions.record;
         self.ledger = head.ledger;
         self.next_ledger = head.next_ledger;
+        self.has_final_record = head.final_record.is_some();
         Ok(versions.created)
     }
 
@@ -639,6 +678,7 @@ impl CursorStore {
             properties: self.properties.clone(),
             last_active_ms: self.env.clock.unix_ms(),
             unused_since_ms: self.unused_since_ms,
+            final_record: None,
         }
     }
 

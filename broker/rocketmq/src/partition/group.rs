@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use magnetar_broker_topic::TopicError;
+use magnetar_broker_topic::{ResetEpoch, TopicError};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -47,11 +47,13 @@ pub(super) struct Group {
 pub(super) struct Progress {
     /// The subscription's offset when it was last read, if it existed.
     stored: Option<u64>,
-    /// The offset that consumers have committed, and whether it is still to be stored.
+    /// The last offset that a consumer has committed, and whether it is still to be stored. No response reports it.
     committed: Option<u64>,
     is_dirty: bool,
     /// The offset to which the group was moved. Commits are ignored until a consumer has learnt of it.
     moved_to: Option<u64>,
+    /// The reset that `moved_to` includes. The topic refuses commits until it is cleared.
+    reset: Option<ResetEpoch>,
     /// Whether the last pop was ordered.
     pub(super) is_ordered: bool,
     /// Whether a consumer has pulled since the last pop. The engine stays attached when a group changes its mode.
@@ -84,11 +86,14 @@ impl Progress {
         self.moved_to = Some(offset);
     }
 
-    /// Takes note of the subscription's offset. Returns whether something else has moved it.
-    fn compare(&mut self, current: Option<u64>) -> bool {
+    /// Takes note of the subscription's offset and its pending reset. Returns whether something else has moved it.
+    fn compare(&mut self, current: Option<u64>, reset: Option<ResetEpoch>) -> bool {
+        let is_new_reset = std::mem::replace(&mut self.reset, reset) != reset && reset.is_some();
         match (std::mem::replace(&mut self.stored, current), current) {
             (Some(_), None) => (self.committed, self.is_dirty) = (None, false),
-            (Some(before), Some(current)) if current != before => self.move_to(current),
+            (before, Some(current)) if is_new_reset || before.is_some_and(|before| before != current) => {
+                self.move_to(current)
+            }
             _ => return false,
         }
         true
@@ -220,35 +225,36 @@ impl Group {
     /// Compares the group with its subscription, and stores its offset if that has changed.
     pub(super) async fn store(&self, rocket: &Rocket, partition: &Partition) -> Outcome {
         let _turn = self.storing.lock().await;
-        let is_reset = partition.topic.has_pending_reset(&self.name).await?;
+        self.refresh(rocket, partition).await?;
+        let Some(offset) = self.progress.lock().due() else { return Ok(()) };
+        self.move_subscription(rocket, partition, offset, true).await?;
+        self.progress.lock().confirm(offset);
+        if partition.topic.pending_reset(&self.name).await?.is_some() {
+            // The reset has overtaken the commit.
+            self.refresh(rocket, partition).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads the subscription, and wakes the consumers if they must follow it. The caller holds `storing`.
+    async fn refresh(&self, rocket: &Rocket, partition: &Partition) -> Outcome {
+        // The offset is read second, so it is at least as new as the reset.
+        let mut reset = partition.topic.pending_reset(&self.name).await?;
         let current = partition.topic.subscription_index(&self.name).await?;
         let is_pulling = self.progress.lock().is_pulling;
         let is_popping = !is_pulling && self.engine.lock().is_some();
-        if is_reset && is_popping {
-            partition.topic.clear_pending_reset(&self.name).await?;
+        if let Some(epoch) = reset.take_if(|_| is_popping) {
+            partition.topic.clear_pending_reset(&self.name, epoch).await?;
         }
-        let due = {
-            let mut progress = self.progress.lock();
-            progress.checked_at = Some(rocket.now());
-            if progress.compare(current) {
-                self.changed.notify_waiters();
-            }
-            if is_reset
-                && progress.moved_to.is_none()
-                && let Some(offset) = current
-            {
-                progress.move_to(offset);
-                self.changed.notify_waiters();
-            }
-            if is_popping {
-                // The group's own acknowledgements move the subscription, and no consumer keeps an offset.
-                progress.moved_to = None;
-            }
-            progress.due()
-        };
-        let Some(offset) = due else { return Ok(()) };
-        self.move_subscription(rocket, partition, offset, true).await?;
-        self.progress.lock().confirm(offset);
+        let mut progress = self.progress.lock();
+        progress.checked_at = Some(rocket.now());
+        if progress.compare(current, reset) {
+            self.changed.notify_waiters();
+        }
+        if is_popping {
+            // The group's own acknowledgements move the subscription, and no consumer keeps an offset.
+            progress.moved_to = None;
+        }
         Ok(())
     }
 
@@ -258,7 +264,7 @@ impl Group {
         rocket: &Rocket,
         partition: &Partition,
         offset: u64,
-        may_go_back: bool,
+        is_commit: bool,
     ) -> Outcome {
         // If this call fails or is cancelled, the next one must not take the move for an operator's.
         let existed = self.progress.lock().stored.take().is_some();
@@ -271,7 +277,11 @@ impl Group {
             rocket.service.count_outside_consumers(&partition.name, &partition.topic).await;
         }
         let mut reader = partition.take_reader(u64::MAX).await?;
-        reader.index.move_subscription(&self.name, offset, may_go_back).await?;
+        if is_commit {
+            reader.index.commit_offset(&self.name, offset).await?;
+        } else {
+            reader.index.advance_subscription(&self.name, offset).await?;
+        }
         partition.keep_reader(reader);
         let current = partition.topic.subscription_index(&self.name).await?;
         self.progress.lock().stored = current;
@@ -298,11 +308,8 @@ impl Group {
 
     async fn offset(&self, rocket: &Rocket, partition: &Partition, starts_young: bool) -> Outcome<u64> {
         self.store(rocket, partition).await?;
-        let known = {
-            let progress = self.progress.lock();
-            progress.committed.or(progress.stored)
-        };
-        match known {
+        let stored = self.progress.lock().stored;
+        match stored {
             Some(offset) => Ok(offset),
             None if starts_young && partition.is_young(rocket).await? => Ok(0),
             None => Err(Kind::NotFound
@@ -318,18 +325,20 @@ impl Group {
         self.progress.lock().stored = None;
         self.detach();
         partition.topic.reset_to_index(&self.name, offset).await?;
-        let stored = partition.topic.subscription_index(&self.name).await?;
-        self.progress.lock().stored = stored;
-        self.progress.lock().move_to(offset);
-        self.changed.notify_waiters();
+        self.refresh(rocket, partition).await?;
         Ok(offset)
     }
 
     /// Returns the offset to which the group was moved, and accepts commits again.
     async fn take_move(&self, partition: &Partition) -> Outcome<Option<u64>> {
         let _turn = self.storing.lock().await;
-        partition.topic.clear_pending_reset(&self.name).await?;
-        Ok(self.progress.lock().moved_to.take())
+        let reset = self.progress.lock().reset;
+        if let Some(epoch) = reset {
+            partition.topic.clear_pending_reset(&self.name, epoch).await?;
+        }
+        let mut progress = self.progress.lock();
+        progress.reset = None;
+        Ok(progress.moved_to.take())
     }
 
     async fn pull(&self, rocket: &Rocket, partition: &Partition, pull: &Pull) -> Outcome<Reply> {
@@ -339,7 +348,7 @@ impl Group {
             bounds = partition.fresh_bounds().await?;
         }
         let is_unchecked = self.progress.lock().checked_at.is_none();
-        if is_unchecked && partition.topic.has_pending_reset(&self.name).await? {
+        if is_unchecked && partition.topic.pending_reset(&self.name).await?.is_some() {
             Box::pin(self.store(rocket, partition)).await?;
         }
         let has_moved = {
@@ -462,9 +471,9 @@ mod tests {
     #[test]
     fn a_commit_does_not_undo_a_move_of_which_the_consumer_has_not_learnt() {
         let mut progress = Progress::default();
-        assert!(!progress.compare(Some(10)));
+        assert!(!progress.compare(Some(10), None));
         progress.commit(12);
-        assert!(progress.compare(Some(3)), "an operator has reset the subscription");
+        assert!(progress.compare(Some(3), None), "an operator has reset the subscription");
         progress.commit(14);
         assert_eq!((progress.due(), progress.moved_to.take()), (None, Some(3)));
         progress.commit(4);

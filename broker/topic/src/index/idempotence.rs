@@ -1,6 +1,7 @@
 //! Tracks the last batches of each of Kafka's idempotent producers, so that a resent batch is not stored
 //! twice. This module does no IO.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 
 use bytes::Bytes;
@@ -17,9 +18,6 @@ const BATCHES_KEPT: usize = 5;
 /// snapshot of this many stays below 1 MiB.
 const PRODUCERS_MAX: usize = 4_096;
 const PRODUCER_BYTES_MAX: usize = 160;
-
-/// Maximum number of producers saved in the topic's metadata record, where they take a few KiB.
-const SAVED_MAX: usize = 128;
 
 const FORGOTTEN_AFTER_MS: u64 = 24 * 60 * 60 * 1_000;
 
@@ -38,34 +36,34 @@ pub enum SequenceError {
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Producers {
     #[prost(map = "int64, message", tag = "1")]
-    by_id: HashMap<i64, Producer>,
+    pub(super) by_id: HashMap<i64, Producer>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Producer {
+pub(super) struct Producer {
     #[prost(int32, tag = "1")]
-    epoch: i32,
+    pub(super) epoch: i32,
     #[prost(uint64, tag = "2")]
-    last_ms: u64,
+    pub(super) last_ms: u64,
     /// The most recent batches of the current epoch, oldest first.
     #[prost(message, repeated, tag = "3")]
-    batches: Vec<Batch>,
+    pub(super) batches: Vec<Batch>,
     /// Whether later batches may have been deleted, so that the next sequence number is unknown.
     #[prost(bool, tag = "4")]
-    may_be_outdated: bool,
+    pub(super) may_be_outdated: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-struct Batch {
+pub(super) struct Batch {
     #[prost(int32, tag = "1")]
-    sequence: i32,
+    pub(super) sequence: i32,
     #[prost(uint32, tag = "2")]
-    count: u32,
+    pub(super) count: u32,
     #[prost(uint64, tag = "3")]
-    index: u64,
+    pub(super) index: u64,
     /// Whether the producer's batches just before this one were deleted and are forgotten.
     #[prost(bool, tag = "4")]
-    follows_gap: bool,
+    pub(super) follows_gap: bool,
 }
 
 /// Returns the sequence number that follows a producer's batches.
@@ -188,17 +186,21 @@ impl Producers {
         self.encode_to_vec().into()
     }
 
-    /// Returns the most recently active producers. Their batches from index `end` on are omitted, because
-    /// those may never become durable.
-    pub(super) fn most_recent(&self, end: u64, now_ms: u64) -> Producers {
+    /// Returns the state without the batches from index `end` on, which may never become durable.
+    pub(super) fn durable(&self, end: u64, now_ms: u64) -> Producers {
         let durable = |(id, producer): (&i64, &Producer)| {
             let batches = Vec::from_iter(producer.batches.iter().copied().filter(|batch| batch.index < end));
             let is_known = now_ms.saturating_sub(producer.last_ms) < FORGOTTEN_AFTER_MS;
-            Some((batches.last().filter(|_| is_known)?.index, *id, Producer { batches, ..*producer }))
+            (is_known && !batches.is_empty()).then_some((*id, Producer { batches, ..*producer }))
         };
-        let mut all = Vec::from_iter(self.by_id.iter().filter_map(durable));
-        all.sort_unstable_by_key(|(last_index, ..)| std::cmp::Reverse(*last_index));
-        Producers { by_id: all.into_iter().take(SAVED_MAX).map(|(_, id, producer)| (id, producer)).collect() }
+        Producers { by_id: self.by_id.iter().filter_map(durable).collect() }
+    }
+
+    /// Returns the `count` producers that wrote last.
+    pub(super) fn most_recent(self, count: usize) -> Producers {
+        let mut all = Vec::from_iter(self.by_id);
+        all.sort_unstable_by_key(|(_, producer)| Reverse(producer.batches.last().map(|batch| batch.index)));
+        Producers { by_id: all.into_iter().take(count).collect() }
     }
 
     /// Returns an upper bound for the size of a snapshot.
@@ -282,7 +284,7 @@ mod tests {
         let mut producers = Producers::default();
         producers.note(&batch(1, 0, 0), 10, 0);
         producers.note(&batch(1, 0, 2), 12, 0);
-        let saved = producers.most_recent(12, 0);
+        let saved = producers.durable(12, 0);
         assert_eq!([0, 2].map(|first| saved.check(&batch(1, 0, first))), [Ok(Some(10)), Ok(None)]);
     }
 

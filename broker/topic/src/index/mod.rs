@@ -10,6 +10,7 @@ mod idempotence;
 mod isolation;
 mod ledger_view;
 mod locator;
+mod packed;
 mod reader;
 mod recovering;
 mod replay;

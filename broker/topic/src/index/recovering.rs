@@ -2,10 +2,9 @@
 
 use magnetar_broker_log::managed_ledger::{Indexes, RESTORED_END_PROPERTY};
 
-use super::idempotence::Producers;
 use super::ledger_view::LedgerView;
 use super::replay::{Replay, Span};
-use super::saved;
+use super::saved::{self, Saved};
 use crate::actor::Topic;
 use crate::base::Base;
 use crate::error::TopicError;
@@ -16,9 +15,7 @@ struct Sources {
     /// The first index that is read from the log.
     first: u64,
     end: u64,
-    /// The producers in the topic's record, and the index before which they had this state.
-    saved: Producers,
-    saved_at: u64,
+    saved: Saved,
     last_ledger: Option<(LedgerView, Indexes)>,
 }
 
@@ -35,12 +32,12 @@ impl Base {
             ml.ledgers().iter().find_map(|(_, info)| info.indexes).map_or(end, |indexes| indexes.first);
         // Ignore an outdated saved state. A broker version that does not maintain it may have deleted batches
         // that followed it.
-        let (saved_at, saved) = saved::read(ml).filter(|(at, _)| *at >= first).unwrap_or_default();
+        let saved = saved::read(ml).filter(|saved| saved.at >= first).unwrap_or_default();
         // The saved state takes the place of the ledgers that only an object store has.
-        let released_end = saved::released_end(ml).filter(|end| saved_at >= *end);
+        let released_end = saved::released_end(ml).filter(|end| saved.at >= *end);
         let last_ledger = LedgerView::at(ml, u64::MAX)
             .filter(|(_, indexes)| released_end.is_none_or(|end| indexes.end > end));
-        Some(Sources { first: released_end.unwrap_or(first), end, saved, saved_at, last_ledger })
+        Some(Sources { first: released_end.unwrap_or(first), end, saved, last_ledger })
     }
 }
 
@@ -51,21 +48,24 @@ impl Operation {
         let Some(sources) = self.step(|topic| Ok(topic.base.sources_of_producers())).await? else {
             return Ok(());
         };
-        let Sources { first, end, saved, saved_at, last_ledger } = sources;
+        let Sources { first, end, saved, last_ledger } = sources;
         let snapshot_at = newest_snapshot(last_ledger).await?;
         let from = snapshot_at.map_or(end, |at| at.max(first));
+        let saved_at = saved.at;
         let spans = self.step(move |topic| {
             let ml = topic.base.log.stored()?;
             Ok((Span::of(ml, from..saved_at), Span::of(ml, from.max(saved_at)..end)))
         });
         let (before_saved, after_saved) = spans.await?;
-        // The log may lack consumed ledgers, and the saved state has only the latest producers, so both are needed.
         let mut replay = Replay::default();
-        if snapshot_at.is_some_and(|at| at < first) {
-            replay.note_gap();
+        if !saved.is_whole {
+            // The log may lack consumed ledgers, and the saved state lacks producers, so both are needed.
+            if snapshot_at.is_some_and(|at| at < first) {
+                replay.note_gap();
+            }
+            replay.read(before_saved).await?;
         }
-        replay.read(before_saved).await?;
-        replay.producers.update_from(saved);
+        replay.producers.update_from(saved.producers);
         replay.read(after_saved).await?;
         self.step(move |Topic { base, publishing, .. }| {
             // A producer numbers its batches for each topic, so those of the original say nothing about a copy.

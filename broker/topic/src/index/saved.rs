@@ -1,4 +1,4 @@
-//! Saves the most recent idempotent producers in the topic's metadata record, so that their state survives
+//! Saves the idempotent producers in the topic's metadata record, so that their state survives
 //! the deletion of the ledger with their last snapshot, and never has to be read from an object store.
 
 use std::ops::Range;
@@ -10,17 +10,60 @@ use magnetar_proto_base::ids::LedgerId;
 use prost::Message;
 
 use super::idempotence::Producers;
+use super::packed;
 use crate::base::Base;
 use crate::error::TopicError;
 
-/// The topic property that stores the saved producers. Its value is `<index> <base64>`: their state before
-/// the message with that index.
+/// The topic property that every release reads. Its value is `<index> <base64>`: a snapshot of the producers before the
+/// message with that index.
 const PROPERTY: &str = "magnetar.producers";
+/// Maximum number of producers in [`PROPERTY`], where they take a few KiB.
+const PROPERTY_PRODUCERS_MAX: usize = 128;
+/// The topic property that has all producers in the [`packed`] encoding, if the other one is full. Its value has the same
+/// form. Releases up to bb1f8bf0 do not maintain it, so it counts only if both have the same index.
+const PACKED_PROPERTY: &str = "magnetar.packed-producers";
 
-/// Returns the index at which the producers were saved, and their state before it.
-pub(super) fn read(ml: &ManagedLedger) -> Option<(u64, Producers)> {
-    let (index, encoded) = ml.property(PROPERTY)?.split_once(' ')?;
-    Some((index.parse().ok()?, Producers::decode(&BASE64_STANDARD.decode(encoded).ok()?[..]).ok()?))
+/// The producers in a topic's record.
+#[derive(Default)]
+pub(super) struct Saved {
+    /// The index before which the producers had this state.
+    pub(super) at: u64,
+    pub(super) producers: Producers,
+    /// Whether no producer is left out. Releases up to bb1f8bf0 have saved only the latest ones.
+    pub(super) is_whole: bool,
+}
+
+fn parse<'a>(ml: &'a ManagedLedger, property: &str) -> Option<(u64, &'a str)> {
+    let (index, encoded) = ml.property(property)?.split_once(' ')?;
+    Some((index.parse().ok()?, encoded))
+}
+
+fn saved_at(ml: &ManagedLedger) -> Option<u64> {
+    parse(ml, PROPERTY).map(|(at, _)| at)
+}
+
+pub(super) fn read(ml: &ManagedLedger) -> Option<Saved> {
+    let (at, snapshot) = parse(ml, PROPERTY)?;
+    let all = parse(ml, PACKED_PROPERTY).filter(|(packed_at, _)| *packed_at == at);
+    if let Some(producers) = all.and_then(|(_, all)| packed::decode(&BASE64_STANDARD.decode(all).ok()?)) {
+        return Some(Saved { at, producers, is_whole: true });
+    }
+    let producers = Producers::decode(&BASE64_STANDARD.decode(snapshot).ok()?[..]).ok()?;
+    Some(Saved { at, is_whole: producers.by_id.len() < PROPERTY_PRODUCERS_MAX, producers })
+}
+
+fn write(ml: &mut ManagedLedger, at: u64, producers: Producers) {
+    let text = |bytes: Vec<u8>| format!("{at} {}", BASE64_STANDARD.encode(bytes));
+    let all = (producers.by_id.len() >= PROPERTY_PRODUCERS_MAX).then(|| text(packed::encode(&producers)));
+    // The second change is written with the first one or after it.
+    ml.set_property_in_background(PACKED_PROPERTY, all);
+    let snapshot = producers.most_recent(PROPERTY_PRODUCERS_MAX).encode_to_vec();
+    ml.set_property_in_background(PROPERTY, Some(text(snapshot)));
+}
+
+fn remove(ml: &mut ManagedLedger) {
+    ml.set_property_in_background(PROPERTY, None);
+    ml.set_property_in_background(PACKED_PROPERTY, None);
 }
 
 /// Returns the index after the ledgers that only an object store has.
@@ -67,7 +110,7 @@ impl Base {
     /// Returns whether the recovery of the producers reads no ledger from an object store.
     fn can_recover_from_bookies(&self) -> bool {
         let Ok(ml) = self.log.stored() else { return false };
-        released_end(ml).is_none_or(|end| read(ml).is_some_and(|(at, _)| at >= end))
+        released_end(ml).is_none_or(|end| saved_at(ml).is_some_and(|at| at >= end))
     }
 
     /// Ensures that the idempotent producers can be recovered without the ledgers up to `leaving`. The metadata record
@@ -92,18 +135,20 @@ impl Base {
                 "the topic's newest batches are not confirmed as durable yet".into(),
             ));
         }
-        let saved_at = read(ml).map(|(at, _)| at);
+        let saved_at = saved_at(ml);
         let is_replayable = index.snapshot_at.is_some_and(|at| {
             (kept_from..index.end).contains(&at) && has_ledgers_for(ml, at..saved_at.unwrap_or(at))
         });
         if offloadable.is_none() && is_replayable {
-            ml.set_property_in_background(PROPERTY, None);
+            remove(ml);
         } else if saved_at.is_none_or(|at| at < kept_from) {
-            let encoded = producers.most_recent(index.end, now_ms).encode_to_vec();
+            let durable = producers.durable(index.end, now_ms);
             // An empty state spares the recovery a look at the offloaded ledgers.
-            let is_needed = !encoded.is_empty() || offloadable.is_some();
-            let text = is_needed.then(|| format!("{} {}", index.end, BASE64_STANDARD.encode(encoded)));
-            ml.set_property_in_background(PROPERTY, text);
+            if durable.by_id.is_empty() && offloadable.is_none() {
+                remove(ml);
+            } else {
+                write(ml, index.end, durable);
+            }
         }
         Ok(())
     }

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use magnetar_broker_message::Entry;
 use magnetar_proto_base::ids::Position;
 use tokio::sync::oneshot;
@@ -15,7 +16,7 @@ use crate::delivery::after;
 use crate::dispatch::MessageId;
 use crate::operation::Subject;
 use crate::request::{Acked, Acks, Name, SeekTarget, StartPosition};
-use crate::subscription::{BacklogTtl, Subscriptions, Way};
+use crate::subscription::{Movement, ResetEpoch, Subscriptions, Way};
 use crate::{AckError, AckWaiter, Handle, TopicError};
 
 /// The reasons to keep entries from a consumer that reads by index.
@@ -144,10 +145,10 @@ impl Handle {
         self.reset_cursor(subscription, SeekTarget::Id(start)).await
     }
 
-    /// Returns whether the subscription was reset since the last [`Self::clear_pending_reset`], also by an earlier owner.
-    pub async fn has_pending_reset(&self, subscription: &str) -> Result<bool, TopicError> {
+    /// Returns the subscription's last reset, also one by an earlier owner, unless a consumer has followed it.
+    pub async fn pending_reset(&self, subscription: &str) -> Result<Option<ResetEpoch>, TopicError> {
         let name = subscription.to_owned();
-        self.run_sync(move |topic| Ok(topic.subscriptions.has_pending_reset(&name))).await
+        self.run_sync(move |topic| Ok(topic.subscriptions.pending_reset(&name))).await
     }
 
     /// Returns whether a skip or a truncation has passed this position since the last [`Self::clear_pending_reset`].
@@ -156,11 +157,12 @@ impl Handle {
         self.run_sync(move |topic| Ok(topic.subscriptions.has_skipped(&name, position))).await
     }
 
-    /// Records that a consumer has followed the subscription's reset. The cursor's next write makes that durable.
-    pub async fn clear_pending_reset(&self, subscription: &str) -> Result<(), TopicError> {
+    /// Records that a consumer has followed the subscription's reset, unless a later one is pending. The cursor's next write
+    /// makes that durable.
+    pub async fn clear_pending_reset(&self, subscription: &str, epoch: ResetEpoch) -> Result<(), TopicError> {
         let name = subscription.to_owned();
         self.run_sync(move |topic| {
-            topic.subscriptions.clear_pending_reset(&name, &topic.base.context(None));
+            topic.subscriptions.clear_pending_reset(&name, epoch, &topic.base.context(None));
             Ok(())
         })
         .await
@@ -198,6 +200,27 @@ impl Handle {
         self.acknowledge_with(subscription, |_, _| acks).await
     }
 
+    /// Works like [`Self::acknowledge_for`], and saves a protocol's own state in the same write. The topic's task calls
+    /// `state`, so an older state never replaces a newer one.
+    pub async fn acknowledge_and_save(
+        &self,
+        subscription: &str,
+        acks: Acks,
+        state: impl FnOnce() -> Bytes + Send + 'static,
+    ) -> Result<(), TopicError> {
+        let choose = move |subscriptions: &mut Subscriptions, name: &str| {
+            subscriptions.set_protocol_state(name, state());
+            acks
+        };
+        self.acknowledge_with(subscription, choose).await
+    }
+
+    /// Returns the last state of [`Self::acknowledge_and_save`], which is empty if there is none.
+    pub async fn protocol_state(&self, subscription: &str) -> Result<Bytes, TopicError> {
+        let name = subscription.to_owned();
+        self.run_sync(move |topic| Ok(topic.subscriptions.protocol_state(&name))).await
+    }
+
     /// Works like [`Self::acknowledge_for`], but ignores a message that the subscription has not delivered since it was
     /// created or reset. Its receipt is then from before the reset, or from a deleted topic of the same name.
     pub async fn acknowledge_delivered(
@@ -205,7 +228,7 @@ impl Handle {
         subscription: &str,
         message: MessageId,
     ) -> Result<(), TopicError> {
-        let choose = move |subscriptions: &Subscriptions, name: &str| {
+        let choose = move |subscriptions: &mut Subscriptions, name: &str| {
             let entries =
                 Vec::from_iter(subscriptions.may_have_delivered(name, message).then(|| message.into()));
             Acks { cumulative: false, entries }
@@ -216,13 +239,13 @@ impl Handle {
     async fn acknowledge_with(
         &self,
         subscription: &str,
-        choose: impl FnOnce(&Subscriptions, &str) -> Acks + Send + 'static,
+        choose: impl FnOnce(&mut Subscriptions, &str) -> Acks + Send + 'static,
     ) -> Result<(), TopicError> {
         let name = subscription.to_owned();
         let (sender, outcome) = oneshot::channel();
         let waiter = AckWaiter::with_callback(move |outcome| drop(sender.send(outcome)));
         self.run_sync(move |topic| {
-            let acks = choose(&topic.subscriptions, &name);
+            let acks = choose(&mut topic.subscriptions, &name);
             topic.subscriptions.acknowledge_without_consumer(&name, acks, waiter, &topic.base.context(None))
         })
         .await?;
@@ -231,14 +254,23 @@ impl Handle {
 }
 
 impl IndexReader {
-    /// Durably moves a subscription to the message at `index`, and creates it there if it does not exist. A
-    /// subscription that is further ahead stays where it is, unless it `may_go_back`.
+    /// Durably moves a subscription forward to the message at `index`, and creates it there if it does not exist.
+    pub async fn advance_subscription(&mut self, subscription: &str, index: u64) -> Result<(), TopicError> {
+        self.move_subscription(subscription, index, false).await
+    }
+
+    /// Durably stores a consumer's offset as the place of its subscription, which is created if it does not exist. While
+    /// a reset is pending, the commit has no effect. Each step checks that itself, so no reset is ever undone.
+    pub async fn commit_offset(&mut self, subscription: &str, index: u64) -> Result<(), TopicError> {
+        self.move_subscription(subscription, index, true).await
+    }
+
     #[magnetar_common::boxed]
-    pub async fn move_subscription(
+    async fn move_subscription(
         &mut self,
         subscription: &str,
         index: u64,
-        may_go_back: bool,
+        is_commit: bool,
     ) -> Result<(), TopicError> {
         let (start, batch_size) = self.start_at(index).await?;
         let topic = self.topic();
@@ -246,6 +278,14 @@ impl IndexReader {
         let target = start.clone();
         let way = topic.run_sync(move |topic| Ok(topic.subscriptions.way_to(&name, &target, &topic.base)));
         let way = way.await?;
+        let acknowledge = |cumulative, mut entries: Vec<Acked>| {
+            topic.acknowledge_with(subscription, move |subscriptions, name| {
+                if is_commit && subscriptions.pending_reset(name).is_some() {
+                    entries.clear();
+                }
+                Acks { cumulative, entries }
+            })
+        };
         let is_in_place = matches!(way, Some(Way::Nowhere));
         let goes_back = match way {
             None => {
@@ -254,7 +294,7 @@ impl IndexReader {
             }
             Some(Way::Forward(position)) => {
                 let entries = vec![Acked { position, remaining: Vec::new(), batch_size: None }];
-                topic.acknowledge_for(subscription, Acks { cumulative: true, entries }).await?;
+                acknowledge(true, entries).await?;
                 false
             }
             Some(Way::Back) => true,
@@ -271,20 +311,15 @@ impl IndexReader {
             },
         };
         match start {
-            _ if goes_back && may_go_back => {
-                // The TTL may have moved the subscription past a consumer that is merely slow.
-                topic.move_cursor(subscription, None, SeekTarget::Id(start), BacklogTtl::Kept).await?;
-                // The consumer has asked for this move itself.
-                topic.clear_pending_reset(subscription).await
+            _ if goes_back && is_commit => {
+                topic.move_cursor(subscription, None, SeekTarget::Id(start), Movement::Commit).await
             }
             StartPosition::At { position, ack_set } if !goes_back && !ack_set.is_empty() => {
                 let entries = vec![Acked { position, remaining: ack_set, batch_size }];
-                topic.acknowledge_for(subscription, Acks { cumulative: false, entries }).await
+                acknowledge(false, entries).await
             }
             // An earlier call may have moved the cursor in memory, and then failed or been cancelled.
-            _ if is_in_place => {
-                topic.acknowledge_for(subscription, Acks { cumulative: false, entries: Vec::new() }).await
-            }
+            _ if is_in_place => acknowledge(false, Vec::new()).await,
             _ => Ok(()),
         }
     }

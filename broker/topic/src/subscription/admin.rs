@@ -69,7 +69,7 @@ impl Subscriptions {
         let Some(target) = target else { return Ok(Skipped { entries: 0, write: PendingWrite::NONE }) };
         let skipped = subscription.skip_through(target, base.log.ledgers());
         if skipped > 0 && base.log.ledgers().next_index().is_some() {
-            super::seek::mark_skip(&mut subscription.cursor, target);
+            super::seek::mark_skip(&mut subscription.cursor, target, base.now_ms());
         }
         base.due.trim = true;
         base.due.release = true;

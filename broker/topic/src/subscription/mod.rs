@@ -6,7 +6,6 @@ mod changing;
 mod consumer;
 mod dead_letter;
 mod delayed;
-mod deliveries;
 mod dispatching;
 mod durability;
 mod end_of_topic;
@@ -18,6 +17,7 @@ mod pausing;
 mod pending_acks;
 mod preparing;
 mod queue;
+mod saved;
 mod seek;
 mod selecting;
 mod selection;
@@ -49,7 +49,8 @@ pub use queue::{
     DeadLetterTarget, Exit, LengthLimit, NO_HOLDER, PullTerms, Pulled, PulledMessage, QueueCommand,
     QueueOpened, QueueOptions, QueueStatus, Settlement, Traits,
 };
-pub(crate) use seek::BacklogTtl;
+pub(crate) use seek::Movement;
+pub use seek::ResetEpoch;
 use state::Subscription;
 pub(super) use stats::BacklogStart;
 pub use stats::Depth;

@@ -22,28 +22,47 @@ use crate::upkeep::millis;
 /// retry within a second.
 const SEEK_RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The cursor property that marks a reset which consumers that read by index have yet to follow. They keep their own
-/// offsets, and their next commit would undo the reset. The name is part of the stored format.
+/// offsets, and their next commit would undo the reset. Its value is the [`ResetEpoch`]. The name is part of the stored
+/// format.
 const PENDING_RESET_PROPERTY: &str = "magnetar.reset";
 /// The cursor properties with the last entry of a skip. They are removed together with the mark of a pending reset.
 const SKIPPED_LEDGER_PROPERTY: &str = "magnetar.skipped-ledger";
 const SKIPPED_ENTRY_PROPERTY: &str = "magnetar.skipped-entry";
 
+/// The number that tells a reset of a subscription from the one before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ResetEpoch(i64);
+
+fn pending_reset(cursor: &Cursor) -> Option<ResetEpoch> {
+    cursor
+        .properties()
+        .iter()
+        .find(|(key, _)| key == PENDING_RESET_PROPERTY)
+        .map(|(_, epoch)| ResetEpoch(*epoch))
+}
+
+/// Returns the mark of a new reset. The time keeps it from repeating the epoch of a mark that has been removed.
+fn next_reset_mark(cursor: &Cursor, now_ms: u64) -> (String, i64) {
+    let after_pending = pending_reset(cursor).map_or(0, |ResetEpoch(epoch)| epoch.saturating_add(1));
+    (PENDING_RESET_PROPERTY.to_owned(), after_pending.max(now_ms.cast_signed()))
+}
+
 /// Marks a skip like a reset, because a consumer's next commit would undo it too.
-pub(super) fn mark_skip(cursor: &mut Cursor, last: Position) {
+pub(super) fn mark_skip(cursor: &mut Cursor, last: Position, now_ms: u64) {
     cursor.set_properties(vec![
-        (PENDING_RESET_PROPERTY.to_owned(), 1),
+        next_reset_mark(cursor, now_ms),
         (SKIPPED_LEDGER_PROPERTY.to_owned(), last.ledger_id.0.cast_signed()),
         (SKIPPED_ENTRY_PROPERTY.to_owned(), last.entry_id.0.cast_signed()),
     ]);
 }
 
-/// A move of a cursor either renews or keeps the TTL of the subscription's backlog.
+/// The reason for a move of a cursor.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum BacklogTtl {
-    /// The backlog gets a full TTL, so that it can be replayed.
-    Renewed,
-    /// Expired messages stay expired.
-    Kept,
+pub(crate) enum Movement {
+    /// The backlog gets a full TTL, so that it can be replayed. Consumers that read by index must follow.
+    Reset,
+    /// A consumer has committed an older offset. Expired messages stay expired, and a pending reset takes precedence.
+    Commit,
 }
 
 /// The target of a seek, after any search by time.
@@ -63,13 +82,13 @@ impl Handle {
     pub async fn seek(&self, key: ConsumerKey, target: SeekTarget) -> Result<(), TopicError> {
         let name = self.run_sync(move |topic| Ok(topic.subscriptions.of(key).cloned())).await?;
         let name = name.ok_or_else(consumer_not_found)?;
-        self.move_cursor(&name, Some(key), target, BacklogTtl::Renewed).await
+        self.move_cursor(&name, Some(key), target, Movement::Reset).await
     }
 
     /// Moves the cursor of the named subscription, like [`Self::seek`].
     #[magnetar_common::boxed]
     pub async fn reset_cursor(&self, subscription: &str, target: SeekTarget) -> Result<(), TopicError> {
-        self.move_cursor(subscription, None, target, BacklogTtl::Renewed).await
+        self.move_cursor(subscription, None, target, Movement::Reset).await
     }
 
     /// Moves a cursor, unless the `consumer` that has asked for that has left meanwhile.
@@ -79,7 +98,7 @@ impl Handle {
         subscription: &str,
         consumer: Option<ConsumerKey>,
         target: SeekTarget,
-        ttl: BacklogTtl,
+        movement: Movement,
     ) -> Result<(), TopicError> {
         let name = Name::from(subscription);
         self.end_decided_transactions(name.clone()).await?;
@@ -89,7 +108,7 @@ impl Handle {
                 return Err(consumer_not_found());
             }
             let compacted = topic.compacted();
-            topic.subscriptions.reset_cursor(name, place, ttl, &mut topic.base, compacted.as_ref())
+            topic.subscriptions.reset_cursor(name, place, movement, &mut topic.base, compacted.as_ref())
         };
         let moved = name.clone();
         let at_once = self.run_sync(move |topic| {
@@ -138,10 +157,8 @@ impl Handle {
 }
 
 impl Subscriptions {
-    pub(crate) fn has_pending_reset(&self, name: &str) -> bool {
-        self.by_name.get(name).is_some_and(|subscription| {
-            subscription.cursor.properties().iter().any(|(key, _)| key == PENDING_RESET_PROPERTY)
-        })
+    pub(crate) fn pending_reset(&self, name: &str) -> Option<ResetEpoch> {
+        pending_reset(&self.by_name.get(name)?.cursor)
     }
 
     pub(crate) fn has_skipped(&self, name: &str, position: Position) -> bool {
@@ -154,8 +171,8 @@ impl Subscriptions {
         last.is_some_and(|last| (position.ledger_id.0, position.entry_id.0) <= last)
     }
 
-    pub(crate) fn clear_pending_reset(&mut self, name: &str, cx: &Context<'_>) {
-        if self.has_pending_reset(name)
+    pub(crate) fn clear_pending_reset(&mut self, name: &str, epoch: ResetEpoch, cx: &Context<'_>) {
+        if self.pending_reset(name) == Some(epoch)
             && let Some(subscription) = self.by_name.get_mut(name)
         {
             subscription.cursor.set_properties(Vec::new());
@@ -174,29 +191,33 @@ impl Subscriptions {
         &mut self,
         name: &str,
         place: Place,
-        ttl: BacklogTtl,
+        movement: Movement,
         base: &mut Base,
         compacted: Option<&Compacted>,
     ) -> Result<PendingWrite, TopicError> {
         base.log.stored()?;
+        if movement == Movement::Commit && self.pending_reset(name).is_some() {
+            return Ok(PendingWrite::NONE);
+        }
         let mut cursor = match place {
             Place::At(start) => cursor_at(base, &start, compacted.filter(|_| self.reads_compacted(name))),
             Place::After(mark) => cursor_after(base, mark),
         };
-        if base.log.ledgers().next_index().is_some() {
-            cursor.set_properties(vec![(PENDING_RESET_PROPERTY.to_owned(), 1)]);
-        }
         self.disconnect_consumers(name, &base.context(None));
         let Some(subscription) = self.by_name.get_mut(name) else {
             return Err(TopicError::SubscriptionNotFound(name.to_owned()));
         };
+        if movement == Movement::Reset && base.log.ledgers().next_index().is_some() {
+            cursor.set_properties(vec![next_reset_mark(&subscription.cursor, base.now_ms())]);
+        }
         // The commit of a cumulative acknowledgement would skip all messages that a rewind is meant to replay.
         *cursor.pending_mut() = subscription.cursor.pending().without_cumulative();
         subscription.cursor = cursor;
         subscription.dispatcher = dispatcher(subscription.kind, &subscription.key_shared, base);
         subscription.dead_letters.clear();
         subscription.history = None;
-        if ttl == BacklogTtl::Renewed {
+        if movement == Movement::Reset {
+            subscription.is_inherited = false;
             subscription.set_at_ms = base.now_ms();
         }
         subscription.rewind(base.log.ledgers());

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use magnetar_broker_log::cursor::{Cursor, CursorHoles};
 use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete};
 use magnetar_common::collections::HashMap;
@@ -13,10 +14,10 @@ use super::Context;
 use super::consumer::Consumer;
 use super::dead_letter::DeadLetterQueue;
 use super::delayed::Delayed;
-use super::deliveries::QueueHistory;
 use super::durability::Durability;
 use super::preparing::Preparation;
 use super::queue::Queue;
+use super::saved::QueueHistory;
 use super::selecting::KnownFilters;
 use super::selection::Selection;
 use crate::accounts::Charge;
@@ -106,9 +107,12 @@ pub(super) struct Subscription {
     /// The time at which a non-durable subscription is removed if its consumers do not reconnect after a
     /// seek.
     pub(super) reconnect_deadline: Option<Duration>,
-    /// Time of the subscription's creation or last seek, in ms since 1970, or 0 if neither happened since the
-    /// topic was loaded.
+    /// Time of the subscription's creation or last seek, in ms since 1970, from which its backlog gets a full TTL.
     pub(super) set_at_ms: u64,
+    /// Whether the subscription was neither created nor reset since the topic was loaded.
+    pub(super) is_inherited: bool,
+    /// The state that a protocol saves together with its acknowledgements.
+    pub(super) protocol_state: Bytes,
     /// The subscription's initial mark-delete position, if it was created since the topic was loaded.
     pub(super) began_at: Option<MarkDelete>,
     /// Whether an entry that exists only in the compacted ledger was dispatched since the last rewind.

@@ -34,8 +34,9 @@ impl Subscriptions {
         self.insert(name, cursor, Some(durability), properties, SubscriptionType::Exclusive, base)?;
         let restored = self.by_name.get_mut(name).expect("the subscription was just inserted");
         restored.set_at_ms = 0;
+        restored.is_inherited = true;
         restored.began_at = None;
-        restored.restore_deliveries(base.log.ledgers());
+        restored.restore_saved_state(base.log.ledgers());
         Ok(())
     }
 
@@ -44,7 +45,7 @@ impl Subscriptions {
         let now = base.now();
         for subscription in self.by_name.active_mut() {
             if subscription.durability.as_ref().is_some_and(|durability| durability.is_write_due(now)) {
-                subscription.note_deliveries();
+                subscription.save_state();
             }
             if let Some(durability) = &mut subscription.durability {
                 durability.write_if_due(&subscription.cursor, &subscription.name, &base.events, now);
@@ -135,7 +136,7 @@ impl Subscriptions {
         closing_since: Duration,
     ) -> Vec<BoxFuture<'static, (Name, Result<(), TopicError>)>> {
         let closing = |mut subscription: Box<Subscription>| {
-            subscription.note_deliveries();
+            subscription.save_state();
             let Subscription { name, durability, cursor, .. } = *subscription;
             let durability = durability?;
             Some(async move { (name, durability.close(&cursor, closing_since).await) }.boxed())

@@ -355,6 +355,8 @@ impl Subscriptions {
             counters: Counters::new(base.now()),
             reconnect_deadline: None,
             set_at_ms: base.now_ms(),
+            is_inherited: false,
+            protocol_state: Default::default(),
             has_sent_compacted_only: false,
             due: false,
             is_blocked: false,

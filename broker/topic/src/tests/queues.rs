@@ -378,7 +378,7 @@ async fn a_subscription_remembers_an_offset_within_a_batch() {
     }
     producer.receipts(2).await;
     for index in [3, 70, 2, 0, 170, 100, 130, 99, 200] {
-        topic.index_reader().await.unwrap().move_subscription("s", index, true).await.unwrap();
+        topic.index_reader().await.unwrap().commit_offset("s", index).await.unwrap();
         topic = world.reload(&topic).await;
         assert_eq!(topic.subscription_index("s").await.unwrap(), Some(index));
     }

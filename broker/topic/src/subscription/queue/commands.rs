@@ -36,7 +36,9 @@ impl Subscriptions {
             match command {
                 QueueCommand::Configure(options) => subscription.configure(*options, cx),
                 QueueCommand::Join { holder, name, held } => subscription.add_holder(holder, name, held, cx),
-                QueueCommand::Resumed { name } => _ = subscription.queue_mut().awaited.remove(&name),
+                QueueCommand::Resumed { name } => {
+                    _ = subscription.queue_mut().succession.awaited.remove(&name)
+                }
                 QueueCommand::Leave { holder } => {
                     for consumer in subscription.remove_holder(holder, cx) {
                         self.consumers.remove(&key_of(consumer));
@@ -188,7 +190,7 @@ impl Subscription {
         self.open(cx);
         let queue = self.queue_mut();
         queue.holders.entry(holder).or_default().consumers.insert(consumer, id);
-        if was_active && queue.options.has_single_active_consumer && !queue.awaited.is_empty() {
+        if was_active && queue.options.has_single_active_consumer && !queue.succession.awaited.is_empty() {
             queue.active = Some(id);
         }
     }

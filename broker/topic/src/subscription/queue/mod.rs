@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 
 pub use self::contract::*;
 use self::pulling::{Pull, Watcher};
-use super::deliveries::QueueHistory;
+use super::saved::QueueHistory;
 use super::state::Subscription;
 use super::{Context, Subscriptions};
 use crate::accounts::{Charge, Purpose};
@@ -52,15 +52,7 @@ pub(super) struct Queue {
     /// The number of the last batch of commands. Each delivery carries it as its epoch.
     epoch: u64,
     holders: BTreeMap<u64, Holder>,
-    /// The names of the earlier owner's holders that have not resumed yet, and the time until which they may.
-    awaited: BTreeSet<u64>,
-    awaited_until: Duration,
-    /// Whether the earlier owner has left holders, and deliveries have not begun again.
-    is_resuming: bool,
-    /// The time at which they began again, in ms since 1970, or 0.
-    resumed_ms: u64,
-    /// The time until which a message with a time to live of 0 waits for the earlier owner's consumers, in ms since 1970, or 0.
-    consumers_expected_until_ms: u64,
+    succession: Succession,
     /// The last time at which no consumer had room for the first message or was expected, in ms since 1970, or 0.
     unserved_ms: u64,
     opening: Opening,
@@ -94,6 +86,38 @@ pub(super) struct Queue {
     watchers: Vec<Watcher>,
     waiting: Vec<oneshot::Sender<QueueStatus>>,
     charge: Charge,
+}
+
+/// The wait for the clients of the last queue, which ran here or at an earlier owner.
+struct Succession {
+    /// The names of that queue's holders that have not resumed yet, and the time until which they may.
+    awaited: BTreeSet<u64>,
+    awaited_until: Duration,
+    /// Whether that queue has left holders, and deliveries have not begun again.
+    is_resuming: bool,
+    /// The time at which they began again, in ms since 1970, or 0.
+    resumed_ms: u64,
+    /// The time until which a message with a time to live of 0 waits for that queue's consumers, in ms since 1970, or 0.
+    consumers_expected_until_ms: u64,
+}
+
+impl Succession {
+    /// Takes the clients of the last queue out of the saved state.
+    fn begin(history: &mut QueueHistory, base: &Base) -> Succession {
+        let had_consumers = std::mem::take(&mut history.had_consumers);
+        let awaited = BTreeSet::from_iter(std::mem::take(&mut history.holders));
+        Succession {
+            is_resuming: !awaited.is_empty(),
+            awaited,
+            awaited_until: base.now() + RESUME_TIMEOUT,
+            resumed_ms: 0,
+            consumers_expected_until_ms: if had_consumers {
+                base.now_ms() + RESUME_TIMEOUT.as_millis() as u64
+            } else {
+                0
+            },
+        }
+    }
 }
 
 #[derive(Default)]
@@ -139,7 +163,7 @@ impl Queue {
 
     pub(super) fn holder_names(&self) -> Vec<u64> {
         let present = self.holders.values().map(|holder| holder.name).filter(|name| *name != 0);
-        Vec::from_iter(BTreeSet::from_iter(present.chain(self.awaited.iter().copied())))
+        Vec::from_iter(BTreeSet::from_iter(present.chain(self.succession.awaited.iter().copied())))
     }
 
     pub(super) fn is(&self, id: ConsumerId) -> bool {
@@ -170,7 +194,7 @@ impl Queue {
     }
 
     pub(super) fn deadline(&self) -> Option<Duration> {
-        let awaited = (!self.awaited.is_empty()).then_some(self.awaited_until);
+        let awaited = (!self.succession.awaited.is_empty()).then_some(self.succession.awaited_until);
         let opening = if let Opening::Writing { until, .. } = self.opening { Some(until) } else { None };
         [awaited, opening, self.wakes_at].into_iter().flatten().min()
     }
@@ -299,24 +323,15 @@ impl Subscriptions {
             doubtful_through: history.doubtful_through,
             awaited_holders: history.holders.len(),
         };
-        let now_ms = base.now_ms();
-        let had_consumers = std::mem::take(&mut history.had_consumers);
+        let had_clients = history.had_consumers || !history.holders.is_empty();
         subscription.queue = Some(Box::new(Queue {
             key,
             id,
             client,
             epoch: 0,
             holders: BTreeMap::new(),
-            is_resuming: !history.holders.is_empty(),
-            resumed_ms: 0,
-            consumers_expected_until_ms: if had_consumers {
-                now_ms + RESUME_TIMEOUT.as_millis() as u64
-            } else {
-                0
-            },
-            unserved_ms: if had_consumers || !history.holders.is_empty() { 0 } else { now_ms },
-            awaited: std::mem::take(&mut history.holders).into_iter().collect(),
-            awaited_until: base.now() + RESUME_TIMEOUT,
+            succession: Succession::begin(history, base),
+            unserved_ms: if had_clients { 0 } else { base.now_ms() },
             opening: Opening::Unneeded,
             active: None,
             prefetches: BTreeMap::new(),
@@ -389,12 +404,12 @@ impl Subscription {
             || queue.options.has_single_active_consumer
             || queue.discards_without_consumer();
         if let Some(history) = &mut self.history {
-            history.had_consumers = cx.now_ms < queue.consumers_expected_until_ms
+            history.had_consumers = cx.now_ms < queue.succession.consumers_expected_until_ms
                 || queue.holders.values().any(|holder| !holder.consumers.is_empty());
             history.holders = if is_expected {
                 queue.holder_names()
             } else {
-                Vec::from_iter(queue.awaited.iter().copied())
+                Vec::from_iter(queue.succession.awaited.iter().copied())
             };
         }
         self.restart_dispatch(cx.topic);

@@ -37,8 +37,8 @@ impl Subscription {
         self.choose_active();
         self.end_overdue_leases(cx);
         let queue = self.queue_mut();
-        if !is_opening && std::mem::take(&mut queue.is_resuming) {
-            queue.resumed_ms = cx.now_ms;
+        if !is_opening && std::mem::take(&mut queue.succession.is_resuming) {
+            queue.succession.resumed_ms = cx.now_ms;
         }
         queue.has_seen_head = false;
         queue.wakes_at = None;
@@ -80,8 +80,8 @@ impl Subscription {
     fn is_opening(&mut self, cx: &Context<'_>) -> bool {
         let durable = self.durability.as_ref().map_or(0, |durability| durability.durable_version());
         let queue = self.queue_mut();
-        if cx.now >= queue.awaited_until {
-            queue.awaited.clear();
+        if cx.now >= queue.succession.awaited_until {
+            queue.succession.awaited.clear();
         }
         if let Opening::Writing { version, until } = queue.opening {
             if durable < version && cx.now < until {
@@ -89,7 +89,7 @@ impl Subscription {
             }
             queue.opening = Opening::Done;
         }
-        !queue.awaited.is_empty()
+        !queue.succession.awaited.is_empty()
     }
 
     /// Makes the consumer that came first the active one, if the queue needs one.
@@ -239,7 +239,7 @@ impl Subscription {
             self.review_reservation(cx);
         }
         let is_served = has_consumer || self.queue().reservation.is_some();
-        if !is_served && cx.now_ms >= self.queue().consumers_expected_until_ms {
+        if !is_served && cx.now_ms >= self.queue().succession.consumers_expected_until_ms {
             self.queue_mut().unserved_ms = cx.now_ms;
         }
         // A policy may have set the queue's TTL and its length, so they remove nothing while it may have changed.
@@ -264,7 +264,7 @@ impl Subscription {
         }
         let has_room = !has_consumer && (overflows || ttl_ms == Some(0)) && self.room_in_prefetches() > 0;
         let is_awaited = (taker.is_some() || has_room) && is_new;
-        let offered_ms = queue.resumed_ms.clamp(due_ms, due_ms.saturating_add(OVERTIME_MS));
+        let offered_ms = queue.succession.resumed_ms.clamp(due_ms, due_ms.saturating_add(OVERTIME_MS));
         let awaited_until_ms = if is_awaited { offered_ms.min(cx.now_ms) + IMMEDIATE_MS } else { 0 };
         // A delay in the broker or a move does not expire a message for which consumers have had room all along.
         let kept_until_ms = if ttl_ms != Some(0) || !is_new || due_ms <= queue.unserved_ms {
@@ -272,7 +272,7 @@ impl Subscription {
         } else if is_served {
             due_ms.saturating_add(OVERTIME_MS)
         } else {
-            queue.consumers_expected_until_ms
+            queue.succession.consumers_expected_until_ms
         };
         let expires_ms = ttl_ms.map(|ttl_ms| {
             let at_ms =

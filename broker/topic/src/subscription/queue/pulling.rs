@@ -154,7 +154,7 @@ impl Subscription {
     /// Returns false if the message was surely not pulled since the subscription was created or reset. After a load that is
     /// unknown, because a crash forgets the latest leases.
     pub(in crate::subscription) fn may_have_delivered(&self, message: MessageId) -> bool {
-        let was_loaded = self.set_at_ms == 0;
+        let was_loaded = self.is_inherited;
         was_loaded
             || self.dispatcher.attempts().of(message) > 0
             || self.history.as_ref().is_some_and(|history| history.deadlines.of(message).is_some())

@@ -1,5 +1,6 @@
-//! Stores with a cursor which of its unacknowledged messages were delivered, how often, until when they are invisible, and
-//! whether they were rejected.
+//! Defines the one record in which a subscription saves its state beside its acknowledgements: which messages were
+//! delivered, how often, until when they are invisible and whether they were rejected, when its TTL began, and the state
+//! of its protocol.
 //!
 //! The record is part of each write of the cursor, so it causes no write for a message. A message that a queue's client
 //! holds is stored as if the client had returned it. Releases up to 6abd530 and Apache Pulsar ignore the record.
@@ -7,13 +8,16 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use magnetar_broker_log::managed_ledger::LedgerList;
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use prost::Message;
 
+use super::Subscriptions;
 use super::state::Subscription;
 use crate::dispatch::{Deadlines, Leases, MessageId, Part};
 
+const VERSION: u32 = 1;
 /// Maximum number of stored runs and of stored holders. The record must fit in the metadata store, where the cursor goes
 /// while no bookie is writable. The oldest messages keep their counts.
 const RUNS_MAX: usize = 1_000;
@@ -56,6 +60,13 @@ struct Stored {
     holders: Vec<u64>,
     #[prost(bool, tag = "7")]
     had_consumers: bool,
+    /// The version, which is 0 in the records of release bb1f8bf0. A new field needs no new version.
+    #[prost(uint32, tag = "8")]
+    version: u32,
+    #[prost(uint64, tag = "9")]
+    set_at_ms: u64,
+    #[prost(bytes = "bytes", tag = "10")]
+    protocol_state: Bytes,
 }
 
 /// Consecutive entries in the same state. If `batch_size` is not 0, they are consecutive messages of one entry instead.
@@ -106,9 +117,22 @@ impl Run {
     }
 }
 
+impl Subscriptions {
+    pub(crate) fn protocol_state(&self, name: &str) -> Bytes {
+        self.by_name.get(name).map(|subscription| subscription.protocol_state.clone()).unwrap_or_default()
+    }
+
+    /// The caller must schedule a write of the cursor.
+    pub(crate) fn set_protocol_state(&mut self, name: &str, state: Bytes) {
+        if let Some(subscription) = self.by_name.get_mut(name) {
+            subscription.protocol_state = state;
+        }
+    }
+}
+
 impl Subscription {
     /// Puts the record into the cursor, which is about to be written.
-    pub(super) fn note_deliveries(&mut self) {
+    pub(super) fn save_state(&mut self) {
         let mut attempts = Cow::Borrowed(self.dispatcher.attempts());
         let no_history = QueueHistory::default();
         let history = self.history.as_deref().unwrap_or(&no_history);
@@ -120,6 +144,9 @@ impl Subscription {
             is_incomplete: false,
             holders: history.holders.clone(),
             had_consumers: history.had_consumers,
+            version: VERSION,
+            set_at_ms: self.set_at_ms,
+            protocol_state: self.protocol_state.clone(),
         };
         if let Some(queue) = &self.queue {
             stored.is_incomplete = queue.has_opened();
@@ -158,8 +185,11 @@ impl Subscription {
     }
 
     /// Reads the record of a cursor that was just loaded. Without a readable one, the counts start again.
-    pub(super) fn restore_deliveries(&mut self, ledgers: &LedgerList) {
-        let Ok(stored) = Stored::decode(self.cursor.attachment().clone()) else { return };
+    pub(super) fn restore_saved_state(&mut self, ledgers: &LedgerList) {
+        let stored = Stored::decode(self.cursor.attachment().clone());
+        let Some(stored) = stored.ok().filter(|stored| stored.version <= VERSION) else { return };
+        self.set_at_ms = stored.set_at_ms;
+        self.protocol_state = stored.protocol_state;
         let mut deadlines = Deadlines::default();
         let mut rejected = BTreeSet::new();
         for run in stored.runs.iter().take(RUNS_MAX) {
