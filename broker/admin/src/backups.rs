@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::DefaultBodyLimit;
-use axum::http::{Method, StatusCode};
+use axum::http::StatusCode;
 use futures::future::BoxFuture;
 use futures::{FutureExt, stream};
 use magnetar_broker_core::backup::{
@@ -17,13 +17,13 @@ use magnetar_broker_topic::policies::{Kind, POLICIES};
 use magnetar_common::clock::SharedClock;
 use magnetar_common::topic_name::NamespaceName;
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::error::{AdminError, AdminResult};
-use super::extract::{Body, JsonBody, Params};
+use super::extract::{JsonBody, Params};
 use super::responses::JsonLines;
 use super::routes::Requirement::Superuser;
-use super::routes::{for_brokers, get, post};
+use super::routes::{get, post};
 use super::{Routes, Service, offload};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -60,7 +60,6 @@ pub(super) fn routes() -> Routes {
             "/admin/v2/backups/prune",
             post(Superuser, prune).query(&["store", "keep", "keepSeconds", "force", "dryRun"]),
         )
-        .route(backup::PEER_PATH, for_brokers(Method::POST, step))
 }
 
 impl From<BackupError> for AdminError {
@@ -177,10 +176,6 @@ async fn prune(service: Service, params: Params) -> AdminResult<JsonLines> {
     };
     let job = job(&service, &params)?;
     Ok(streamed(&service.clock, Arc::clone(&job), async move { backup::prune(&job, keep).await }.boxed()))
-}
-
-async fn step(service: Service, body: Body) -> AdminResult<Json<Value>> {
-    Ok(Json(backup::serve_peer(&service, body.json()?).await?))
 }
 
 async fn export(service: Service, params: Params) -> AdminResult<Json<Definitions>> {

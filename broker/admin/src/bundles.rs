@@ -7,6 +7,7 @@ use axum::Json;
 use axum::extract::{OriginalUri, Query};
 use axum::http::{Method, Uri};
 use axum::response::{NoContent, Response};
+use magnetar_broker_core::calls::{Answer, routes};
 use magnetar_broker_core::namespace::{BundleError, Cluster, HandOver, Policies, SplitAt, StoreError};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::bundles::{BundleRange, Bundles};
@@ -91,8 +92,12 @@ async fn unload_all(service: Service, Namespace(name): Namespace) -> AdminResult
                 Err(error) => return Err(error.into()),
             },
             Some(owner) => {
-                let path = format!("/admin/v2/namespaces/{name}/{range}/unload");
-                service.call_broker(&owner, Method::PUT, &path, "").await?;
+                // A refusal means that the bundle was split in the meantime, which already closed its topics.
+                if let Answer::Unknown(error) =
+                    service.call(&owner, &routes::unload_bundle(format!("{name}/{range}"))).await
+                {
+                    return Err(error.into());
+                }
             }
             None => {}
         }

@@ -4,7 +4,7 @@ use axum::http::Method;
 use axum::response::NoContent;
 use axum::{Extension, Json};
 use magnetar_broker_core::access::Caller;
-use magnetar_broker_core::service::Gathered;
+use magnetar_broker_core::calls::Gathered;
 use magnetar_broker_core::service::clients::ConnectionView;
 
 use super::error::AdminResult;
@@ -17,7 +17,6 @@ pub(super) fn routes() -> Routes {
     Routes::new()
         .route("/connections", get(AnyAdmin, list).query(&["user", "protocol"]))
         .route("/connections/{connection}", delete(AnyAdmin, close))
-        .route("/broker-stats/connections", for_brokers(Method::GET, list_own))
         .route("/broker-stats/connections/{connection}", for_brokers(Method::DELETE, close_own))
 }
 
@@ -43,10 +42,6 @@ async fn close(
 ) -> AdminResult<NoContent> {
     service.close_connection(&caller, &id).await?;
     Ok(NoContent)
-}
-
-async fn list_own(service: Service) -> Json<Vec<ConnectionView>> {
-    Json(service.own_connections())
 }
 
 async fn close_own(service: Service, InPath(id): InPath<String>) -> NoContent {

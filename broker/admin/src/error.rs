@@ -6,11 +6,12 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use magnetar_broker_core::access::Denied;
 use magnetar_broker_core::access::users::UserError;
+use magnetar_broker_core::calls::CallError;
+use magnetar_broker_core::calls::http::{PeerAnswer, Unreachable};
+use magnetar_broker_core::calls::{Failure, Verdict};
 use magnetar_broker_core::client::ClientError;
 use magnetar_broker_core::inspection::InspectionError;
 use magnetar_broker_core::namespace::{LoadError, StoreError};
-use magnetar_broker_core::service::partitions::ChangeError;
-use magnetar_broker_core::service::peers::{PeerAnswer, Unreachable};
 use magnetar_broker_core::service::{ListError, TooManySearches};
 use magnetar_broker_core::session::Ended;
 use magnetar_broker_topic::TopicError;
@@ -112,13 +113,19 @@ impl From<PeerAnswer> for AdminError {
     }
 }
 
-impl From<ChangeError> for AdminError {
-    fn from(error: ChangeError) -> Self {
+impl Failure for AdminError {
+    fn verdict(&self) -> Verdict {
+        Verdict::of_status(self.status.as_u16())
+    }
+}
+
+impl From<CallError> for AdminError {
+    fn from(error: CallError) -> Self {
         match error {
-            ChangeError::Here(error) => error.into(),
-            ChangeError::Unreachable(error) => error.into(),
-            ChangeError::Refused(response) => response.into(),
-            ChangeError::Stats(_) => Self::internal(error),
+            CallError::Here(error) => error.into(),
+            CallError::Unreachable(error) => error.into(),
+            CallError::Refused(response) => response.into(),
+            CallError::Undecodable(_) => Self::internal(error),
         }
     }
 }

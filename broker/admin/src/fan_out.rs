@@ -9,8 +9,9 @@ use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_core::access::Caller;
+use magnetar_broker_core::calls::http::PeerAnswer;
+use magnetar_broker_core::calls::routes;
 use magnetar_broker_core::namespace::{LoadError, Located, LookupOptions};
-use magnetar_broker_core::service::peers::{PeerAnswer, topic_path};
 use magnetar_broker_core::service::{BrokerService, partitions};
 use magnetar_broker_topic::StartPosition;
 use magnetar_common::topic_name::{TopicName, decode};
@@ -20,9 +21,6 @@ use super::error::{AdminError, AdminResult};
 use super::extract::Params;
 use super::message_id::MessageId;
 use super::targets;
-
-/// The query parameter that marks a request to a partition as a part of a request to its whole topic.
-pub(super) const WHOLE_TOPIC: &str = "magnetarWholeTopic";
 
 /// Returns whether the request or its response has a count or a message id, which is valid in one partition only.
 fn needs_one_partition(path: &[&str], body: &[u8]) -> bool {
@@ -79,21 +77,18 @@ pub(super) async fn to_partitions(
             partitions::check_no_consumers(service, topics, &name).await?;
         }
     }
-    let query = head.uri.query().map(|query| format!("&{query}")).unwrap_or_default();
     let caller = head.extensions.get::<Caller>();
     let call = |partition: TopicName| {
-        let method = head.method.clone();
-        let body = body.clone();
-        let query = &query;
+        let rest = rest.trim_end_matches('/');
+        let mut call =
+            routes::repeat_at(&partition, head.method.clone(), rest, head.uri.query(), body.clone());
+        if let Some(caller) = caller {
+            call = call.for_caller(caller);
+        }
         async move {
             let located = service.ownership.locate(&partition, LookupOptions::default()).await?;
             let (Located::Serves(owner) | Located::Ask { broker: owner, .. }) = located;
-            let path = format!(
-                "{}/{}?{WHOLE_TOPIC}=true{query}",
-                topic_path(&partition),
-                rest.trim_end_matches('/')
-            );
-            service.call_broker_for(caller, &owner, method, &path, body).await.map_err(AdminError::from)
+            service.call(&owner, &call).await.required().map_err(AdminError::from)
         }
     };
     let mut responses: Vec<PeerAnswer> = stream::iter(targets::expand(service, topic).await?)

@@ -2,7 +2,8 @@
 
 use axum::Json;
 use axum::http::{Method, StatusCode};
-use magnetar_broker_core::fitness::{Finding, Lack, REPORT_PATH, Report, Stance};
+use magnetar_broker_core::calls::Route;
+use magnetar_broker_core::fitness::{Finding, Lack, Report, Stance};
 use magnetar_broker_core::service::BrokerService;
 
 use super::error::{AdminError, AdminResult};
@@ -15,7 +16,7 @@ use crate::survey::Alert;
 pub(super) fn routes() -> Routes {
     Routes::new()
         .route("/status.html", get(Public, status).query(&["alive"]))
-        .route(REPORT_PATH, for_brokers(Method::GET, report))
+        .route(Route::Fitness.path(), for_brokers(Method::GET, report))
 }
 
 /// Returns `OK` unless this broker has stepped aside because it is cut off. With `alive`, it always returns `OK`.

@@ -19,8 +19,8 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use magnetar_broker_core::access::ORIGINAL_DETAILS;
+use magnetar_broker_core::calls::http::{ORIGINAL_PRINCIPAL, REDIRECTS_MAX, redirected};
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::service::peers::{ORIGINAL_PRINCIPAL, REDIRECTS_MAX, redirected};
 use magnetar_common::net::Link;
 
 use super::cross_site::SCRIPT_HEADER;

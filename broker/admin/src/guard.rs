@@ -15,11 +15,11 @@ use magnetar_broker_core::access::rules::Operation;
 use magnetar_broker_core::access::{
     Login, ORIGINAL_DETAILS, Object, Permission, Scope, Subscriptions, audit,
 };
+use magnetar_broker_core::calls::http::ORIGINAL_PRINCIPAL;
 use magnetar_broker_core::coordinator::StateTopic;
 use magnetar_broker_core::namespace::internal_topics::is_internal;
 use magnetar_broker_core::namespace::recording;
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::service::peers::ORIGINAL_PRINCIPAL;
 use magnetar_broker_core::session::{Payer, Permit, Renewal, Session};
 use magnetar_broker_core::transactions::is_state_topic;
 use magnetar_common::identity::Credentials;

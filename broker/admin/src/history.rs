@@ -1,48 +1,49 @@
-//! Serves the rates, backlogs and publish latencies of the last hour, summed over all brokers, and receives the
-//! offsets that other brokers report. Pulsar does not have these paths.
+//! Serves the rates, backlogs and publish latencies of the last hour, summed over all brokers. Pulsar does not have these
+//! paths.
 
 use std::time::Duration;
 
 use axum::Json;
 use axum::extract::OriginalUri;
-use axum::http::{Method, StatusCode};
-use futures::stream::{self, StreamExt};
+use futures::stream::StreamExt;
+use magnetar_broker_core::calls::routes;
+use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::history::{Point, sum};
-use magnetar_broker_core::service::{BrokerService, THIS_BROKER, group_lag, group_offsets};
 use magnetar_common::topic_name::TopicName;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
-use super::error::{AdminError, AdminResult};
-use super::extract::{Body, Params, Topic};
+use super::error::AdminResult;
+use super::extract::{Params, Topic};
 use super::routes::Requirement::{Lookup, Metrics};
-use super::routes::{for_brokers, get};
+use super::routes::get;
+use super::targets::other_brokers;
 use super::{Routes, Service};
 
-const CONCURRENT_BROKERS: usize = 16;
-/// Timeout for another broker's history. A slower broker's part is omitted.
+/// Timeout for another broker's history. A slower broker is counted as unknown.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The figures of all brokers at one time.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "HistorySum")]
+pub(super) struct Sum {
+    #[serde(flatten)]
+    pub(super) point: Point,
+    /// The number of brokers that have not responded, and whose part is missing.
+    #[serde(default)]
+    pub(super) unknown_brokers: usize,
+}
+
 pub(super) fn routes() -> Routes {
-    Routes::new()
-        .route("/broker-stats/history", get(Metrics, of_cluster))
-        .route("/broker-stats/group-offsets", for_brokers(Method::POST, receive_offsets))
-        .route("/broker-stats/slowest-offset", for_brokers(Method::POST, slowest_offset))
+    Routes::new().route("/broker-stats/history", get(Metrics, of_cluster))
 }
 
 pub(super) fn topic_routes() -> Routes {
     Routes::new().route("/{tenant}/{namespace}/{topic}/history", get(Lookup, of_topic))
 }
 
-async fn receive_offsets(service: Service, body: Body) -> AdminResult<StatusCode> {
-    group_lag::receive(&service, body.json()?);
-    Ok(StatusCode::NO_CONTENT)
-}
-
-async fn slowest_offset(service: Service, body: Body) -> AdminResult<Json<Option<u64>>> {
-    let offset = group_offsets::answer(&service, body.json()?).await;
-    offset.map(Json).map_err(|reason| AdminError::new(StatusCode::SERVICE_UNAVAILABLE, reason))
-}
-
-async fn of_cluster(service: Service, uri: OriginalUri, params: Params) -> Json<Vec<Point>> {
+async fn of_cluster(service: Service, uri: OriginalUri, params: Params) -> Json<Vec<Sum>> {
     Json(points(&service, None, uri.path(), &params).await)
 }
 
@@ -51,33 +52,22 @@ async fn of_topic(
     Topic(topic): Topic,
     uri: OriginalUri,
     params: Params,
-) -> AdminResult<Json<Vec<Point>>> {
+) -> AdminResult<Json<Vec<Sum>>> {
     let _permit = service.searches.admit(topic.namespace().tenant(), "history")?;
     Ok(Json(points(&service, Some(&topic), uri.path(), &params).await))
 }
 
 /// Asks every broker, because a topic may have moved within the hour.
-async fn points(
-    service: &BrokerService,
-    topic: Option<&TopicName>,
-    path: &str,
-    params: &Params,
-) -> Vec<Point> {
+async fn points(service: &BrokerService, topic: Option<&TopicName>, path: &str, params: &Params) -> Vec<Sum> {
     let mut all = service.history.points(topic);
-    let Some(cluster) = service.cluster.as_ref().filter(|_| !params.flag(THIS_BROKER)) else { return all };
-    let brokers = cluster.directory().now();
-    let others =
-        brokers.values().filter(|broker| broker.broker_id != cluster.id()).map(|broker| broker.addresses());
-    let path = &format!("{path}?{THIS_BROKER}=true");
-    let mut responses = stream::iter(Vec::from_iter(others))
-        .map(|broker| async move {
-            let response =
-                tokio::time::timeout(PEER_TIMEOUT, service.peers.call(&broker, Method::GET, path, ""));
-            response.await.ok()?.ok()?.json::<Vec<Point>>().ok()
-        })
-        .buffer_unordered(CONCURRENT_BROKERS);
-    while let Some(points) = responses.next().await {
-        all = sum(all.into_iter().chain(points.into_iter().flatten()));
+    let mut unknown_brokers = 0;
+    let call = routes::own_part::<Vec<Point>>(path, None).within(PEER_TIMEOUT);
+    let mut answers = service.call_each(other_brokers(service, params), &call);
+    while let Some((_, answer)) = answers.next().await {
+        match answer.required() {
+            Ok(points) => all = sum(all.into_iter().chain(points)),
+            Err(_) => unknown_brokers += 1,
+        }
     }
-    all
+    all.into_iter().map(|point| Sum { point, unknown_brokers }).collect()
 }

@@ -1,6 +1,6 @@
 //! Serves `internal-info`: a topic's stored ledgers and cursors, in the format of Pulsar's tools.
 
-use axum::http::Method;
+use magnetar_broker_core::calls::routes::{self, TopicRead};
 use magnetar_broker_core::namespace::StoreError;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::timestamp::iso8601;
@@ -27,12 +27,9 @@ pub(super) async fn read(service: Service, Topic(topic): Topic) -> AdminResult<J
         if !targets::is_used(&service, &partition).await? {
             continue;
         }
-        let info = match service.remote_owner(&partition).await? {
-            Some(owner) => {
-                targets::call_owner(&service, &owner, Method::GET, &partition, "internal-info").await?
-            }
-            None => topic_info(&service, &partition).await?,
-        };
+        let call = routes::read_topic(&partition, TopicRead::InternalInfo);
+        let info =
+            service.call_owner(&partition, &call, || topic_info(&service, &partition)).await.required()?;
         partitions.insert(partition.to_string(), info);
     }
     Ok(JsonOf::new(json!({ "version": 0, "partitions": partitions })))

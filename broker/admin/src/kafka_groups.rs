@@ -9,20 +9,20 @@ use axum::http::{Method, StatusCode};
 use axum::{Extension, Json};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_core::access::Caller;
+use magnetar_broker_core::calls::routes::{self, TopicRead};
 use magnetar_broker_core::protocol::{Group, GroupsError, TopicGroups};
-use magnetar_broker_core::service::peers::topic_path;
 use magnetar_broker_core::service::{BrokerService, Durability};
-use magnetar_broker_topic::{ConsumerUsage, IndexStats, Why};
+use magnetar_broker_topic::{IndexStats, Why};
 use magnetar_common::topic_name::TopicName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::error::{AdminError, AdminResult};
-use super::extract::{Body, Params, Topic};
+use super::extract::{Params, Topic};
 use super::routes::Requirement::Lookup;
-use super::routes::{for_brokers, get, undescribed};
-use super::targets::{self, OwnerRequest, TOPICS_AT_A_TIME};
+use super::routes::{get, undescribed};
+use super::targets::{self, TOPICS_AT_A_TIME};
 use super::{Routes, Service};
 
 /// The name under which the Kafka protocol handler is registered.
@@ -59,22 +59,16 @@ pub(super) async fn offsets_at_owner(
     caller: &Caller,
     topic: &TopicName,
 ) -> AdminResult<(u64, u64)> {
-    let request = |rest| OwnerRequest { caller, topic, rest, body: None };
-    let error = match request("kafkaOffsets").or(service, own_offsets(service, topic)).await {
+    let call = routes::read_topic(topic, TopicRead::KafkaOffsets).for_caller(caller);
+    let error = match service.call_owner(topic, &call, || own_offsets(service, topic)).await.required() {
         Ok(offsets) => return Ok(offsets),
         Err(error) => error,
     };
     // An owner of an earlier release has only its statistics, in which markers count as messages.
-    let stats: Value = request("stats").or(service, async { Err(error) }).await?;
+    let call = routes::read_topic(topic, TopicRead::Stats).for_caller(caller).once();
+    let stats: Value = service.call_owner(topic, &call, || async { Err(error.clone()) }).await.required()?;
     let stats = IndexStats::deserialize(&stats["kafka"]).unwrap_or_default();
     Ok((stats.start_offset, stats.end_offset))
-}
-
-pub(super) fn broker_routes() -> Routes {
-    Routes::new()
-        .route("/kafka/index", for_brokers(Method::POST, index))
-        .route("/kafka/purge", for_brokers(Method::POST, purge))
-        .route("/kafka/usage", for_brokers(Method::POST, usage))
 }
 
 impl From<GroupsError> for AdminError {
@@ -86,27 +80,6 @@ impl From<GroupsError> for AdminError {
             }
         }
     }
-}
-
-/// Indexes a partition that this broker owns, before a group's first commit in its topic.
-async fn index(service: Service, body: Body) -> AdminResult<StatusCode> {
-    let name = body.json::<String>()?;
-    let partition = name.parse::<TopicName>().map_err(|error| AdminError::bad_request(error.to_string()))?;
-    targets::load(&service, &partition).await?.index().await?;
-    Ok(StatusCode::NO_CONTENT)
-}
-
-async fn purge(service: Service, body: Body) -> AdminResult<StatusCode> {
-    let groups =
-        service.groups_of(PROTOCOL).ok_or_else(|| AdminError::not_found("the Kafka protocol handler"))?;
-    groups.serve_purge(&service, body.json::<Value>()?).await?;
-    Ok(StatusCode::NO_CONTENT)
-}
-
-async fn usage(service: Service, body: Body) -> AdminResult<Json<BTreeMap<String, ConsumerUsage>>> {
-    let groups =
-        service.groups_of(PROTOCOL).ok_or_else(|| AdminError::not_found("the Kafka protocol handler"))?;
-    Ok(Json(groups.serve_usage(&service, body.json()?).await?))
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -158,14 +131,8 @@ pub(super) async fn groups(
         return Ok(groups);
     }
     for owner in other_brokers {
-        let response = service
-            .call_broker(&owner, Method::GET, &format!("{}/kafkaGroups?local=true", topic_path(topic)), "")
-            .await?;
-        groups.extend(
-            response
-                .json::<Vec<KafkaGroup>>()
-                .map_err(|reason| AdminError::new(StatusCode::BAD_GATEWAY, reason))?,
-        );
+        let theirs: Vec<KafkaGroup> = service.call(&owner, &routes::kafka_groups(topic)).await.required()?;
+        groups.extend(theirs);
     }
     let is_read =
         |(number, _): &(i32, TopicName)| groups.iter().any(|group| group.offsets.contains_key(number));

@@ -13,6 +13,7 @@ mod anti_affinity;
 mod applied;
 mod backlog;
 mod backups;
+mod between_brokers;
 mod bookie_affinity;
 mod bookies;
 mod broker_stats;
@@ -178,8 +179,6 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
         .merge(failure_domains::routes())
         .merge(tenants::routes())
         .merge(bundles::routes())
-        .merge(kafka_groups::broker_routes())
-        .merge(readers::broker_routes())
         .merge(namespaces::routes())
         .merge(bookie_affinity::routes())
         .merge(anti_affinity::routes())
@@ -201,6 +200,7 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
         .merge(lookup::routes())
         .merge(publishing::routes())
         .merge(websocket::routes())
+        .merge(between_brokers::routes())
         .merge(protocols::routes())
         .route(
             "/metrics",

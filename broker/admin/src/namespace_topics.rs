@@ -3,25 +3,23 @@
 
 use std::sync::Arc;
 
-use axum::http::Method;
 use axum::response::NoContent;
 use futures::stream::{self, StreamExt, TryStreamExt};
+use magnetar_broker_core::calls::routes::THIS_BROKER;
+use magnetar_broker_core::calls::routes::{self, TopicRead};
 use magnetar_broker_core::controller;
 use magnetar_broker_core::controller::Request;
 use magnetar_broker_core::namespace::internal_topics::is_internal;
-use magnetar_broker_core::namespace::{Owner, topic_list};
-use magnetar_broker_core::service::peers::topic_path;
-use magnetar_broker_core::service::{BrokerService, THIS_BROKER, partitions};
-use magnetar_broker_topic::Handle;
+use magnetar_broker_core::namespace::topic_list;
+use magnetar_broker_core::service::{BrokerService, partitions};
 use magnetar_common::bundles::BundleRange;
-use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, encode};
+use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Namespace, Params, Subscription};
 use super::responses::JsonOf;
 use super::routes::Requirement::{Consume, ConsumeAll, Lookup};
 use super::routes::{get, post};
-use super::subscription_changes::{self, Selection};
 use super::targets::TOPICS_AT_A_TIME;
 use super::{Routes, Service, targets};
 
@@ -131,62 +129,44 @@ async fn on_each(
     if let (Removal::Subscription, Some(subscription)) = (what, &subscription) {
         partitions::check_no_consumers(service, topics.clone(), subscription).await?;
     }
-    let located = stream::iter(topics).map(|topic| async move {
-        let owner = service.remote_owner(&topic).await?;
-        Ok::<_, AdminError>((topic, owner))
-    });
-    let located: Vec<_> = located.buffered(TOPICS_AT_A_TIME).try_collect().await?;
-    let (theirs, ours): (Vec<_>, Vec<_>) = located.into_iter().partition(|(_, owner)| owner.is_some());
-    let theirs = theirs.into_iter().filter_map(|(topic, owner)| Some((topic, owner?)));
-    stream::iter(theirs)
-        .map(|(topic, owner)| at_owner(service, topic, owner, subscription.as_deref(), what))
+    stream::iter(topics)
+        .map(|topic| remove_in(service, topic, subscription.as_deref(), what))
         .buffer_unordered(TOPICS_AT_A_TIME)
         .try_collect::<()>()
         .await?;
-    let ours = ours.into_iter().map(|(topic, _)| topic).collect();
-    let which = subscription.map_or(Selection::All, Selection::NamedIfPresent);
-    let drop = move |topic: Handle, name: String| async move {
-        match what {
-            Removal::Backlog => topic.skip_all(&name).await,
-            Removal::Subscription => topic.delete_subscription(&name, false).await,
-        }
-    };
-    subscription_changes::apply(service, ours, which, false, drop).await?;
     Ok(NoContent)
 }
 
-async fn at_owner(
+/// A missing topic or subscription is not an error.
+async fn remove_in(
     service: &BrokerService,
     topic: TopicName,
-    owner: Owner,
     subscription: Option<&str>,
     what: Removal,
 ) -> AdminResult<()> {
-    let path = topic_path(&topic);
+    let load = || targets::load(service, &topic);
     let names = match subscription {
         Some(name) => vec![name.to_owned()],
         None => {
-            let response =
-                service.call_broker(&owner, Method::GET, &format!("{path}/subscriptions"), "").await?;
-            match response.status {
-                200..300 => serde_json::from_slice(&response.body).map_err(AdminError::internal)?,
-                404 => return Ok(()),
-                _ => return Err(response.into()),
-            }
+            let call = routes::read_topic(&topic, TopicRead::Subscriptions);
+            let here = || async { AdminResult::Ok(load().await?.subscriptions().await?) };
+            service.call_owner(&topic, &call, here).await.optional()?.unwrap_or_default()
         }
     };
-    for name in names {
-        let path = format!("{path}/subscription/{}", encode(&name));
-        let response = match what {
-            Removal::Backlog => {
-                service.call_broker(&owner, Method::POST, &format!("{path}/skip_all"), "").await?
-            }
-            Removal::Subscription => service.call_broker(&owner, Method::DELETE, &path, "").await?,
+    for name in &names {
+        let call = match what {
+            Removal::Backlog => routes::skip_all(&topic, name),
+            Removal::Subscription => routes::delete_subscription(&topic, name),
         };
-        // A missing topic or subscription (404) is not an error.
-        if !matches!(response.status, 200..300 | 404) {
-            return Err(response.into());
-        }
+        let here = || async {
+            let handle = load().await?;
+            match what {
+                Removal::Backlog => handle.skip_all(name).await?,
+                Removal::Subscription => handle.delete_subscription(name, false).await?,
+            }
+            AdminResult::Ok(())
+        };
+        service.call_owner(&topic, &call, here).await.optional()?;
     }
     Ok(())
 }

@@ -6,24 +6,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::OriginalUri;
-use axum::http::{Method, StatusCode};
+use axum::http::StatusCode;
 use axum::{Extension, Json};
 use futures::future::{join, join3, join5};
-use futures::stream::{self, StreamExt};
+use futures::stream::StreamExt;
 use magnetar_broker_core::balance::BrokerRecord;
-use magnetar_broker_core::service::{BrokerService, THIS_BROKER};
+use magnetar_broker_core::calls::{Answer, routes};
+use magnetar_broker_core::service::BrokerService;
 use magnetar_common::runtime::spawn_blocking;
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Namespace, Params, Tenant};
 use super::routes::Requirement::{List, Metrics, TenantAdmin};
-use super::routes::{for_brokers, get};
+use super::routes::get;
+use super::targets::other_brokers;
 use super::{Routes, Service, brokers, targets};
 use crate::survey::{Broker, Overview, Storage, Summary, SummaryQuery, object_stores, restore_mode};
 
 const ROWS_DEFAULT: usize = 50;
 const ROWS_MAX: usize = 1_000;
-const CONCURRENT_BROKERS: usize = 16;
 /// Timeout for fetching another broker's summary.
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Cache lifetime of the storage report, per bookie. Larger clusters cache it longer, because querying each
@@ -37,7 +38,6 @@ pub(super) fn routes() -> Routes {
     Routes::new()
         .route("/broker-stats/overview", get(Metrics, overview).query(&["limit", "match", "sort", "whole"]))
         .wrapped(|router| router.layer(Extension(StorageCache::default())))
-        .route("/broker-stats/failing-stores", for_brokers(Method::GET, failing_stores))
         .route(
             "/broker-stats/summary",
             get(Metrics, cluster_summary).query(&["limit", "match", "sort", "whole"]),
@@ -78,21 +78,6 @@ async fn overview(
         join5(summary, storage, service.recent_replicas(), stores, further).await;
     further.extend(of_transactions);
     Ok(Json(Overview::new(summary?.0, storage, &replicas, &stores, further, restore)))
-}
-
-async fn failing_stores(service: Service) -> Json<Vec<String>> {
-    Json(object_stores::failing(&service))
-}
-
-/// Returns the other brokers that a request covers.
-fn other_brokers(service: &BrokerService, params: &Params) -> Vec<BrokerRecord> {
-    let mut others = Vec::new();
-    if let Some(cluster) = service.cluster.as_ref().filter(|_| !params.flag(THIS_BROKER)) {
-        others.extend(
-            cluster.directory().now().values().filter(|broker| broker.broker_id != cluster.id()).cloned(),
-        );
-    }
-    others
 }
 
 async fn cluster_summary(service: Service, uri: OriginalUri, params: Params) -> AdminResult<Json<Summary>> {
@@ -156,10 +141,10 @@ async fn summary(
     uri: &OriginalUri,
     params: &Params,
 ) -> AdminResult<Json<Summary>> {
-    let path = format!("/admin/v2/{of}/summary?{}&{THIS_BROKER}=true", uri.query().unwrap_or_default());
-    let others = stream::iter(other_brokers(service, params))
-        .map(|broker| peer_summary(service, broker, &path))
-        .buffer_unordered(CONCURRENT_BROKERS);
+    let call = routes::own_summary(of, uri.query()).within(PEER_TIMEOUT);
+    let others = service
+        .call_each(other_brokers(service, params), &call)
+        .map(|(broker, answer)| summary_of(broker, answer));
     let others = others.fold(Summary::default(), |all, one| ready(all.merge(one, &query)));
     let (own, others) = join(own(service, query.clone()), others).await;
     let own = own.ok_or_else(|| {
@@ -189,18 +174,9 @@ async fn own(service: &Arc<BrokerService>, query: SummaryQuery) -> Option<Summar
     })
 }
 
-async fn peer_summary(service: &BrokerService, broker: BrokerRecord, path: &str) -> Summary {
-    let response = match tokio::time::timeout(
-        PEER_TIMEOUT,
-        service.peers.call(&broker.addresses(), Method::GET, path, ""),
-    )
-    .await
-    {
-        Ok(response) => response.map_err(|error| error.to_string()).and_then(|response| response.json()),
-        Err(_) => Err(format!("no response within {PEER_TIMEOUT:?}")),
-    };
-    response.unwrap_or_else(|error| Summary {
-        brokers: vec![Broker { id: broker.broker_id, error: Some(error), ..Broker::default() }],
+fn summary_of(broker: BrokerRecord, answer: Answer<Summary>) -> Summary {
+    answer.required().unwrap_or_else(|error| Summary {
+        brokers: vec![Broker { id: broker.broker_id, error: Some(error.to_string()), ..Broker::default() }],
         ..Summary::default()
     })
 }

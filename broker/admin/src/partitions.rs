@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use axum::Json;
-use axum::http::Method;
 use axum::response::NoContent;
 use futures::stream::{self, StreamExt, TryStreamExt};
+use magnetar_broker_core::calls::routes::{self, TopicRead};
 use magnetar_broker_core::namespace::PartitionedTopicMetadata;
 use magnetar_broker_core::service::{BrokerService, partitions};
 use magnetar_broker_core::transactions::STATE_TOPIC;
@@ -154,7 +154,10 @@ pub(super) async fn stats(
     params: Params,
 ) -> AdminResult<Json<PartitionedStats>> {
     let (record, mut partitions) =
-        query_partitions(&service, &topic, "stats", async |handle| handle.measured_stats().await).await?;
+        query_partitions(&service, &topic, TopicRead::Stats, async |handle: Handle| {
+            handle.measured_stats().await
+        })
+        .await?;
     let total = merged_stats::of(partitions.values());
     // Partitions that have never been used are reported with empty statistics.
     let unused = serde_json::to_value(TopicStats::default()).map_err(AdminError::internal)?;
@@ -180,8 +183,10 @@ async fn internal_stats(
     Topic(topic): Topic,
 ) -> AdminResult<Json<PartitionedInternalStats>> {
     let (record, partitions) =
-        query_partitions(&service, &topic, "internalStats", async |handle| handle.internal_stats().await)
-            .await?;
+        query_partitions(&service, &topic, TopicRead::InternalStats, async |handle: Handle| {
+            handle.internal_stats().await
+        })
+        .await?;
     Ok(Json(PartitionedInternalStats { metadata: record, partitions }))
 }
 
@@ -193,17 +198,13 @@ async fn terminate(
     let mut last = BTreeMap::new();
     for partition in 0..record.partitions {
         let name = topic.with_partition(partition);
-        let position = match service.remote_owner(&name).await? {
-            Some(owner) => {
-                let response =
-                    targets::call_owner(&service, &owner, Method::POST, &name, "terminate").await?;
-                serde_json::from_value(response).map_err(AdminError::internal)?
-            }
-            None => MessagePosition::new(
+        let here = || async {
+            AdminResult::Ok(MessagePosition::new(
                 Some(partition),
                 targets::load(&service, &name).await?.terminate().await?,
-            ),
+            ))
         };
+        let position = service.call_owner(&name, &routes::terminate(&name), here).await.required()?;
         last.insert(partition.to_string(), position);
     }
     Ok(Json(last))
@@ -218,12 +219,12 @@ async fn metadata(service: &BrokerService, topic: &TopicName) -> AdminResult<Par
 }
 
 /// Queries every partition that has been used. Returns the topic's metadata and the results by partition
-/// name. `ask` queries a local partition; `call` is the equivalent path on another broker.
-async fn query_partitions<T: Serialize>(
+/// name. `ask` queries a local partition; `read` is the same query for another broker.
+async fn query_partitions<T: Serialize, F: Future<Output = Result<T, TopicError>>>(
     service: &BrokerService,
     topic: &TopicName,
-    call: &str,
-    ask: impl AsyncFn(Handle) -> Result<T, TopicError>,
+    read: TopicRead<'_>,
+    ask: impl Fn(Handle) -> F,
 ) -> AdminResult<(PartitionedTopicMetadata, Map<String, Value>)> {
     let record = metadata(service, topic).await?;
     let ask = &ask;
@@ -231,13 +232,11 @@ async fn query_partitions<T: Serialize>(
         if !targets::is_used(service, &name).await? {
             return Ok::<_, AdminError>(None);
         }
-        let response = match service.remote_owner(&name).await? {
-            Some(owner) => targets::call_owner(service, &owner, Method::GET, &name, call).await?,
-            None => {
-                let response = ask(targets::load(service, &name).await?).await?;
-                serde_json::to_value(response).map_err(AdminError::internal)?
-            }
+        let here = || async {
+            let response = ask(targets::load(service, &name).await?).await?;
+            serde_json::to_value(response).map_err(AdminError::internal)
         };
+        let response = service.call_owner(&name, &routes::read_topic(&name, read), here).await.required()?;
         Ok(Some((name.to_string(), response)))
     };
     let names = (0..record.partitions).map(|partition| topic.with_partition(partition));

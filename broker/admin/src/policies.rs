@@ -10,6 +10,7 @@ use axum::http::request::Parts;
 use axum::response::NoContent;
 use axum::{Extension, Json};
 use magnetar_broker_core::access::Caller;
+use magnetar_broker_core::calls::routes::WHOLE_TOPIC;
 use magnetar_broker_core::namespace::{BY_CLUSTER, Policies, StoreError};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
@@ -22,7 +23,6 @@ use serde_json::{Map, Value, json};
 
 use super::error::{AdminError, AdminResult, not_implemented};
 use super::extract::{InPath, JsonBody, Last, Namespace, OptionalBody, Params, Topic};
-use super::fan_out::WHOLE_TOPIC;
 use super::responses::{JsonOf, OrNoContent};
 use super::routes::Requirement::TenantAdmin;
 use super::routes::{delete, get, post, put};

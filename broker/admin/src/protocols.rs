@@ -7,7 +7,8 @@ use axum::response::{IntoResponse, Response};
 use futures::FutureExt;
 use hyper::upgrade::OnUpgrade;
 use magnetar_broker_core::access::Caller;
-use magnetar_broker_core::service::tunnels;
+use magnetar_broker_core::calls::routes::TUNNEL_PATH;
+use magnetar_broker_core::calls::upgrade;
 use magnetar_common::net::Link;
 use magnetar_common::net::http::Takeover;
 
@@ -16,7 +17,7 @@ use super::routes::{Routes, for_brokers};
 use super::{BODY_BYTES_MAX, Service};
 
 pub(super) fn routes() -> Routes {
-    Routes::new().route(tunnels::PATH, for_brokers(Method::POST, open_tunnel))
+    Routes::new().route(TUNNEL_PATH, for_brokers(Method::POST, open_tunnel))
 }
 
 async fn open_tunnel(service: Service, request: Request) -> AdminResult<Response> {
@@ -35,7 +36,7 @@ async fn open_tunnel(service: Service, request: Request) -> AdminResult<Response
     let peer = head.extensions.remove::<Link>().unwrap_or_default().peer;
     let serve = async move {
         if let (Ok(connection), Some(http)) = (connection.await, protocol.http()) {
-            http.serve_tunnel(&service, tunnels::stream(connection, peer)).await;
+            http.serve_tunnel(&service, upgrade::stream(connection, peer)).await;
         }
     };
     takeover.set(serve.boxed());

@@ -9,15 +9,15 @@ use axum::http::StatusCode;
 use axum::{Extension, Json};
 use bytes::Bytes;
 use magnetar_broker_core::access::{Denied, Permission, Scope};
+use magnetar_broker_core::calls::routes;
 use magnetar_broker_core::client::{BatchWriter, EntrySchema, ProducerOptions};
 use magnetar_broker_message::Expansion;
 use magnetar_broker_topic::{Acked, Handle, History, Returned, returned_within};
-use magnetar_common::topic_name::{TopicName, encode};
+use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::ids::Position;
 use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use super::Routes;
 use super::error::{AdminError, AdminResult};
@@ -25,7 +25,7 @@ use super::extract::{OptionalBody, Subscription, Topic};
 use super::messages::{Browser, missing, partition_of};
 use super::routes::Requirement::TenantAdmin;
 use super::routes::post;
-use super::targets::{self, OwnerRequest};
+use super::targets;
 use crate::browse::Change;
 
 pub(super) fn routes() -> Routes {
@@ -93,18 +93,17 @@ async fn replay(
             }
         }
     }
-    let rest = format!("subscription/{}/replayDeadLetters", encode(&name));
     let mut all = ReplayResult::default();
     let mut subscribed = work.len();
     for (topic, change) in work {
-        let body = json!(ReplayRequest { messages: change.clone().map(|change| vec![change]) });
-        let call = OwnerRequest { caller: &browser.caller, topic: &topic, rest: &rest, body: Some(body) };
+        let request = ReplayRequest { messages: change.clone().map(|change| vec![change]) };
+        let call = routes::replay_dead_letters(&topic, &name, &request).for_caller(&browser.caller);
         let is_all = change.is_none();
-        let here = async {
+        let here = || async {
             let _claim = active.claim(&topic, &name)?;
-            Replay::begin(&browser, &topic, &name).await?.run(change).await
+            Replay::begin(&browser, &topic, &name).await?.run(change.clone()).await
         };
-        let done = match call.or(&browser.service, here).await {
+        let done = match browser.service.call_owner(&topic, &call, here).await.required() {
             Ok(done) => done,
             // A partition has the subscription only after it has received a dead letter.
             Err(error) if error.is_not_found() && is_all && subscribed > 1 => {

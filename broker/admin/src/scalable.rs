@@ -6,10 +6,9 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::Query;
-use axum::http::Method;
 use axum::response::NoContent;
 use magnetar_broker_core::controller;
-use magnetar_broker_core::controller::{Order, Request, Start};
+use magnetar_broker_core::controller::{Request, Start};
 use magnetar_broker_core::scalable::{Properties, Record, Step};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::policies::AUTO_SCALE;
@@ -19,9 +18,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::error::{AdminError, AdminResult};
-use super::extract::{Body, InPath, Last, Namespace, OptionalBody, Params, Subscription, Topic};
+use super::extract::{InPath, Last, Namespace, OptionalBody, Params, Subscription, Topic};
 use super::routes::Requirement::{Consume, List, Lookup, TenantAdmin};
-use super::routes::{for_brokers, get, post, put};
+use super::routes::{get, post, put};
 use super::{Routes, Service, scalable_stats, targets};
 
 pub(super) fn routes() -> Routes {
@@ -48,8 +47,6 @@ pub(super) fn routes() -> Routes {
         .route("/subscriptions/{subscription}/seek", post(Consume, seek).query(&["timestamp"]))
         .route("/subscriptions/{subscription}/skip-all", post(Consume, skip_all));
     Routes::new()
-        .route("/orders", for_brokers(Method::POST, carry_out))
-        .route("/requests", for_brokers(Method::POST, serve))
         .route("/{tenant}/{namespace}", get(List, list).query(&["property"]))
         .nest("/{tenant}/{namespace}/{topic}", topic_routes)
 }
@@ -257,16 +254,4 @@ async fn skip_all(
     Subscription(name): Subscription,
 ) -> AdminResult<NoContent> {
     send_to_controller(&service, &topic, Request::SkipAll { name: Some(name) }).await
-}
-
-/// Executes a controller's command on a segment that this broker serves.
-async fn carry_out(service: Service, body: Body) -> AdminResult<Json<Value>> {
-    let (segment, order): (String, Order) = body.json()?;
-    Ok(Json(controller::carry_out(&service, &segment.parse()?, &order).await?))
-}
-
-/// Handles another broker's request for a topic whose controller runs on this broker.
-async fn serve(service: Service, body: Body) -> AdminResult<Json<()>> {
-    let (topic, request): (String, Request) = body.json()?;
-    Ok(Json(controller::serve(&service, &topic.parse::<TopicName>()?.scalable(), request).await?))
 }

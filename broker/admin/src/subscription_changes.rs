@@ -14,8 +14,6 @@ use super::targets::TOPICS_AT_A_TIME;
 pub(super) enum Selection {
     /// One subscription. The request fails with 404 if none of the topics has it.
     Named(String),
-    /// One subscription. The request succeeds even if none of the topics has it.
-    NamedIfPresent(String),
     All,
 }
 
@@ -74,10 +72,6 @@ where
 {
     match which {
         Selection::Named(name) => change(topic, name.clone()).await,
-        Selection::NamedIfPresent(name) => match change(topic, name.clone()).await {
-            Err(TopicError::SubscriptionNotFound(_)) => Ok(()),
-            outcome => outcome,
-        },
         Selection::All => {
             for name in topic.subscriptions().await? {
                 change(topic.clone(), name).await?;

@@ -5,14 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::Json;
-use axum::http::Method;
 use axum::response::NoContent;
+use magnetar_broker_core::calls::routes::{self, TopicRead};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::partitions;
-use magnetar_broker_core::service::peers::topic_path;
 use magnetar_broker_topic::{Acked, Handle, SeekTarget, SourcePosition, StartPosition, TopicError};
 use magnetar_common::topic_name::TopicName;
-use magnetar_common::topic_name::encode;
 use magnetar_proto_base::ids::Position;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -164,22 +162,17 @@ async fn is_replicated(
 ) -> AdminResult<Json<BTreeMap<String, bool>>> {
     let topics = targets::used(&service, &topic).await?;
     let Some(first) = topics.first() else { return Ok(Json(BTreeMap::new())) };
-    let is_replicated = match service.remote_owner(first).await?.filter(|_| *first != topic) {
-        None => targets::load(&service, first).await?.replicated(&name, None).await?,
-        Some(owner) => {
-            let path =
-                format!("{}/subscription/{}/replicatedSubscriptionStatus", topic_path(first), encode(&name));
-            let answer = service.call_broker(&owner, Method::GET, &path, "").await?;
-            if answer.status == 404 {
-                return Err(AdminError::not_found(format!("subscription {name}")));
-            }
-            answer
-                .json::<BTreeMap<String, bool>>()
-                .map_err(AdminError::internal)?
-                .into_values()
-                .any(|status| status)
-        }
+    let here = || async {
+        let status = targets::load(&service, first).await?.replicated(&name, None).await?;
+        AdminResult::Ok(BTreeMap::from([(first.to_string(), status)]))
     };
+    let statuses = if *first == topic {
+        here().await?
+    } else {
+        let call = routes::read_topic(first, TopicRead::ReplicationStatus(&name));
+        service.call_owner(first, &call, here).await.required()?
+    };
+    let is_replicated = statuses.into_values().any(|status| status);
     Ok(Json(topics.iter().map(|topic| (topic.to_string(), is_replicated)).collect()))
 }
 

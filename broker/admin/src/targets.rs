@@ -1,20 +1,18 @@
 //! Resolves the topics that a request applies to, such as the partitions of a partitioned topic, and calls
 //! their owners.
 
-use axum::http::Method;
 use futures::stream::{self, StreamExt};
-use magnetar_broker_core::access::Caller;
-use magnetar_broker_core::namespace::{Owner, Policies};
+use magnetar_broker_core::balance::BrokerRecord;
+use magnetar_broker_core::calls::routes::THIS_BROKER;
+use magnetar_broker_core::namespace::Policies;
 use magnetar_broker_core::service::BrokerService;
 pub(super) use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
-use magnetar_broker_core::service::peers::topic_path;
 use magnetar_broker_topic::Handle;
 use magnetar_common::bundles::Bundles;
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
-use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 use super::error::{AdminError, AdminResult};
+use super::extract::Params;
 
 /// Returns a topic's handle, loading the topic if necessary. Never creates the topic.
 pub(super) async fn load(service: &BrokerService, topic: &TopicName) -> AdminResult<Handle> {
@@ -72,54 +70,6 @@ pub(super) async fn bundles(service: &BrokerService, namespace: &NamespaceName) 
     }
 }
 
-/// Sends a request about a topic to the broker that owns it and parses the JSON response. `call` is the part
-/// of the path after the topic name.
-pub(super) async fn call_owner<T: DeserializeOwned>(
-    service: &BrokerService,
-    owner: &Owner,
-    method: Method,
-    topic: &TopicName,
-    call: &str,
-) -> AdminResult<T> {
-    let path = format!("{}/{call}", topic_path(topic));
-    let response = service.call_broker(owner, method, &path, "").await?;
-    if !response.is_success() {
-        return Err(response.into());
-    }
-    serde_json::from_slice(&response.body).map_err(AdminError::internal)
-}
-
-/// A request about one topic that is sent to the topic's owner on behalf of the original caller.
-pub(super) struct OwnerRequest<'a> {
-    pub(super) caller: &'a Caller,
-    pub(super) topic: &'a TopicName,
-    /// The part of the path after the topic name.
-    pub(super) rest: &'a str,
-    /// The JSON body. With a body the request is a POST; without one it is a GET.
-    pub(super) body: Option<Value>,
-}
-
-impl OwnerRequest<'_> {
-    /// Sends the request to the topic's owner and returns its response. If this broker is the owner, awaits
-    /// `here` instead.
-    pub(super) async fn or<T: DeserializeOwned>(
-        self,
-        service: &BrokerService,
-        here: impl Future<Output = AdminResult<T>>,
-    ) -> AdminResult<T> {
-        let Some(owner) = service.remote_owner(self.topic).await? else { return here.await };
-        let (method, body) =
-            self.body.map_or((Method::GET, String::new()), |body| (Method::POST, body.to_string()));
-        let path = format!("{}/{}", topic_path(self.topic), self.rest);
-        let response = service.call_broker_for(Some(self.caller), &owner, method, &path, body.into()).await?;
-        if response.is_success() {
-            response.json().map_err(AdminError::internal)
-        } else {
-            Err(response.into())
-        }
-    }
-}
-
 /// Returns the topics of a namespace that exist in storage. Partitions that were never used are omitted,
 /// because operating on one would create it.
 pub(super) async fn stored(
@@ -145,4 +95,9 @@ pub(super) async fn unload(service: &BrokerService, topics: Vec<TopicName>) -> A
         failure = failure.or(outcome.err());
     }
     failure.map_or(Ok(()), |error| Err(error.into()))
+}
+
+/// Returns the brokers that contribute to a list or a sum. A request from another broker asks for this one's part alone.
+pub(super) fn other_brokers(service: &BrokerService, params: &Params) -> Vec<BrokerRecord> {
+    if params.flag(THIS_BROKER) { Vec::new() } else { service.other_brokers() }
 }

@@ -1,10 +1,8 @@
 //! Lists the throttled topics and the busiest topics of all brokers. Pulsar does not have this path.
 
 use axum::Json;
-use axum::http::Method;
-use futures::stream::{self, StreamExt};
-use magnetar_broker_core::balance::BrokerRecord;
-use magnetar_broker_core::service::{BrokerService, THIS_BROKER};
+use futures::stream::StreamExt;
+use magnetar_broker_core::calls::routes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -13,9 +11,9 @@ use super::routes::Requirement::Metrics;
 use super::routes::get;
 use super::{Routes, Service, brokers};
 use crate::metrics;
+use crate::targets::other_brokers;
 
 const ROWS_MAX: usize = 50;
-const CONCURRENT_BROKERS: usize = 16;
 
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -45,29 +43,19 @@ async fn top(service: Service, params: Params) -> Json<Vec<Row>> {
             throttled: stats.throttled.join(", "),
         });
     }
-    if let Some(cluster) = service.cluster.as_ref().filter(|_| !params.flag(THIS_BROKER)) {
-        let others: Vec<_> =
-            cluster.directory().now().values().filter(|broker| broker.broker_id != own).cloned().collect();
-        rows.extend(
-            stream::iter(others)
-                .map(|broker| peer_rows(&service, broker))
-                .buffer_unordered(CONCURRENT_BROKERS)
-                .concat()
-                .await,
-        );
+    let call = routes::own_busy_topics::<Vec<Row>>();
+    let mut answers = service.call_each(other_brokers(&service, &params), &call);
+    while let Some((broker, answer)) = answers.next().await {
+        match answer.required() {
+            Ok(theirs) => rows.extend(theirs),
+            Err(error) => rows.push(Row {
+                broker: broker.broker_id,
+                throttled: format!("unknown: {error}"),
+                ..Row::default()
+            }),
+        }
     }
     rows.sort_by_key(|row| (row.throttled.is_empty(), std::cmp::Reverse(row.msg_rate_in + row.msg_rate_out)));
     rows.truncate(ROWS_MAX);
     Json(rows)
-}
-
-/// Fetches another broker's rows. If that fails, returns one row with the error.
-async fn peer_rows(service: &BrokerService, broker: BrokerRecord) -> Vec<Row> {
-    let path = format!("/admin/v2/broker-stats/top?{THIS_BROKER}=true");
-    let response = service.peers.call(&broker.addresses(), Method::GET, &path, "").await;
-    response.map_err(|error| error.to_string()).and_then(|response| response.json()).unwrap_or_else(
-        |reason| {
-            vec![Row { broker: broker.broker_id, throttled: format!("unknown: {reason}"), ..Row::default() }]
-        },
-    )
 }

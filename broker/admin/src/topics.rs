@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::NoContent;
-use magnetar_broker_core::deletion::MARKED;
+use magnetar_broker_core::calls::routes::MARKED;
 use magnetar_broker_core::namespace::StoreError;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::{CompactionStatus, InternalStats, Timeline, TopicStats};

@@ -13,9 +13,7 @@ use axum::response::NoContent;
 use axum::{Extension, Json};
 use magnetar_broker_core::access::{Caller, Denied, Permission};
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::transactions::{
-    self, COORDINATORS, Description, Overview, PEER_PATH, Request, Response,
-};
+use magnetar_broker_core::transactions::{self, COORDINATORS, Description, Overview, Request, Response};
 use magnetar_broker_topic::Why;
 use magnetar_broker_topic::transactions::{
     OpenTransaction, Outcome, Participant, TransactionError, TransactionId, TransactionStats,
@@ -26,9 +24,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::error::{AdminError, AdminResult};
-use super::extract::{Body, InPath, JsonBody, Last, Params, Subscription, Topic};
+use super::extract::{InPath, JsonBody, Last, Params, Subscription, Topic};
 use super::routes::Requirement::{AnyAdmin, Login, Lookup, Superuser};
-use super::routes::{for_brokers, get, post, undescribed};
+use super::routes::{get, post, undescribed};
 use super::survey::Alert;
 use super::{Routes, Service};
 
@@ -86,9 +84,7 @@ pub(super) fn routes() -> Routes {
             "/positionStatsInPendingAck/{*rest}",
             without_log("`transactions pending-ack-stats` lists the pending acknowledgements"),
         );
-    Routes::new()
-        .nest("/admin/v3/transactions", routes)
-        .route(PEER_PATH, for_brokers(Method::POST, serve_peer))
+    Routes::new().nest("/admin/v3/transactions", routes)
 }
 
 #[derive(Deserialize)]
@@ -162,10 +158,6 @@ fn blamed_in(because: &str) -> Option<TransactionId> {
     let (_, flags) = because.split_once("transactions abort-transaction -m ")?;
     let (coordinator, number) = flags.split_once('`')?.0.split_once(" -l ")?;
     Some(TransactionId { coordinator: coordinator.parse().ok()?, number: number.parse().ok()? })
-}
-
-async fn serve_peer(service: Service, body: Body) -> AdminResult<Json<Result<Response, TransactionError>>> {
-    Ok(Json(transactions::serve_peer(&service, body.json()?).await))
 }
 
 #[derive(Serialize, JsonSchema)]

@@ -7,17 +7,18 @@ use std::time::Duration;
 use axum::{Extension, Json};
 use futures::stream::{self, StreamExt};
 use magnetar_broker_core::access::{Caller, Permission, Scope, Subscriptions};
+use magnetar_broker_core::calls::routes::{self, TopicRead};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::Why;
 use magnetar_common::bookies::Bookies;
-use magnetar_common::topic_name::{Domain, TopicName, encode};
+use magnetar_common::topic_name::{Domain, TopicName};
 use serde_json::{Map, Value, json};
 
 use super::error::AdminResult;
 use super::extract::{Subscription, Topic};
 use super::routes::Requirement::{Consume, Lookup};
 use super::routes::get;
-use super::targets::{self, OwnerRequest};
+use super::targets;
 use super::{Routes, Service, kafka_groups, readers, transactions};
 use crate::readers::Wanted;
 use crate::survey::too_few_bookies;
@@ -98,10 +99,11 @@ async fn why(
     if partitions.first() == Some(topic) {
         return diagnose_partition(service, topic, subscription).await;
     }
-    let rest = &subscription.map_or("why".into(), |name| format!("subscription/{}/why", encode(name)));
     let ask = |topic: TopicName| async move {
-        let call = OwnerRequest { caller, topic: &topic, rest, body: None };
-        (topic.local().to_owned(), call.or(service, diagnose_partition(service, &topic, subscription)).await)
+        let call = routes::read_topic(&topic, TopicRead::Why(subscription)).for_caller(caller).once();
+        let answer =
+            service.call_owner(&topic, &call, || diagnose_partition(service, &topic, subscription)).await;
+        (topic.local().to_owned(), answer.required())
     };
     let mut responses: Vec<_> =
         stream::iter(partitions).map(ask).buffered(targets::TOPICS_AT_A_TIME).collect().await;

@@ -21,6 +21,7 @@ use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 
 use crate::access::Caller;
+use crate::calls::{Endpoint, Route};
 use crate::config::BrokerConfig;
 use crate::inspection::Inspection;
 use crate::namespace::{Owner, StoreError};
@@ -246,6 +247,12 @@ pub trait Greeting: Send + Sync {
 pub fn port_of(url: &str) -> &str {
     url.rsplit(':').next().unwrap_or_default()
 }
+
+/// The call that [`Groups::serve_purge`] serves.
+pub const PURGE_GROUPS: Endpoint<serde_json::Value, ()> = Endpoint::new(Route::KafkaPurge);
+/// The call that [`Groups::serve_usage`] serves.
+pub const GROUP_USAGE: Endpoint<Vec<String>, BTreeMap<String, ConsumerUsage>> =
+    Endpoint::new(Route::KafkaUsage);
 
 /// Consumer groups that a protocol stores itself. Deletions, the admin API and the metrics reach them through this trait.
 pub trait Groups: Send + Sync {

@@ -1,9 +1,10 @@
 //! Maps each of the broker's error types to a Kafka error code and message.
 
+use magnetar_broker_core::calls::CallError;
+use magnetar_broker_core::calls::{Failure, Verdict};
 use magnetar_broker_core::client::ClientError;
 use magnetar_broker_core::namespace::{LoadError, StoreError};
 use magnetar_broker_core::service::ListError;
-use magnetar_broker_core::service::partitions::ChangeError;
 use magnetar_broker_topic::{SequenceError, TopicError};
 use magnetar_proto_kafka::batch::BatchError;
 use magnetar_proto_kafka::{Code, Text, text};
@@ -130,12 +131,18 @@ impl From<ClientError> for KafkaError {
     }
 }
 
-impl From<ChangeError> for KafkaError {
-    fn from(error: ChangeError) -> Self {
+impl Failure for KafkaError {
+    fn verdict(&self) -> Verdict {
+        if self.code == RETRIABLE { Verdict::Moved } else { Verdict::Unknown }
+    }
+}
+
+impl From<CallError> for KafkaError {
+    fn from(error: CallError) -> Self {
         match error {
-            ChangeError::Here(error) => error.into(),
-            ChangeError::Unreachable(_) => KafkaError::new(RETRIABLE, error),
-            ChangeError::Refused(_) | ChangeError::Stats(_) => {
+            CallError::Here(error) => error.into(),
+            CallError::Unreachable(_) => KafkaError::new(RETRIABLE, error),
+            CallError::Refused(_) | CallError::Undecodable(_) => {
                 KafkaError::new(Code::UnknownServerError, error)
             }
         }

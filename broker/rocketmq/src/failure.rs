@@ -1,9 +1,9 @@
 //! Defines why a request fails, in terms that both of RocketMQ's protocols can express.
 
 use magnetar_broker_core::access::Denied;
+use magnetar_broker_core::calls::CallError;
 use magnetar_broker_core::client::ClientError;
 use magnetar_broker_core::namespace::{LoadError, StoreError};
-use magnetar_broker_core::service::partitions::ChangeError;
 use magnetar_broker_topic::TopicError;
 use magnetar_broker_topic::accounts::Refused;
 use magnetar_common::identity::Rejected;
@@ -99,10 +99,10 @@ impl From<MetadataError> for Failure {
     }
 }
 
-impl From<ChangeError> for Failure {
-    fn from(error: ChangeError) -> Self {
+impl From<CallError> for Failure {
+    fn from(error: CallError) -> Self {
         match error {
-            ChangeError::Here(error) => error.into(),
+            CallError::Here(error) => error.into(),
             other => Kind::Unavailable.because(other),
         }
     }

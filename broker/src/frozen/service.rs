@@ -8,14 +8,14 @@ use axum::http::Method;
 use bytes::Bytes;
 use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::balance::Parts;
+use magnetar_broker_core::calls::CallError;
+use magnetar_broker_core::calls::http::{PeerAnswer, PeerClient, Unreachable};
 use magnetar_broker_core::client::{Admitted, ClientError};
 use magnetar_broker_core::controller::Scalable;
 use magnetar_broker_core::namespace::{Located, LookupOptions, Owner, Target};
 use magnetar_broker_core::protocol::{Deleted, Groups, Protocol};
 use magnetar_broker_core::service::Lookup;
 use magnetar_broker_core::service::Searches;
-use magnetar_broker_core::service::partitions::ChangeError;
-use magnetar_broker_core::service::peers::{PeerAnswer, PeerClient, Unreachable};
 use magnetar_broker_core::service::{Census, Connections, ListError};
 use magnetar_broker_core::session::{Payer, RequestMemory};
 use magnetar_broker_core::unloaded::Unloaded;
@@ -208,7 +208,7 @@ impl BrokerService {
     /// Force-deletes a non-partitioned topic on its owner, even if clients are connected. A missing topic is
     /// not an error.
     #[magnetar_common::boxed]
-    pub async fn delete_plain(self: &Arc<Self>, topic: &TopicName) -> Result<(), ChangeError> {
+    pub async fn delete_plain(self: &Arc<Self>, topic: &TopicName) -> Result<(), CallError> {
         self.inner().delete_plain(topic).await
     }
 
@@ -218,7 +218,7 @@ impl BrokerService {
         self: &Arc<Self>,
         topic: &TopicName,
         force: bool,
-    ) -> Result<(), ChangeError> {
+    ) -> Result<(), CallError> {
         self.inner().delete_partitioned(topic, force).await
     }
 
@@ -231,7 +231,7 @@ impl BrokerService {
 
     /// Deletes a tenant or a namespace. Without `force`, fails with `NotEmpty` unless the target is empty.
     #[magnetar_common::boxed]
-    pub async fn delete(self: &Arc<Self>, target: &Target, force: bool) -> Result<(), ChangeError> {
+    pub async fn delete(self: &Arc<Self>, target: &Target, force: bool) -> Result<(), CallError> {
         self.inner().delete(target, force).await
     }
 
@@ -371,7 +371,7 @@ impl BrokerService {
         path: &str,
         body: impl Into<Bytes>,
     ) -> Result<PeerAnswer, Unreachable> {
-        self.inner().call_broker(broker, method, path, body).await
+        self.call_broker_for(None, broker, method, path, body.into()).await
     }
 
     /// Works like `Self::call_broker`, but with no more permissions than `caller` has.
@@ -383,7 +383,8 @@ impl BrokerService {
         path: &str,
         body: Bytes,
     ) -> Result<PeerAnswer, Unreachable> {
-        self.inner().call_broker_for(caller, broker, method, path, body).await
+        let service = self.inner();
+        service.peers.call_following(caller, broker, method, path, body, &|url| service.may_follow(url)).await
     }
 
     /// Returns the publish quota for a namespace's writes to a state topic. Fails only if the policies cannot

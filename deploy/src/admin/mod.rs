@@ -34,15 +34,21 @@ pub(crate) struct Request {
     note: Option<&'static str>,
 }
 
+pub(crate) struct Reply {
+    pub(crate) text: String,
+    /// Whether the part of a broker is missing.
+    pub(crate) is_partial: bool,
+}
+
 impl Request {
-    /// Sends the request, follows redirects to the owning broker, and returns the text to print. Blocks, and
+    /// Sends the request, follows redirects to the owning broker, and returns what to print. Blocks, and
     /// does not retry.
-    pub(crate) fn run(&self, rest: &Rest, output: Output) -> anyhow::Result<String> {
+    pub(crate) fn run(&self, rest: &Rest, output: Output) -> anyhow::Result<Reply> {
         let response = rest.send(&self.call).map_err(|error| error.context(self.what.clone()))?;
         if let Some(note) = self.note {
             crate::output::note(note);
         }
-        Ok(output.text(&response))
+        Ok(Reply { text: output.text(&response), is_partial: gathered::is_partial(&response) })
     }
 }
 

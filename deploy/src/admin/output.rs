@@ -3,8 +3,8 @@
 use magnetar_broker_admin::readers::{Listing, Reset};
 use magnetar_broker_admin::survey::Summary;
 use magnetar_broker_admin::upgrade::UpgradeStatus;
+use magnetar_broker_core::calls::Gathered;
 use magnetar_broker_core::losses::{Census, Preview};
-use magnetar_broker_core::service::Gathered;
 use magnetar_common::text::printable;
 use serde::Deserialize;
 use serde_json::{Map, Value};

@@ -2,6 +2,9 @@
 //!
 //! This module only declares the shared flags; [`crate::admin`] defines the individual commands.
 
+use std::process::ExitCode;
+
+use super::PARTIAL_EXIT_CODE;
 use crate::admin::{Output, Request, Rest, top};
 use crate::login::Login;
 use crate::output;
@@ -44,16 +47,16 @@ enum AdminCommand {
 }
 
 /// Sends one admin request and prints the response, or runs `admin top`.
-pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
+pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let rest = args.at.rest(&args.login)?;
     let output = args.output;
     let request = match args.what {
         AdminCommand::Request(request) => request,
-        AdminCommand::Top(top) => return top::run(top, rest, output).await,
+        AdminCommand::Top(top) => return top::run(top, rest, output).await.map(|()| ExitCode::SUCCESS),
     };
-    let text = output::waiting(move || request.run(&rest, output)).await?;
-    if !text.is_empty() {
-        output::print(&text)?;
+    let reply = output::waiting(move || request.run(&rest, output)).await?;
+    if !reply.text.is_empty() {
+        output::print(&reply.text)?;
     }
-    Ok(())
+    Ok(if reply.is_partial { ExitCode::from(PARTIAL_EXIT_CODE) } else { ExitCode::SUCCESS })
 }

@@ -11,6 +11,7 @@ use magnetar_common::layout;
 use magnetar_common::text::{printable, size};
 use serde_json::{Map, Value, json};
 
+use super::PARTIAL_EXIT_CODE;
 use super::admin::AdminUrl;
 use super::units;
 use crate::admin::{Output, Rest, encode};
@@ -25,9 +26,6 @@ const REQUEST_BYTES_MAX: usize = 512 << 10;
 
 /// Number of progress reports for each one that is written to a file or a pipe.
 const REPORTS_PER_LINE: usize = 10;
-
-/// The exit code of a job that has done what it could, and has left topics out.
-const PARTIAL_EXIT_CODE: u8 = 3;
 
 /// Flags of `magnetar backup`.
 #[derive(Debug, clap::Args)]

@@ -104,6 +104,9 @@ impl Command {
     }
 }
 
+/// The exit code of a command that has done what it could, and has left something out.
+const PARTIAL_EXIT_CODE: u8 = 3;
+
 /// The reason why parsing the command line produced no command: an error, or a request for help.
 #[derive(Debug)]
 pub(crate) enum ParseError {
@@ -234,7 +237,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Bookie(args) => return bookie::run(args).await,
         Command::Standalone(args) => standalone::run(args).await,
         Command::Broker(args) => broker::run(args).await,
-        Command::Admin(args) => admin::run(args).await,
+        Command::Admin(args) => return admin::run(args).await,
         Command::Backup(args) => return backup::run(args).await,
         Command::Migrate(args) => migrate::run(args).await,
         Command::Client(args) => client::run(args).await,

@@ -1,12 +1,12 @@
 //! Answers what a user or a role may do, whether it may do one thing, and what was refused lately.
 
-use axum::http::Method;
 use axum::{Extension, Json};
 use magnetar_broker_core::access::rules::{Operation, Resource, WILDCARD};
 use magnetar_broker_core::access::users::short_name;
 use magnetar_broker_core::access::{Caller, Object, Permission, Refusal, Scope, Subscriptions};
+use magnetar_broker_core::calls::Gathered;
 use magnetar_broker_core::namespace::SYSTEM_TENANT;
-use magnetar_broker_core::service::{BrokerService, Gathered};
+use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::policies::GRANTS;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use schemars::JsonSchema;
@@ -18,7 +18,7 @@ use crate::error::{AdminError, AdminResult};
 use crate::extract::{Namespace, Params};
 use crate::permissions::{NAMESPACE_GRANTS, SUBSCRIPTION_GRANTS, TOPIC_GRANTS};
 use crate::routes::Requirement::{AnyAdmin, TenantAdmin};
-use crate::routes::{for_brokers, get};
+use crate::routes::get;
 use crate::{Routes, Service, targets};
 
 pub(super) fn routes() -> Routes {
@@ -27,7 +27,6 @@ pub(super) fn routes() -> Routes {
         .route("/access", get(AnyAdmin, entitlements).query(&["user", "role"]))
         .route("/namespaces/{tenant}/{namespace}/access", get(TenantAdmin, decide).query(question))
         .route("/refusals", get(AnyAdmin, refusals).query(&["user", "role"]))
-        .route("/broker-stats/refusals", for_brokers(Method::GET, own_refusals))
 }
 
 /// One source of a role's permissions.
@@ -214,8 +213,4 @@ async fn refusals(
         refusals.items.retain(|refusal| refusal.role == role);
     }
     Ok(Json(refusals))
-}
-
-async fn own_refusals(service: Service) -> Json<Vec<Refusal>> {
-    Json(service.access.refusals())
 }

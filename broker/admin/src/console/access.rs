@@ -1,7 +1,7 @@
 //! Renders the access rules, the permissions of one user or role, and the latest refusals.
 
 use magnetar_broker_core::access::Refusal;
-use magnetar_broker_core::service::Gathered;
+use magnetar_broker_core::calls::Gathered;
 use magnetar_common::text::count;
 use magnetar_common::topic_name::NamespaceName;
 use maud::{Markup, html};

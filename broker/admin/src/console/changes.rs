@@ -1,6 +1,6 @@
 //! Declares the console's actions on topics and subscriptions.
 
-use magnetar_broker_core::service::peers::topic_path;
+use magnetar_broker_core::calls::routes::topic_path;
 use magnetar_common::topic_name::{Domain, TopicName, encode};
 use maud::{Markup, html};
 

@@ -1,6 +1,6 @@
 //! Renders the connections of all protocols.
 
-use magnetar_broker_core::service::Gathered;
+use magnetar_broker_core::calls::Gathered;
 use magnetar_broker_core::service::clients::ConnectionView;
 use magnetar_common::text::size;
 use magnetar_common::topic_name::encode;

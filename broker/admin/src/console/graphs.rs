@@ -7,6 +7,7 @@ use maud::{Markup, html};
 
 use super::parts::rate;
 use super::visit::PageRequest;
+use crate::history::Sum;
 
 const WIDTH: f64 = 360.0;
 const HEIGHT: f64 = 100.0;
@@ -22,7 +23,9 @@ type Line = (&'static str, &'static str, fn(&Point) -> f64);
 
 /// Renders the graphs of the history at a REST path, or nothing if the visitor may not read it.
 pub(super) async fn of(visit: &PageRequest, path: &str) -> Markup {
-    let Ok(points) = visit.get::<Vec<Point>>(&format!("{path}/history")).await else { return html! {} };
+    let Ok(sums) = visit.get::<Vec<Sum>>(&format!("{path}/history")).await else { return html! {} };
+    let is_incomplete = sums.iter().any(|sum| sum.unknown_brokers > 0);
+    let points = Vec::from_iter(sums.into_iter().map(|sum| sum.point));
     if points.len() < 2 {
         return html! { p.empty { "The graphs appear within " (2 * STEP_SECONDS) " seconds." } };
     }
@@ -31,6 +34,7 @@ pub(super) async fn of(visit: &PageRequest, path: &str) -> Markup {
         ("second", "out", |point| point.msg_rate_out.into()),
     ];
     html! {
+        @if is_incomplete { p.empty { "A broker has not responded, so the graphs lack its part." } }
         div.graphs {
             (graph("Messages per second", &points, &rates, rate))
             (graph("Backlog", &points, &[("first", "entries", |point| point.msg_backlog as f64)], |value| count(value as u64)))

@@ -1,7 +1,7 @@
 //! Renders the console's page for one message, with the form that publishes or replays an edited copy.
 
 use axum::http::StatusCode;
-use magnetar_broker_core::service::peers::topic_path;
+use magnetar_broker_core::calls::routes::topic_path;
 use maud::html;
 
 use super::layout::Content;

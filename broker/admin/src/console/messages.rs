@@ -1,6 +1,6 @@
 //! Renders the console's message lists: search results, the live view and dead letters.
 
-use magnetar_broker_core::service::peers::topic_path;
+use magnetar_broker_core::calls::routes::topic_path;
 use magnetar_broker_message::schemas::Format;
 use magnetar_broker_topic::is_internal_cursor;
 use magnetar_common::text::{count, size};

@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use futures::stream::{self, StreamExt};
-use magnetar_broker_core::service::peers::topic_path;
+use magnetar_broker_core::calls::routes::topic_path;
 use magnetar_common::text::{age, count};
 use magnetar_common::topic_name::{TopicName, encode};
 use maud::{Markup, html};

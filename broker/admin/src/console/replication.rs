@@ -1,7 +1,7 @@
 //! Renders the two ways of copying between clusters: geo-replication, and the mirror of a Kafka cluster.
 
 use axum::http::StatusCode;
-use magnetar_broker_core::service::peers::topic_path;
+use magnetar_broker_core::calls::routes::topic_path;
 use magnetar_common::text::age;
 use maud::{Markup, html};
 use serde_json::Value;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use magnetar_broker_core::service::peers::topic_path;
+use magnetar_broker_core::calls::routes::topic_path;
 use magnetar_broker_topic::policies::POLICIES;
 use magnetar_common::topic_name::NamespaceName;
 use maud::{Markup, html};

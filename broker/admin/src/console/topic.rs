@@ -3,7 +3,7 @@
 
 use std::cmp::Reverse;
 
-use magnetar_broker_core::service::peers::topic_path;
+use magnetar_broker_core::calls::routes::topic_path;
 use magnetar_broker_topic::{Timeline, Why, is_internal_cursor};
 use magnetar_common::text::{count, size};
 use magnetar_common::topic_name::{Domain, TopicName, encode};

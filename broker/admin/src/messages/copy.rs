@@ -3,18 +3,17 @@
 use axum::Json;
 use axum::http::StatusCode;
 use bytes::Bytes;
+use magnetar_broker_core::calls::routes;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::topic_name::TopicName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use super::Browser;
 use crate::browse::{Change, Id, UnpackedEntry};
 use crate::error::{AdminError, AdminResult};
 use crate::extract::{JsonBody, Topic};
 use crate::targets;
-use crate::targets::OwnerRequest;
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(super) struct Copied {
@@ -33,9 +32,8 @@ pub(super) async fn copy(
     let service = &browser.service;
     let change = body.json()?;
     let topic = &partition_of(service, &topic, change.id).await?;
-    let call =
-        OwnerRequest { caller: &browser.caller, topic, rest: "messages/copy", body: Some(json!(change)) };
-    let here = async {
+    let call = routes::copy_message(topic, &change).for_caller(&browser.caller);
+    let here = || async {
         service.check_plaintext_allowed(topic).await?;
         let history = targets::load(service, topic).await?.history(None).await?;
         if history.is_aborted(change.id.position) {
@@ -43,13 +41,14 @@ pub(super) async fn copy(
         }
         let original =
             history.converted_entry(change.id.position).await?.ok_or_else(|| missing(topic, change.id))?;
-        let stored = service.store_here(topic, browser.changed(topic, original, change).await?, None).await;
+        let stored =
+            service.store_here(topic, browser.changed(topic, original, change.clone()).await?, None).await;
         let position = stored.map_err(|reason| AdminError::new(StatusCode::SERVICE_UNAVAILABLE, reason))?;
         Ok(Copied {
             id: Id { partition: topic.partition(), ..position.parse().map_err(AdminError::internal)? },
         })
     };
-    call.or(service, here).await.map(Json)
+    service.call_owner(topic, &call, here).await.required().map(Json)
 }
 
 /// Returns the partition that `id` names, or the topic itself if it is not partitioned.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::Json;
 use futures::future::{OptionFuture, join};
+use magnetar_broker_core::calls::routes::{self, TopicRead};
 use magnetar_broker_message::{Entry, Format};
 use magnetar_broker_topic::History;
 use magnetar_common::topic_name::TopicName;
@@ -15,7 +16,6 @@ use crate::browse::{Id, Page, Query, Search};
 use crate::error::{AdminError, AdminResult};
 use crate::extract::Topic;
 use crate::targets;
-use crate::targets::OwnerRequest;
 
 /// Approximate time limit for filling one page, regardless of how slow the bookies are.
 const PAGE_TIME: Duration = Duration::from_millis(250);
@@ -35,9 +35,8 @@ pub(super) async fn page(
 impl Browser {
     /// Returns one page of a topic or partition, from this broker or from the one that owns it.
     pub(super) async fn page(&self, topic: &TopicName, query: &Query) -> AdminResult<Page> {
-        let call =
-            OwnerRequest { caller: &self.caller, topic, rest: &format!("messages/page?{query}"), body: None };
-        call.or(&self.service, self.page_here(topic, query)).await
+        let call = routes::read_topic(topic, TopicRead::Page(&query.to_string())).for_caller(&self.caller);
+        self.service.call_owner(topic, &call, || self.page_here(topic, query)).await.required()
     }
 
     async fn page_here(&self, topic: &TopicName, query: &Query) -> AdminResult<Page> {

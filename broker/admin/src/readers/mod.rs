@@ -11,16 +11,16 @@ mod owner;
 
 use std::fmt;
 
-use axum::http::Method;
 pub use magnetar_broker_core::inspection::{Member, ReaderKind};
 use magnetar_common::text::count;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::listing::{Wanted, list};
+pub(super) use self::owner::{WORK, serve};
 pub(crate) use self::owner::{Work, at_owner};
 use super::routes::Requirement::{Consume, Lookup};
-use super::routes::{Routes, delete, for_brokers, get, post};
+use super::routes::{Routes, delete, get, post};
 
 /// Maximum number of members that a reader lists.
 const MEMBERS_MAX: usize = 200;
@@ -45,10 +45,6 @@ pub(super) fn routes() -> Routes {
                 .delete(Consume, changing::resume)
                 .query(&["groupNamespace"]),
         )
-}
-
-pub(super) fn broker_routes() -> Routes {
-    Routes::new().route(owner::PATH, for_brokers(Method::POST, owner::serve))
 }
 
 /// The readers of a topic, with the largest lag first.

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::Json;
-use axum::http::Method;
+use magnetar_broker_core::calls::{Endpoint, Route};
 use magnetar_broker_core::inspection::Inspection;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::StartPosition;
@@ -15,12 +14,12 @@ use serde_json::{Value, json};
 
 use super::measuring::{self, Target};
 use crate::error::{AdminError, AdminResult};
-use crate::extract::Body;
-use crate::{Service, kafka_groups, partitioners, targets};
+use crate::{kafka_groups, partitioners, targets};
 
-pub(super) const PATH: &str = "/broker-stats/readers";
+/// The reply depends on the work.
+pub(crate) const WORK: Endpoint<Request, Value> = Endpoint::new(Route::Readers);
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Work {
     /// Returns a [`measuring::Survey`] of the subscription `only`, or of all, and of the messages at these offsets.
     Survey {
@@ -63,7 +62,7 @@ pub(crate) enum Work {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Request {
+pub(crate) struct Request {
     topic: String,
     work: Work,
 }
@@ -73,20 +72,10 @@ pub(crate) async fn at_owner<T: DeserializeOwned>(
     topic: &TopicName,
     work: Work,
 ) -> AdminResult<T> {
-    let mut remote = service.remote_owner(topic).await?;
-    // A request to `PATH` is not redirected, so a bundle without an owner must be assigned first.
-    if remote.is_some()
-        && let Some(owner) = service.serving(topic).await
-    {
-        remote = (owner.http_url != service.advertised.http_url).then_some(owner);
-    }
-    let Some(owner) = remote else {
-        return serde_json::from_value(Box::pin(perform(service, topic, work)).await?)
-            .map_err(AdminError::internal);
-    };
-    let body = json!(Request { topic: topic.to_string(), work }).to_string();
-    let response = service.call_broker(&owner, Method::POST, &format!("/admin/v2{PATH}"), body).await?;
-    if response.is_success() { response.json().map_err(AdminError::internal) } else { Err(response.into()) }
+    let call = WORK.call(&Request { topic: topic.to_string(), work: work.clone() });
+    let reply =
+        service.call_owner(topic, &call, || perform(service, topic, work.clone())).await.required()?;
+    serde_json::from_value(reply).map_err(AdminError::internal)
 }
 
 /// Does some work at the coordinator of the Kafka group with this full name.
@@ -99,9 +88,8 @@ pub(super) async fn at_coordinator<T: DeserializeOwned>(
     at_owner(service, &groups.state_topic_of(group), work).await
 }
 
-pub(super) async fn serve(service: Service, body: Body) -> AdminResult<Json<Value>> {
-    let Request { topic, work } = body.json()?;
-    Box::pin(perform(&service, &topic.parse()?, work)).await.map(Json)
+pub(crate) async fn serve(service: Arc<BrokerService>, request: Request) -> AdminResult<Value> {
+    Box::pin(perform(&service, &request.topic.parse()?, request.work)).await
 }
 
 async fn perform(service: &Arc<BrokerService>, owned: &TopicName, work: Work) -> AdminResult<Value> {

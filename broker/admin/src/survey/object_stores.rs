@@ -3,17 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use axum::http::Method;
-use futures::stream::{self, StreamExt};
+use futures::stream::StreamExt;
 use magnetar_broker_core::balance::BrokerRecord;
-use magnetar_broker_core::jobs::within;
+use magnetar_broker_core::calls::{Answer, Endpoint, Route};
 use magnetar_broker_core::service::BrokerService;
 
 use super::{Alert, Summary};
 
-const PEER_PATH: &str = "/admin/v2/broker-stats/failing-stores";
+pub(crate) const FAILING: Endpoint<(), Vec<String>> = Endpoint::new(Route::FailingStores);
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
-const CONCURRENT_BROKERS: usize = 16;
 
 pub(crate) struct Report {
     broker: String,
@@ -29,25 +27,15 @@ pub(crate) fn failing(service: &BrokerService) -> Vec<String> {
 
 /// Returns the reports of this broker and of `others`.
 pub(crate) async fn reports(service: &BrokerService, others: Vec<BrokerRecord>) -> Vec<Report> {
-    let mut reports: Vec<Report> = stream::iter(others)
-        .map(|broker| peer_report(service, broker))
-        .buffer_unordered(CONCURRENT_BROKERS)
-        .collect()
-        .await;
+    let call = FAILING.call(&()).within(PEER_TIMEOUT);
+    let report = |(broker, answer): (BrokerRecord, Answer<_>)| Report {
+        broker: broker.broker_id,
+        failing: answer.required().map_err(|error| error.to_string()),
+    };
+    let mut reports: Vec<Report> = service.call_each(others, &call).map(report).collect().await;
     reports.push(Report { broker: crate::brokers::id(service).into(), failing: Ok(failing(service)) });
     reports.sort_by(|a, b| a.broker.cmp(&b.broker));
     reports
-}
-
-async fn peer_report(service: &BrokerService, broker: BrokerRecord) -> Report {
-    let addresses = broker.addresses();
-    let call = service.peers.call(&addresses, Method::GET, PEER_PATH, "");
-    let failing = match within(&service.clock, PEER_TIMEOUT, call).await {
-        Some(Ok(answer)) => answer.json::<Vec<String>>(),
-        Some(Err(error)) => Err(error.to_string()),
-        None => Err(format!("no response within {PEER_TIMEOUT:?}")),
-    };
-    Report { broker: broker.broker_id, failing }
 }
 
 pub(super) fn alerts(reports: &[Report], summary: &Summary) -> Vec<Alert> {

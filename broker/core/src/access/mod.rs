@@ -34,7 +34,7 @@ use self::decision::Judge;
 pub use self::decision::{Reason, Verdict};
 pub use self::login::Login;
 pub use self::permission::{Object, Otherwise, Permission, REPLICATION, Scope, Subscriptions};
-pub use self::refusals::{REFUSALS_PATH, Refusal};
+pub use self::refusals::{REFUSALS, Refusal};
 use self::rules::{Operation, RuleIndex};
 use self::users::{Directory, is_tenant_role, short_name};
 use crate::config::BrokerConfig;

@@ -8,11 +8,12 @@ use serde::{Deserialize, Serialize};
 
 use super::caller::Party;
 use super::{Access, Caller, Permission, Verdict};
+use crate::calls::{Endpoint, Gathered, Route};
 use crate::namespace::StoreError;
-use crate::service::{BrokerService, Gathered};
+use crate::service::BrokerService;
 
 /// The path at which a broker lists its own refusals for the other brokers.
-pub const REFUSALS_PATH: &str = "/admin/v2/broker-stats/refusals";
+pub const REFUSALS: Endpoint<(), Vec<Refusal>> = Endpoint::new(Route::Refusals);
 
 const REFUSALS_MAX: usize = 256;
 /// Maximum number of refusals of one role, so that one client cannot push out those of all others.
@@ -73,7 +74,7 @@ impl Access {
 impl BrokerService {
     /// Returns the latest refusals of all brokers in the tenants that the caller administers, newest first.
     pub async fn refusals_for(&self, caller: &Caller) -> Result<Gathered<Refusal>, StoreError> {
-        let mut all = self.gather(self.access.refusals(), REFUSALS_PATH).await;
+        let mut all = self.gather(self.access.refusals(), REFUSALS.call(&())).await;
         let mut administered = self.administered_by(caller);
         let mut visible = Vec::new();
         for refusal in all.items {

@@ -35,7 +35,7 @@ pub use definitions::{Definitions, Imported, export, import};
 pub use detach::{Detached, detach};
 pub use error::BackupError;
 pub use job::{Job, Progress, is_restoring};
-pub use peers::{PEER_PATH, PeerRequest, serve_peer};
+pub use peers::{PeerRequest, STEP, serve_peer};
 pub use prune::{Keep, Pruned, prune, verify};
 pub use restore::restore;
 pub use schedule::{Schedule, ScheduleStatus, ScheduledBackups, end_schedule, schedule_status, set_schedule};

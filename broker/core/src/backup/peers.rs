@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use axum::http::Method;
 use magnetar_common::topic_name::TopicName;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -12,11 +11,13 @@ use super::copies::{self, CopyRequest};
 use super::error::BackupError;
 use super::hold::{self, HoldStep};
 use super::job::Job;
+use crate::calls::{Endpoint, Route};
 use crate::namespace::Owner;
 use crate::protocol::Groups;
 use crate::service::BrokerService;
 
-pub const PEER_PATH: &str = "/admin/v2/backups/step";
+/// The reply depends on the request.
+pub const STEP: Endpoint<PeerRequest, Value> = Endpoint::new(Route::BackupStep);
 
 /// The status with which a broker reports [`BackupError::Refused`].
 const REFUSED: u16 = 412;
@@ -46,14 +47,15 @@ pub(super) async fn call_broker<T: DeserializeOwned>(
     if *owner == service.advertised {
         return serde_json::from_value(serve_peer(service, request).await?).map_err(BackupError::failed);
     }
-    let answer = service.call_broker(owner, Method::POST, PEER_PATH, json!(request).to_string()).await;
-    let answer = answer.map_err(BackupError::failed)?;
-    match answer.status {
-        404 | 405 => {
+    match service.call(owner, &STEP.call(&request)).await.required() {
+        Ok(reply) => serde_json::from_value(reply).map_err(BackupError::failed),
+        Err(error) if error.may_lack_route() => {
             Err(BackupError::Refused(format!("broker {} is too old for backups; upgrade it", owner.http_url)))
         }
-        REFUSED => answer.json().map_err(|reason| BackupError::Refused(reason).about(&owner.http_url)),
-        _ => answer.json().map_err(BackupError::Failed),
+        Err(error) if error.status() == Some(REFUSED) => {
+            Err(BackupError::Refused(error.to_string()).about(&owner.http_url))
+        }
+        Err(error) => Err(BackupError::failed(error)),
     }
 }
 

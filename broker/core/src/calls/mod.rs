@@ -1,14 +1,23 @@
-//! Carries a protocol's typed calls to other brokers, and follows a topic to its owner.
+//! Carries all calls between brokers, and follows a topic to its owner.
 //!
-//! A protocol defines its [`Contract`]. A broker opens one tunnel for it to each other broker, which all its clients share.
-//! A request either gets one event as its answer, or opens a link with commands and events until one side closes it.
-//! A tunnel must never retry: when it breaks, its callers decide what to repeat.
+//! A feature makes a single [`Call`] from [`routes`] or from an [`Endpoint`], and gets an [`Answer`] that is present, absent,
+//! refused or unknown. It never builds a URL.
+//!
+//! A protocol that sends messages defines a [`Contract`] instead. A broker opens one tunnel for it to each other broker, which
+//! all its clients share. A request either gets one event as its answer, or opens a link with commands and events until one
+//! side closes it. A tunnel must never retry: when it breaks, its callers decide what to repeat.
 
+mod answer;
+mod call;
 mod client;
+mod gather;
+pub mod http;
 mod packet;
+pub mod routes;
 mod server;
 #[cfg(test)]
 mod tests;
+pub mod upgrade;
 mod wire;
 
 use std::time::Duration;
@@ -19,8 +28,12 @@ use magnetar_common::topic_name::TopicName;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub use self::answer::{Answer, CallError, Failure, Verdict};
+pub use self::call::{Call, Endpoint};
 pub use self::client::{Broken, RemoteLink, Tunnel, Tunnels};
+pub use self::gather::Gathered;
 pub use self::packet::{Encoding, Packet};
+pub use self::routes::Route;
 pub use self::server::{EventSender, Served, serve};
 use crate::client::ClientError;
 use crate::namespace::Owner;
@@ -75,25 +88,42 @@ impl BrokerService {
         has_moved: fn(&E) -> bool,
         mut attempt: impl FnMut(Option<Owner>) -> F,
     ) -> Result<T, E> {
-        let mut backoff = FOLLOW_BACKOFF;
-        let mut waited = Duration::ZERO;
+        let mut following = Following::for_at_most(timeout);
+        let mut owner = self.likely_relay_target(topic).await;
         loop {
-            let target = if waited.is_zero() {
-                self.likely_relay_target(topic).await
-            } else {
-                self.relay_target(topic).await
-            };
-            let outcome = match target {
+            let outcome = match owner {
                 Ok(owner) => attempt(owner).await,
                 Err(error) => Err(error.into()),
             };
             match outcome {
-                Err(error) if has_moved(&error) && waited < timeout => self.forget_relay_target(topic),
+                Err(error) if has_moved(&error) && !following.has_ended() => {}
                 done => return done,
             }
-            let delay = backoff.after_failure();
-            waited += delay;
-            self.clock.sleep(delay).await;
+            following.wait(self, topic).await;
+            owner = self.relay_target(topic).await;
         }
+    }
+}
+
+/// The delays between the lookups of a topic that is moving.
+struct Following {
+    backoff: Backoff,
+    left: Duration,
+}
+
+impl Following {
+    fn for_at_most(time: Duration) -> Self {
+        Following { backoff: FOLLOW_BACKOFF, left: time }
+    }
+
+    fn has_ended(&self) -> bool {
+        self.left.is_zero()
+    }
+
+    async fn wait(&mut self, service: &BrokerService, topic: &TopicName) {
+        service.forget_relay_target(topic);
+        let delay = self.backoff.after_failure();
+        self.left = self.left.saturating_sub(delay);
+        service.clock.sleep(delay).await;
     }
 }

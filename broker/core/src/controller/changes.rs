@@ -15,16 +15,16 @@ use magnetar_common::topic_name::TopicName;
 
 use super::control::Control;
 use super::orders::{Order, Start, order_all};
+use crate::calls::CallError;
 use crate::namespace::StoreError;
 use crate::scalable::{Change, Step, Subscriptions};
-use crate::service::partitions::ChangeError;
 
 impl Control<'_> {
     pub(super) fn plan(&self, steps: &[Step]) -> Result<Change, StoreError> {
         Ok(self.record.layout.plan(steps)?)
     }
 
-    pub(super) async fn change(&mut self, change: Change) -> Result<(), ChangeError> {
+    pub(super) async fn change(&mut self, change: Change) -> Result<(), CallError> {
         // A merge skips the topic limit, because otherwise a namespace at its limit could never shrink.
         if change.children.len() >= change.parents().len() {
             self.service.store.check_room(self.topic.namespace(), change.children.len() as u32).await?;
@@ -42,7 +42,7 @@ impl Control<'_> {
     }
 
     /// Finishes the pending change, if there is one.
-    pub(super) async fn resume(&mut self) -> Result<(), ChangeError> {
+    pub(super) async fn resume(&mut self) -> Result<(), CallError> {
         let Some(change) = self.record.pending.clone() else { return Ok(()) };
         self.prepare(&change).await?;
         self.finish(change).await
@@ -59,7 +59,7 @@ impl Control<'_> {
 
     /// Creates the child segments and loads the parents, so that no parent is sealed while another parent's
     /// broker is unavailable.
-    async fn prepare(&self, change: &Change) -> Result<(), ChangeError> {
+    async fn prepare(&self, change: &Change) -> Result<(), CallError> {
         let open = |subscriptions, writable| Order::Open { subscriptions, start: Start::Earliest, writable };
         order_all::<()>(self.service, self.children(change), &open(self.record.subscriptions.clone(), true))
             .await?;
@@ -67,7 +67,7 @@ impl Control<'_> {
         Ok(())
     }
 
-    async fn finish(&mut self, change: Change) -> Result<(), ChangeError> {
+    async fn finish(&mut self, change: Change) -> Result<(), CallError> {
         let found: Vec<Subscriptions> = order_all(self.service, self.parents(&change), &Order::Seal).await?;
         crash_points::reached(CrashPoint::SegmentSealed).await;
         let layout = &self.record.layout;

@@ -13,10 +13,10 @@ use serde::de::DeserializeOwned;
 use tokio::sync::OwnedMutexGuard;
 
 use super::orders::{Order, order_all};
+use crate::calls::CallError;
 use crate::namespace::{LoadError, Mode, StoreError, Target};
 use crate::scalable::Record;
 use crate::service::BrokerService;
-use crate::service::partitions::ChangeError;
 
 /// The per-topic locks that serialize a controller's operations.
 #[derive(Default)]
@@ -51,7 +51,7 @@ impl<'a> Control<'a> {
     pub(super) async fn take(
         service: &'a Arc<BrokerService>,
         topic: &'a TopicName,
-    ) -> Result<Self, ChangeError> {
+    ) -> Result<Self, CallError> {
         let mut control = Self::take_without_resuming(service, topic).await?;
         if control.record.deleted {
             return Err(LoadError::NotFound(topic.clone()).into());
@@ -63,7 +63,7 @@ impl<'a> Control<'a> {
     pub(super) async fn take_without_resuming(
         service: &'a Arc<BrokerService>,
         topic: &'a TopicName,
-    ) -> Result<Self, ChangeError> {
+    ) -> Result<Self, CallError> {
         let _lock = service.scalable.locks.wait(topic).await;
         let found = service.store.scalable(topic).await?;
         let (record, version) = found.ok_or_else(|| LoadError::NotFound(topic.clone()))?;
@@ -80,12 +80,12 @@ impl<'a> Control<'a> {
     }
 
     /// Sends an order to every segment of the layout, and returns the responses.
-    pub(super) async fn order_all<T: DeserializeOwned>(&self, order: Order) -> Result<Vec<T>, ChangeError> {
+    pub(super) async fn order_all<T: DeserializeOwned>(&self, order: Order) -> Result<Vec<T>, CallError> {
         order_all(self.service, self.record.layout.names(self.topic), &order).await
     }
 
     /// Deletes the segments that the record lists as leftovers.
-    pub(super) async fn delete_leftovers(&mut self) -> Result<(), ChangeError> {
+    pub(super) async fn delete_leftovers(&mut self) -> Result<(), CallError> {
         if self.record.leftovers.is_empty() {
             return Ok(());
         }
@@ -99,7 +99,7 @@ impl<'a> Control<'a> {
 
     /// Deletes the topic with its segments, schemas and policies. Once the record is marked as deleted, any
     /// controller of the topic continues the deletion.
-    pub(super) async fn delete(mut self, force: bool) -> Result<(), ChangeError> {
+    pub(super) async fn delete(mut self, force: bool) -> Result<(), CallError> {
         if !self.record.deleted && !force && self.order_all(Order::IsUsed).await?.contains(&true) {
             let reason = "topic has producers or consumers connected; list them with `stats` and close them, or use \
                  --force";

@@ -13,11 +13,11 @@ use serde_json::Value;
 
 use super::control::Control;
 use super::orders::{Order, Start, order_all};
+use crate::calls::CallError;
 use crate::namespace::{LoadError, StoreError};
 use crate::records::topic_routing_key;
 use crate::scalable::{Layout, Properties, Record, Subscriptions};
 use crate::service::BrokerService;
-use crate::service::partitions::ChangeError;
 
 /// The property by which Pulsar's V5 client marks its producers and queue consumers on a regular topic.
 const V5_CLIENT_PROPERTY: &str = "__pulsar.v5.managed";
@@ -47,7 +47,7 @@ pub(super) async fn migrate(
     service: &Arc<BrokerService>,
     topic: &TopicName,
     force: bool,
-) -> Result<(), ChangeError> {
+) -> Result<(), CallError> {
     let store = &service.store;
     let regular = topic.whole();
     let now_ms = service.clock.unix_ms();

@@ -27,8 +27,8 @@ use magnetar_common::topic_name::TopicName;
 pub use feed::{LayoutFeed, follow_records};
 pub use groups::{MemberUpdate, Membership};
 pub use keeper::run_maintenance;
-pub use orders::{Order, Start, carry_out, order, order_all};
-pub use requests::{Request, request, serve};
+pub use orders::{ORDER, Order, Start, carry_out, order, order_all};
+pub use requests::{REQUEST, Request, request, serve};
 pub use supervisor::ResumeOperations;
 
 use crate::namespace::{LoadError, StoreError};

@@ -4,7 +4,6 @@
 use std::future::ready;
 use std::time::Duration;
 
-use axum::http::Method;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_topic::policies::Traffic;
 use magnetar_broker_topic::{Handle, SeekTarget, StartPosition, TopicError, is_internal_cursor};
@@ -13,10 +12,12 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::calls::CallError;
+use crate::calls::{Endpoint, Route};
 use crate::namespace::{LoadError, Purpose};
 use crate::scalable::{Progress, Subscriptions};
 use crate::service::BrokerService;
-use crate::service::partitions::{ChangeError, TOPICS_AT_A_TIME};
+use crate::service::partitions::TOPICS_AT_A_TIME;
 
 /// Maximum time that [`Order::Progress`] waits for a segment to drain. It is well below the timeout of calls
 /// between brokers.
@@ -27,9 +28,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 const DRAIN_POLL_MIN: Duration = Duration::from_millis(3);
 const DRAIN_POLL_MAX: Duration = Duration::from_millis(100);
 
-/// Maximum number of attempts to reach a topic's owner while its bundle is moving.
-const ATTEMPTS: usize = 3;
-const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// The request names the segment, and the reply depends on the order.
+pub const ORDER: Endpoint<(String, Order), Value> = Endpoint::new(Route::SegmentOrder);
 
 /// The start position of a new subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,8 +87,10 @@ pub async fn order<T: DeserializeOwned>(
     service: &BrokerService,
     segment: &TopicName,
     order: &Order,
-) -> Result<T, ChangeError> {
-    let answer = at_owner(service, segment, "orders", order, || carry_out(service, segment, order)).await?;
+) -> Result<T, CallError> {
+    let call = ORDER.call(&(segment.to_string(), order.clone()));
+    let answer =
+        service.call_owner(segment, &call, || carry_out(service, segment, order)).await.required()?;
     Ok(serde_json::from_value(answer)?)
 }
 
@@ -97,39 +99,9 @@ pub async fn order_all<T: DeserializeOwned>(
     service: &BrokerService,
     segments: Vec<TopicName>,
     what: &Order,
-) -> Result<Vec<T>, ChangeError> {
+) -> Result<Vec<T>, CallError> {
     let one = |segment: TopicName| async move { order(service, &segment, what).await };
     stream::iter(segments).map(one).buffered(TOPICS_AT_A_TIME).try_collect().await
-}
-
-/// Runs `here` if this broker owns the topic, and otherwise posts `body` to `path` on the owner. Retries
-/// while the topic's bundle is moving.
-pub(super) async fn at_owner<F: Future<Output = Result<Value, ChangeError>>>(
-    service: &BrokerService,
-    topic: &TopicName,
-    path: &str,
-    body: &impl Serialize,
-    here: impl Fn() -> F,
-) -> Result<Value, ChangeError> {
-    let once = || async {
-        let owner = service.serving(topic).await.ok_or_else(|| LoadError::NotServed(topic.clone()))?;
-        if service.ownership.is_owned(topic) {
-            return here().await;
-        }
-        let path = format!("/admin/v2/scalable/{path}");
-        let body = json!([topic.as_str(), body]).to_string();
-        match service.call_broker(&owner, Method::POST, &path, body).await? {
-            answer if answer.is_success() => Ok(serde_json::from_slice(&answer.body)?),
-            answer => Err(ChangeError::Refused(answer)),
-        }
-    };
-    for _ in 1..ATTEMPTS {
-        match once().await {
-            Err(error) if error.has_moved() => service.clock.sleep(RETRY_DELAY).await,
-            outcome => return outcome,
-        }
-    }
-    once().await
 }
 
 /// Executes an order on a segment that this broker serves, and returns the reply.
@@ -138,7 +110,7 @@ pub async fn carry_out(
     service: &BrokerService,
     segment: &TopicName,
     order: &Order,
-) -> Result<Value, ChangeError> {
+) -> Result<Value, CallError> {
     let topics = &service.topics;
     if !service.ownership.is_owned(segment) {
         return Err(LoadError::NotServed(segment.clone()).into());

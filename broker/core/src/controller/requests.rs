@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use magnetar_common::topic_name::TopicName;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::control::Control;
 use super::migration::migrate;
-use super::orders::{Start, at_owner};
+use super::orders::Start;
+use crate::calls::CallError;
+use crate::calls::{Endpoint, Route};
 use crate::namespace::LoadError;
 use crate::scalable::{Properties, Step};
 use crate::service::BrokerService;
-use crate::service::partitions::ChangeError;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
@@ -49,16 +49,19 @@ pub enum Request {
     Review,
 }
 
+/// The request names the scalable topic.
+pub const REQUEST: Endpoint<(String, Request), ()> = Endpoint::new(Route::ControllerRequest);
+
 /// Sends a request to a scalable topic's controller. `topic` may name the topic or one of its segments.
 #[magnetar_common::boxed]
 pub async fn request(
     service: &Arc<BrokerService>,
     topic: &TopicName,
     request: Request,
-) -> Result<(), ChangeError> {
+) -> Result<(), CallError> {
     let topic = topic.scalable();
-    let here = || async { serve(service, &topic, request.clone()).await.map(|()| Value::Null) };
-    at_owner(service, &topic, "requests", &request, here).await.map(drop)
+    let call = REQUEST.call(&(topic.to_string(), request.clone()));
+    service.call_owner(&topic, &call, || serve(service, &topic, request.clone())).await.required()
 }
 
 /// Handles a request for a topic that this broker controls.
@@ -67,7 +70,7 @@ pub async fn serve(
     service: &Arc<BrokerService>,
     topic: &TopicName,
     request: Request,
-) -> Result<(), ChangeError> {
+) -> Result<(), CallError> {
     if !service.ownership.is_owned(topic) {
         return Err(LoadError::NotServed(topic.clone()).into());
     }

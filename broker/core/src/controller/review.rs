@@ -13,10 +13,10 @@ use magnetar_common::topic_name::TopicName;
 
 use super::control::Control;
 use super::orders::{Order, order, order_all};
+use crate::calls::CallError;
 use crate::namespace::StoreError;
 use crate::scalable::{Layout, Scaler, Segment};
 use crate::service::BrokerService;
-use crate::service::partitions::ChangeError;
 
 /// Minimum interval between reviews of a topic that may need a merge. The interval is a tenth of the topic's
 /// merge window, up to `PAUSE_MAX`.
@@ -46,7 +46,7 @@ pub(super) async fn review(
     service: &Arc<BrokerService>,
     topic: &TopicName,
     history: &mut ReviewHistory,
-) -> Result<Option<Duration>, ChangeError> {
+) -> Result<Option<Duration>, CallError> {
     let Some((mut record, _)) = service.store.scalable(topic).await? else { return Ok(None) };
     if record.deleted {
         let control = Control::take_without_resuming(service, topic).await?;
@@ -98,7 +98,7 @@ async fn scale(
     consumers: usize,
     policy: &AutoScale,
     scaler: &mut Scaler,
-) -> Result<(), ChangeError> {
+) -> Result<(), CallError> {
     let active = layout.active();
     let names = active.iter().map(|segment| layout.name_of(topic, segment)).collect();
     let traffic: Vec<Traffic> = order_all(service, names, &Order::Traffic).await?;
@@ -125,7 +125,7 @@ async fn collect(
     topic: &TopicName,
     retention: Retention,
     pause: &mut Duration,
-) -> Result<Duration, ChangeError> {
+) -> Result<Duration, CallError> {
     let mut control = Control::take(service, topic).await?;
     let layout = &control.record.layout;
     let now_ms = service.clock.unix_ms();

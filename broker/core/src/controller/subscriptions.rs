@@ -5,9 +5,9 @@ use magnetar_broker_topic::{TopicError, check_subscription_name, is_internal_cur
 
 use super::control::Control;
 use super::orders::{Order, Start};
+use crate::calls::CallError;
 use crate::namespace::StoreError;
 use crate::scalable::{Properties, Subscriptions};
-use crate::service::partitions::ChangeError;
 
 impl Control<'_> {
     /// Creates a subscription on every segment, and only then adds it to the topic's record.
@@ -16,7 +16,7 @@ impl Control<'_> {
         name: String,
         start: Start,
         properties: Properties,
-    ) -> Result<(), ChangeError> {
+    ) -> Result<(), CallError> {
         if self.record.subscriptions.contains_key(&name) {
             return Ok(());
         }
@@ -35,7 +35,7 @@ impl Control<'_> {
     }
 
     /// Deletes a subscription from every segment, including cursors that a failed creation left behind.
-    pub(super) async fn unsubscribe(&mut self, name: String, force: bool) -> Result<(), ChangeError> {
+    pub(super) async fn unsubscribe(&mut self, name: String, force: bool) -> Result<(), CallError> {
         // Consumers are checked first, so that a rejected request deletes no cursor.
         if !force && self.is_consumed(&name).await? {
             let reason = format!("subscription '{name}' has consumers connected; close them, or use --force");
@@ -50,12 +50,12 @@ impl Control<'_> {
         if was_listed { Ok(()) } else { Err(TopicError::SubscriptionNotFound(name).into()) }
     }
 
-    async fn is_consumed(&self, name: &str) -> Result<bool, ChangeError> {
+    async fn is_consumed(&self, name: &str) -> Result<bool, CallError> {
         let stats: Vec<serde_json::Value> = self.order_all(Order::Stats).await?;
         Ok(stats.iter().any(|stats| stats["subscriptions"][name]["consumers"].get(0).is_some()))
     }
 
-    pub(super) async fn seek(&self, name: String, unix_ms: u64) -> Result<(), ChangeError> {
+    pub(super) async fn seek(&self, name: String, unix_ms: u64) -> Result<(), CallError> {
         self.check_listed(&name)?;
         let has_parents = self.record.layout.segments.iter().any(|segment| !segment.is_active());
         if has_parents && self.service.scalable.groups.streams(self.topic, &name) {
@@ -71,7 +71,7 @@ impl Control<'_> {
         Ok(())
     }
 
-    pub(super) async fn skip_all(&self, name: Option<String>) -> Result<(), ChangeError> {
+    pub(super) async fn skip_all(&self, name: Option<String>) -> Result<(), CallError> {
         name.as_deref().map_or(Ok(()), |name| self.check_listed(name))?;
         self.order_all::<()>(Order::SkipAll { subscription: name }).await.map(drop)
     }

@@ -24,16 +24,15 @@ use std::sync::Arc;
 
 pub use inactive::delete_unused;
 pub use resume::ResumeDeletions;
-pub use topics::MARKED;
 
+use crate::calls::CallError;
 use crate::namespace::{Mark, Mode, StoreError, Target};
 use crate::service::BrokerService;
-use crate::service::partitions::ChangeError;
 
 impl BrokerService {
     /// Deletes a tenant or a namespace. Without `force`, fails with `NotEmpty` unless the target is empty.
     #[magnetar_common::boxed]
-    pub async fn delete(self: &Arc<Self>, target: &Target, force: bool) -> Result<(), ChangeError> {
+    pub async fn delete(self: &Arc<Self>, target: &Target, force: bool) -> Result<(), CallError> {
         let mode = if force { Mode::Forced } else { Mode::IfEmpty };
         if !force && self.store.mark_of(target).await?.is_none() {
             // Emptiness is checked before the mark is written, because the mark would reject the clients of a
@@ -45,7 +44,7 @@ impl BrokerService {
 
     /// Completes a marked deletion: deletes the target's contents, its other data, and finally its record and
     /// the mark.
-    async fn run_deletion(self: &Arc<Self>, mark: Mark) -> Result<(), ChangeError> {
+    async fn run_deletion(self: &Arc<Self>, mark: Mark) -> Result<(), CallError> {
         let mark = self.confirm(mark).await?;
         let emptied = match &mark.target {
             Target::Tenant(name) => Box::pin(self.delete_namespaces_of(name, &mark)).await,

@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use magnetar_common::topic_name::{Form, NamespaceName};
 
+use crate::calls::CallError;
 use crate::controller;
 use crate::controller::{Order, Request};
 use crate::namespace::{Mark, Mode, StoreError, Target};
 use crate::service::BrokerService;
-use crate::service::partitions::ChangeError;
 
 impl BrokerService {
     pub(super) async fn delete_namespaces_of(
         self: &Arc<Self>,
         tenant: &str,
         mark: &Mark,
-    ) -> Result<(), ChangeError> {
+    ) -> Result<(), CallError> {
         // All namespaces are marked first, so that none accepts new use while the others are deleted.
         let mut marks = Vec::new();
         for namespace in self.store.namespaces(tenant).await? {
@@ -36,7 +36,7 @@ impl BrokerService {
         self: &Arc<Self>,
         namespace: &NamespaceName,
         mark: &Mark,
-    ) -> Result<(), ChangeError> {
+    ) -> Result<(), CallError> {
         for topic in self.store.scalable_topics(namespace).await? {
             self.check_unfinished(mark).await?;
             match controller::request(self, &topic, Request::Delete { force: true }).await {

@@ -8,10 +8,10 @@ use futures::stream::{self, StreamExt};
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_common::metadata::Version;
 
+use crate::calls::CallError;
 use crate::jobs::{Job, Scope};
 use crate::namespace::{LoadError, StoreError, Target};
 use crate::service::BrokerService;
-use crate::service::partitions::ChangeError;
 
 /// Interval between reads of the deletion marks. A deletion is resumed when two consecutive reads find its
 /// mark.
@@ -49,9 +49,9 @@ pub(super) async fn round(service: &Arc<BrokerService>, seen: &SeenMarks) -> See
     });
     let visit = |target: Target| async move {
         let failed =
-            |error: &ChangeError| RESUME_FAILURES.failed(service.clock.now(), &target.to_string(), error);
+            |error: &CallError| RESUME_FAILURES.failed(service.clock.now(), &target.to_string(), error);
         let mark =
-            service.store.mark_of(&target).await.map_err(ChangeError::from).inspect_err(failed).ok()??;
+            service.store.mark_of(&target).await.map_err(CallError::from).inspect_err(failed).ok()??;
         let version = mark.version;
         if seen.get(&target) == Some(&version) {
             match service.run_deletion(mark).await {
@@ -61,7 +61,7 @@ pub(super) async fn round(service: &Arc<BrokerService>, seen: &SeenMarks) -> See
                 }
                 // The deletion was not forced and the target is not empty, so the deletion has been
                 // withdrawn.
-                Err(ChangeError::Here(LoadError::Store(StoreError::NotEmpty(_)))) => {}
+                Err(CallError::Here(LoadError::Store(StoreError::NotEmpty(_)))) => {}
                 Err(error) => failed(&error),
             }
         }

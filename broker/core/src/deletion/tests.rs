@@ -18,6 +18,7 @@ use magnetar_proto_pulsar::api;
 use serde_json::json;
 
 use super::resume::{SeenMarks, round};
+use crate::calls::CallError;
 use crate::config::BrokerConfig;
 use crate::controller;
 use crate::namespace::{
@@ -26,7 +27,6 @@ use crate::namespace::{
 };
 use crate::service::BrokerService;
 use crate::service::loader::Loader;
-use crate::service::partitions::ChangeError;
 
 /// A store that lets some transactions pass and blocks all later ones until `resume` is signalled. To other
 /// brokers this looks like a crash, and afterwards like a process that wakes up from a long pause.
@@ -174,7 +174,7 @@ enum Kind {
     Tenant,
 }
 
-async fn delete(broker: Arc<BrokerService>, kind: Kind, topic: TopicName) -> Result<(), ChangeError> {
+async fn delete(broker: Arc<BrokerService>, kind: Kind, topic: TopicName) -> Result<(), CallError> {
     match kind {
         Kind::Plain => Ok(broker.delete_topic(&topic, false).await?),
         Kind::Partitioned => broker.delete_partitioned(&topic, false).await,
@@ -315,7 +315,7 @@ async fn a_partitioned_topic_with_one_client_is_not_partly_deleted() {
     let _producer =
         Peer::producing(&broker.topics.get_or_load(&topic.with_partition(2), false).await.unwrap()).await;
     let refused = broker.delete_partitioned(&topic, false).await;
-    assert!(matches!(refused, Err(ChangeError::Here(LoadError::Topic(TopicError::InUse(_))))), "{refused:?}");
+    assert!(matches!(refused, Err(CallError::Here(LoadError::Topic(TopicError::InUse(_))))), "{refused:?}");
     assert_whole(&broker, &topic, 3, "after the refused deletion").await;
 }
 

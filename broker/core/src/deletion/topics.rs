@@ -2,21 +2,18 @@
 
 use std::sync::Arc;
 
-use axum::http::Method;
+use futures::TryFutureExt;
 use futures::future::try_join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_topic::{CloseReason, TopicError};
 use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_common::topic_name::{Domain, TopicName};
 
+use crate::calls::CallError;
+use crate::calls::routes;
 use crate::namespace::{LoadError, Mark, Mode, StoreError, Target};
-use crate::service::partitions::{ChangeError, TOPICS_AT_A_TIME};
-use crate::service::peers::topic_path;
+use crate::service::partitions::TOPICS_AT_A_TIME;
 use crate::service::{BrokerService, partitions};
-
-/// The query parameter by which a broker asks a topic's owner for [`BrokerService::delete_marked_log`]. Older brokers ignore
-/// it and do an ordinary forced deletion.
-pub const MARKED: &str = "marked";
 
 impl BrokerService {
     /// Deletes a non-partitioned topic or a single partition that this broker serves. Without `force`, fails
@@ -55,8 +52,9 @@ impl BrokerService {
     /// Force-deletes a non-partitioned topic on its owner, even if clients are connected. A missing topic is
     /// not an error.
     #[magnetar_common::boxed]
-    pub async fn delete_plain(self: &Arc<Self>, topic: &TopicName) -> Result<(), ChangeError> {
-        self.delete_at_owner(topic, "force=true", self.delete_topic(topic, true)).await
+    pub async fn delete_plain(self: &Arc<Self>, topic: &TopicName) -> Result<(), CallError> {
+        let here = || self.delete_topic(topic, true).map_err(CallError::from);
+        self.call_owner(topic, &routes::delete_topic(topic, false), here).await.optional().map(drop)
     }
 
     /// Deletes a partitioned topic. Without `force` nothing is deleted if any partition has a client.
@@ -65,7 +63,7 @@ impl BrokerService {
         self: &Arc<Self>,
         topic: &TopicName,
         force: bool,
-    ) -> Result<(), ChangeError> {
+    ) -> Result<(), CallError> {
         let record = self.store.partitions(topic).await?.ok_or_else(|| LoadError::NotFound(topic.clone()))?;
         if !force && !record.deleted {
             let check = |partition| async move { self.check_unused(&partition).await };
@@ -78,7 +76,7 @@ impl BrokerService {
         self.run_deletion(self.store.mark(&Target::Topic(topic.clone()), Mode::Forced, None).await?).await
     }
 
-    async fn check_unused(&self, partition: &TopicName) -> Result<(), ChangeError> {
+    async fn check_unused(&self, partition: &TopicName) -> Result<(), CallError> {
         if !partitions::has_clients(self, partition).await? {
             return Ok(());
         }
@@ -92,7 +90,7 @@ impl BrokerService {
         self: &Arc<Self>,
         topic: &TopicName,
         mark: &Mark,
-    ) -> Result<(), ChangeError> {
+    ) -> Result<(), CallError> {
         // The owner creates a partition again, so it is asked even if the log is gone.
         if self.recreation_checks(topic, mark).await?.is_some() {
             return self.delete_marked_logs(vec![topic.clone()]).await;
@@ -117,10 +115,11 @@ impl BrokerService {
     pub(super) async fn delete_marked_logs(
         self: &Arc<Self>,
         topics: Vec<TopicName>,
-    ) -> Result<(), ChangeError> {
-        let query = &format!("force=true&{MARKED}=true");
-        let delete =
-            |topic| async move { self.delete_at_owner(&topic, query, self.delete_marked_log(&topic)).await };
+    ) -> Result<(), CallError> {
+        let delete = |topic| async move {
+            let here = || self.delete_marked_log(&topic).map_err(CallError::from);
+            self.call_owner(&topic, &routes::delete_topic(&topic, true), here).await.optional().map(drop)
+        };
         // Every topic is tried, so that one unavailable broker does not keep the topics of the others in service.
         let outcomes = stream::iter(topics).map(delete).buffer_unordered(TOPICS_AT_A_TIME);
         outcomes.fold(Ok(()), |first, next| std::future::ready(first.and(next))).await
@@ -150,26 +149,5 @@ impl BrokerService {
             self.finish(mark).await?;
         }
         outcome
-    }
-
-    /// Runs `here` if this broker owns the topic, and otherwise sends the owner a DELETE with `query`.
-    async fn delete_at_owner(
-        &self,
-        topic: &TopicName,
-        query: &str,
-        here: impl Future<Output = Result<(), LoadError>>,
-    ) -> Result<(), ChangeError> {
-        let Some(owner) = self.remote_owner(topic).await? else {
-            return match here.await {
-                Ok(()) | Err(LoadError::NotFound(_)) => Ok(()),
-                Err(error) => Err(error.into()),
-            };
-        };
-        let answer =
-            self.call_broker(&owner, Method::DELETE, &format!("{}?{query}", topic_path(topic)), "").await?;
-        match answer.status {
-            200..300 | 404 => Ok(()),
-            _ => Err(ChangeError::Refused(answer)),
-        }
     }
 }

@@ -7,19 +7,17 @@
 //! A broker that refuses the connection counts as ended. Every change would otherwise be slow after a crash, just when the
 //! clients declare their queues again.
 
-use std::io;
 use std::time::Duration;
 
-use axum::http::Method;
 use futures::future::{join, join_all};
 
+use super::roster;
 use super::view::{SYNC_INTERVAL, VALIDITY};
-use super::{REPORT_PATH, roster};
 use crate::balance::BrokerRecord;
+use crate::calls::routes;
 use crate::jobs::within;
 use crate::namespace::{Cluster, Owner, StoreError};
 use crate::service::BrokerService;
-use crate::service::peers::TLS_MISMATCH;
 
 /// Time after which a broker is asked again.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,15 +31,12 @@ impl BrokerService {
     /// Returns once every broker has the policies that are stored now, or removes no message until it has them.
     #[magnetar_common::boxed]
     pub async fn confirm_policies(&self) -> Result<(), StoreError> {
-        let path = &format!("{REPORT_PATH}?catchUp=true");
+        let call = &routes::catch_up();
         let ask = |broker: Owner| async move {
-            match self.peers.call(&broker, Method::GET, path, "").await {
-                // A broker of an earlier release or a misconfigured one would reject every attempt.
-                Ok(answer) => answer.status < 500,
-                Err(error) => {
-                    error.kind() == io::ErrorKind::ConnectionRefused || error.to_string() == TLS_MISMATCH
-                }
-            }
+            let Err(error) = self.call(&broker, call).await.required() else { return true };
+            // A broker of an earlier release or a misconfigured one would reject every attempt.
+            let is_rejected = error.is_from_live_broker() && error.status().is_none_or(|status| status < 500);
+            is_rejected || error.has_broker_ended()
         };
         self.wait_for_brokers(self.fitness.view.catch_up(self.clock.now()), |_| true, ask).await
     }

@@ -26,7 +26,7 @@ use tokio::sync::watch;
 pub use condition::{Condition, Lack, Rank, Ranking};
 pub use judge::Stance;
 pub use monitor::start;
-pub use status::{Finding, REPORT_PATH, Report};
+pub use status::{Finding, Report};
 pub use view::View;
 
 /// This broker's own fitness. A standalone broker is always fit.

@@ -3,20 +3,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use axum::http::Method;
 use futures::future::join;
 use futures::stream::{self, StreamExt};
 use serde::{Deserialize, Serialize};
 
 use super::{Lack, Stance, roster};
 use crate::balance::BrokerRecord;
+use crate::calls::{Endpoint, Route};
 use crate::jobs::within;
 use crate::namespace::Owner;
 use crate::service::BrokerService;
-use crate::service::peers::TLS_MISMATCH;
 
 /// The path at which a broker serves its [`Report`], also while it has no metadata store.
-pub const REPORT_PATH: &str = "/admin/v2/broker-stats/fitness";
+const REPORT: Endpoint<(), Report> = Endpoint::new(Route::Fitness);
 
 /// Timeout for the list of running brokers, and for the report of each one.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -132,9 +131,9 @@ impl BrokerService {
     }
 
     pub(super) async fn report_of(&self, broker: &Owner) -> Answer {
-        match self.peers.call(broker, Method::GET, REPORT_PATH, "").await {
-            Ok(answer) => answer.json().map_or(Answer::Rejected, Answer::Report),
-            Err(error) if error.to_string() == TLS_MISMATCH => Answer::Rejected,
+        match self.call(broker, &REPORT.call(&())).await.required() {
+            Ok(report) => Answer::Report(report),
+            Err(error) if error.is_from_live_broker() => Answer::Rejected,
             Err(_) => Answer::Failed,
         }
     }

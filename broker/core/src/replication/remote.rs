@@ -15,11 +15,12 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 
 use super::stall::{Stall, stall};
+use crate::calls::http::{PeerAnswer, PeerClient};
+use crate::calls::routes::topic_path;
 use crate::client::ForeignCluster;
 use crate::jobs::within;
 use crate::namespace::ClusterData;
 use crate::service::BrokerService;
-use crate::service::peers::{PeerAnswer, PeerClient, topic_path};
 
 /// Time after which a change of a cluster's record takes effect for new connections.
 const RECORD_AGE_MAX: Duration = Duration::from_secs(2);

@@ -4,11 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::Method;
 use futures::future::try_join;
 
 use super::BrokerService;
 use crate::balance::{Action, Balancer, Limits, View};
+use crate::calls::routes;
 use crate::jobs::{Job, Scope};
 use crate::namespace::Cluster;
 
@@ -66,23 +66,19 @@ impl Job for BalanceBundles {
 }
 
 async fn perform(service: &BrokerService, cluster: &Cluster, action: &Action) {
-    let (owner, path) = match action {
+    let (owner, call) = match action {
         Action::Move { bundle, from, to } => {
             cluster.intend(bundle, to);
-            (from, format!("/admin/v2/namespaces/{bundle}/unload?destinationBroker={to}"))
+            (from, routes::move_bundle(bundle, to))
         }
-        Action::Split { bundle, owner } => {
-            let by_topics = "splitAlgorithmName=topic_count_equally_divide";
-            (owner, format!("/admin/v2/namespaces/{bundle}/split?{by_topics}"))
-        }
+        Action::Split { bundle, owner } => (owner, routes::split_bundle(bundle)),
     };
     let brokers = cluster.directory().now();
     let Some(record) = brokers.get(owner) else { return };
-    match service.peers.call(&record.addresses(), Method::PUT, &path, "").await {
-        Ok(answer) if answer.status < 300 => tracing::info!(?action, "completed a balancing action"),
-        Ok(answer) => {
-            let said = String::from_utf8_lossy(&answer.body);
-            tracing::info!(?action, status = answer.status, %said, "the bundle's owner rejected the balancing action; a later round may repeat it");
+    match service.call(&record.addresses(), &call).await.required() {
+        Ok(()) => tracing::info!(?action, "completed a balancing action"),
+        Err(error) if error.status().is_some() => {
+            tracing::info!(?action, %error, "the bundle's owner rejected the balancing action; a later round may repeat it");
         }
         Err(error) => {
             tracing::warn!(?action, %error, "could not send the balancing action to the bundle's owner; a later round may repeat it")

@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock, Weak};
 
-use axum::http::Method;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -12,13 +11,13 @@ use magnetar_broker_topic::transactions::{
     Claim, Coordinators, Participant, Status, TransactionError, TransactionId, TransactionInfo,
 };
 use magnetar_broker_topic::{DeadLetterWriter, GroupOffsets, Origin};
-use magnetar_common::topic_name::{TopicName, encode};
+use magnetar_common::topic_name::TopicName;
 use magnetar_proto_pulsar::message::summarize_entry;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use super::BrokerService;
-use super::peers::topic_path;
+use crate::calls::{CallError, routes};
 use crate::client::{
     BatchWriter, ClientError, EntrySchema, Producer, ProducerEvent, ProducerOptions, partition_for,
 };
@@ -193,19 +192,11 @@ impl BrokerService {
             0 => topic.clone(),
             n => topic.with_partition(partition_for(&entry, n)),
         };
-        let owner = self.remote_owner(&topic).await.map_err(|error| error.to_string())?;
-        let Some(owner) = owner else { return self.store_here(&topic, entry, subscription).await };
-        let query = subscription.map(|name| format!("?subscription={}", encode(name))).unwrap_or_default();
-        let path = format!("{}/entry{query}", topic_path(&topic));
-        let answer =
-            self.call_broker(&owner, Method::PUT, &path, entry).await.map_err(|error| error.to_string())?;
-        match answer.status {
-            200..300 => Ok(String::from_utf8_lossy(&answer.body).into_owned()),
-            status => Err(format!(
-                "the topic's broker responded with status {status}: {}",
-                String::from_utf8_lossy(&answer.body)
-            )),
-        }
+        let call = routes::store_entry(&topic, entry.clone(), subscription);
+        let here = || async {
+            self.store_here(&topic, entry.clone(), subscription).await.map_err(CallError::unavailable)
+        };
+        self.call_owner(&topic, &call, here).await.required().map_err(|error| error.to_string())
     }
 
     /// Does the same as [`Self::store_entry`] for a topic that this broker serves.

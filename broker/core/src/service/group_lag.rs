@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::Method;
 use futures::stream::{self, StreamExt};
 use magnetar_broker_topic::Gauges;
 use magnetar_common::clock::Clock;
@@ -16,14 +15,14 @@ use magnetar_common::topic_name::TopicName;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::peers::topic_path;
 use super::{BrokerService, Census};
+use crate::calls::{Endpoint, Route, routes};
 use crate::jobs::{Job, within};
 use crate::namespace::{Cluster, Owner};
 use crate::protocol::Group;
 
 /// The path on which a broker receives the [`Report`]s of other brokers.
-pub const PEER_PATH: &str = "/admin/v2/broker-stats/group-offsets";
+pub const REPORT: Endpoint<Report, ()> = Endpoint::new(Route::GroupOffsets);
 
 /// Minimum interval between two rounds of reports. The two costs below make it longer.
 const INTERVAL_MIN: Duration = Duration::from_secs(4);
@@ -414,9 +413,9 @@ async fn request_names(service: &BrokerService) {
     let brokers = service.other_brokers();
     let mut requests = Vec::new();
     for (topic, url) in wanted {
-        let Some(broker) = brokers.iter().find(|broker| *broker.http_url == *url) else { continue };
+        let Some(broker) = brokers.iter().find(|broker| *broker.web_service_url == *url) else { continue };
         requests.push(async move {
-            if let Some(offsets) = offsets_at(service, broker, &topic).await {
+            if let Some(offsets) = offsets_at(service, &broker.addresses(), &topic).await {
                 service.group_lag.record_names(&url, offsets);
             }
         });
@@ -426,10 +425,10 @@ async fn request_names(service: &BrokerService) {
 
 /// Returns the offsets that another broker's groups have in a whole topic. The request does not load the topic.
 async fn offsets_at(service: &BrokerService, broker: &Owner, topic: &TopicName) -> Option<Offsets> {
-    let path = format!("{}/kafkaGroups?local=true", topic_path(topic));
-    let answer = service.call_broker(broker, Method::GET, &path, "").await.ok()?;
+    let groups: Vec<ListedGroup> =
+        service.call(broker, &routes::kafka_groups(topic)).await.required().ok()?;
     let mut offsets = Offsets::new();
-    for listed in answer.json::<Vec<ListedGroup>>().ok()? {
+    for listed in groups {
         let name = Arc::new(GroupName { namespace: listed.namespace, name: listed.group });
         for (partition, next) in listed.offsets {
             let Ok(next) = u64::try_from(next) else { continue };
@@ -522,7 +521,7 @@ async fn send(
 ) -> Option<()> {
     let owner: Owner = cluster.recorded_owner(bundle_key).await.ok()??;
     for report in reports {
-        service.call_broker(&owner, Method::POST, PEER_PATH, serde_json::to_vec(&report).ok()?).await.ok()?;
+        service.call(&owner, &REPORT.call(&report)).await.required().ok()?;
     }
     Some(())
 }

@@ -5,16 +5,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::Method;
 use magnetar_common::topic_name::TopicName;
 use serde::{Deserialize, Serialize};
 
 use super::BrokerService;
+use crate::calls::{CallError, Endpoint, Route};
 use crate::jobs::within;
 use crate::namespace::Owner;
 
-/// The path on which a broker answers the [`Question`]s of other brokers.
-pub const PEER_PATH: &str = "/admin/v2/broker-stats/slowest-offset";
+pub const SLOWEST: Endpoint<Question, Option<u64>> = Endpoint::new(Route::SlowestOffset);
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -38,13 +37,12 @@ async fn ask_all(service: &Arc<BrokerService>, topic: &TopicName) -> Result<Opti
         let Some(groups) = protocol.groups() else { continue };
         for (owner, shards) in used_shards(service, groups.shards()).await? {
             let question = Question { protocol: protocol.name().into(), shards, topic: topic.to_string() };
-            if owner == service.advertised {
-                offsets.extend(answer(service, question).await?);
+            let offset = if owner == service.advertised {
+                answer(service, question).await
             } else {
-                let body = serde_json::to_vec(&question).map_err(|error| error.to_string())?;
-                let response = service.call_broker(&owner, Method::POST, PEER_PATH, body).await;
-                offsets.extend(response.map_err(|error| error.to_string())?.json::<Option<u64>>()?);
-            }
+                service.call(&owner, &SLOWEST.call(&question)).await.required()
+            };
+            offsets.extend(offset.map_err(|error| error.to_string())?);
         }
     }
     Ok(offsets.into_iter().min())
@@ -70,12 +68,12 @@ async fn used_shards(
 }
 
 /// Fails unless this broker coordinates all shards of the question.
-pub async fn answer(service: &Arc<BrokerService>, question: Question) -> Result<Option<u64>, String> {
-    let groups =
-        service.groups_of(&question.protocol).ok_or("this broker does not know the protocol's groups")?;
+pub async fn answer(service: &Arc<BrokerService>, question: Question) -> Result<Option<u64>, CallError> {
+    let unknown = || CallError::unavailable("this broker does not know the protocol's groups");
+    let groups = service.groups_of(&question.protocol).ok_or_else(unknown)?;
     if question.shards.iter().any(|shard| *shard as usize >= groups.shards().len()) {
-        return Err("the groups have no such shard".into());
+        return Err(CallError::unavailable("the groups have no such shard"));
     }
-    let topic = question.topic.parse::<TopicName>().map_err(|error| error.to_string())?;
-    groups.slowest_offset(service, question.shards, &topic).await.map_err(|error| error.to_string())
+    let topic = question.topic.parse::<TopicName>().map_err(CallError::unavailable)?;
+    groups.slowest_offset(service, question.shards, &topic).await.map_err(CallError::unavailable)
 }

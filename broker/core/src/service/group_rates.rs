@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::Method;
-
 use super::BrokerService;
 use crate::balance::{BrokerRecord, Parts};
+use crate::calls::routes;
 use crate::jobs::Job;
 use crate::namespace::{Cluster, StoreError};
 
@@ -48,10 +47,8 @@ async fn fetch_shares(
     }
     let failed = |reason: String| StoreError::Unplaced(reason);
     let leader = cluster.current_leader().await?.ok_or_else(|| failed("there is no leader".into()))?;
-    let body = serde_json::to_vec(&used).map_err(|error| failed(error.to_string()))?;
-    let path = format!("/admin/v2/broker-stats/resource-groups/{}", cluster.id());
     let leader = cluster.directory().now().get(&leader).map(BrokerRecord::addresses);
     let leader = leader.ok_or_else(|| failed("the leader is not registered".into()))?;
-    let answer = service.peers.call(&leader, Method::POST, &path, body).await;
-    answer.map_err(|error| failed(error.to_string()))?.json().map_err(failed)
+    let answer = service.call(&leader, &routes::divide_rates(cluster.id(), &used)).await;
+    answer.required().map_err(|error| failed(error.to_string()))
 }

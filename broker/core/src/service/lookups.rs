@@ -4,12 +4,11 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use axum::http::Method;
-use magnetar_common::topic_name::{TopicName, encode};
+use magnetar_common::topic_name::TopicName;
 use serde_json::Value;
 
 use super::BrokerService;
-use crate::jobs::within;
+use crate::calls::routes;
 use crate::namespace::{LOOKUPS, Located, LookupOptions, Owner, StoreError};
 
 /// Default limit on concurrent lookups, which is the same as Pulsar's.
@@ -67,13 +66,8 @@ impl BrokerService {
             };
         // The chosen broker claims the bundle when it receives a lookup, so one is sent as a client would
         // send it.
-        let namespace = topic.namespace();
-        let local = encode(topic.local());
-        let scheme = topic.scheme();
-        let path = format!("/lookup/v2/topic/{scheme}/{namespace}/{local}?authoritative={authoritative}");
-        let call = self.call_broker(&broker, Method::GET, &path, "");
-        let answer = within(&self.clock, ASSIGNMENT_TIMEOUT, call).await?.ok()?;
-        let found: Value = serde_json::from_slice(&answer.body).ok()?;
+        let call = routes::look_up(topic, authoritative).within(ASSIGNMENT_TIMEOUT);
+        let found = self.call(&broker, &call).await.required().ok()?;
         let url = |name: &str| found[name].as_str().filter(|url| !url.is_empty()).map(str::to_owned);
         Some(Owner {
             broker_url: url("brokerUrl")?,

@@ -11,7 +11,6 @@ mod census;
 pub mod clients;
 mod connections;
 mod entry_store;
-mod gather;
 pub mod group_lag;
 pub mod group_offsets;
 pub mod group_rates;
@@ -26,11 +25,9 @@ mod non_persistent;
 pub mod object_sweep;
 mod outside_usage;
 pub mod partitions;
-pub mod peers;
 mod quotas;
 mod searches;
 pub mod tenant_limits;
-pub mod tunnels;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,14 +51,13 @@ pub use catalog::{Description, Durability};
 pub use census::Census;
 pub use connections::{Closer, Connection, Connections};
 pub use entry_store::EntryStore;
-pub use gather::Gathered;
 pub use listings::ListError;
 pub use lookups::Lookup;
-pub use non_persistent::THIS_BROKER;
 pub use searches::{Searches, TooManySearches};
 
 use crate::access::Access;
 use crate::balance::{Parts, Shares};
+use crate::calls::http::PeerClient;
 use crate::client::Relay;
 use crate::config::BrokerConfig;
 use crate::fitness::Fitness;
@@ -100,7 +96,7 @@ pub struct BrokerService {
     pub fitness: Fitness,
     pub access: Access,
     /// The client for calls to other brokers.
-    pub peers: peers::PeerClient,
+    pub peers: PeerClient,
     pub environment: Environment,
     /// The addresses that this broker advertises to clients and tools.
     pub advertised: Owner,
@@ -183,7 +179,7 @@ impl BrokerService {
             silence: Silence::default(),
             descriptions: Cache::default(),
             stalled_readers: StalledReaders::default(),
-            peers: peers::PeerClient::new(environment.clone(), peer_tls, config.peer_credentials.clone()),
+            peers: PeerClient::new(environment.clone(), peer_tls, config.peer_credentials.clone()),
             listings: Default::default(),
             searches: Default::default(),
             relay: Relay::default(),

@@ -3,70 +3,22 @@
 
 use std::collections::BTreeMap;
 
-use axum::http::Method;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_topic::{ConsumerUsage, IndexStats, StartPosition, TopicError, is_internal_cursor};
-use magnetar_common::topic_name::{TopicName, encode};
+use magnetar_common::topic_name::TopicName;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use serde_json::{Value, json};
 
 use super::BrokerService;
 use super::indexing::{index_at_owner, is_indexed};
-use super::peers::{PeerAnswer, Unreachable, topic_path};
+use crate::calls::http::Unreachable;
+use crate::calls::routes::{self, TopicRead};
+use crate::calls::{Answer, CallError};
 use crate::namespace::{LoadError, StoreError};
 
 /// Maximum number of topics that one operation works on concurrently. It is high enough to hide ledger
 /// latency, and low enough that an operation on a thousand partitions does not monopolize the bookies.
 pub const TOPICS_AT_A_TIME: usize = 16;
-
-/// The reason why an operation that spans several brokers did not complete. The operation can be retried.
-#[derive(Debug, thiserror::Error)]
-pub enum ChangeError {
-    #[error(transparent)]
-    Here(#[from] LoadError),
-    #[error(transparent)]
-    Unreachable(#[from] Unreachable),
-    #[error("another broker responded with status {}: {}", .0.status, String::from_utf8_lossy(&.0.body))]
-    Refused(PeerAnswer),
-    #[error("could not decode the response for a partition or segment: {0}")]
-    Stats(#[from] serde_json::Error),
-}
-
-impl ChangeError {
-    /// Returns whether the request reached a broker that does not serve the topic at the moment, so that a
-    /// new lookup may help.
-    pub(crate) fn has_moved(&self) -> bool {
-        match self {
-            ChangeError::Here(error) => {
-                matches!(error, LoadError::NotServed(_) | LoadError::Topic(TopicError::NotReady(_)))
-            }
-            ChangeError::Refused(answer) => answer.status == 503,
-            ChangeError::Unreachable(_) | ChangeError::Stats(_) => false,
-        }
-    }
-
-    /// Returns whether the topic does not exist, here or according to another broker.
-    pub fn is_not_found(&self) -> bool {
-        match self {
-            ChangeError::Here(error) => matches!(error, LoadError::NotFound(_)),
-            ChangeError::Refused(answer) => answer.status == 404,
-            ChangeError::Unreachable(_) | ChangeError::Stats(_) => false,
-        }
-    }
-}
-
-impl From<StoreError> for ChangeError {
-    fn from(error: StoreError) -> Self {
-        ChangeError::Here(error.into())
-    }
-}
-
-impl From<TopicError> for ChangeError {
-    fn from(error: TopicError) -> Self {
-        ChangeError::Here(error.into())
-    }
-}
 
 #[derive(Deserialize)]
 struct Stats {
@@ -89,7 +41,7 @@ struct Subscription {
 /// Increases a topic's number of partitions. Each new partition gets the durable subscriptions of partition
 /// 0, starting at its earliest position, and an index if partition 0 has one.
 #[magnetar_common::boxed]
-pub async fn grow(service: &BrokerService, topic: &TopicName, partitions: u32) -> Result<(), ChangeError> {
+pub async fn grow(service: &BrokerService, topic: &TopicName, partitions: u32) -> Result<(), CallError> {
     let partitions_max = service.config.max_partitions;
     let had = service.store.check_growth(topic, partitions, partitions_max).await?;
     let first = topic.with_partition(0);
@@ -128,7 +80,7 @@ pub async fn create_missed(
     service: &BrokerService,
     topic: &TopicName,
     partitions: u32,
-) -> Result<(), ChangeError> {
+) -> Result<(), CallError> {
     let subscriptions = subscriptions(service, &topic.with_partition(0)).await?;
     let mut missed = Vec::new();
     for partition in 0..partitions {
@@ -144,7 +96,7 @@ async fn create_all(
     topic: &TopicName,
     partitions: impl IntoIterator<Item = u32>,
     subscriptions: &BTreeMap<String, Subscription>,
-) -> Result<(), ChangeError> {
+) -> Result<(), CallError> {
     stream::iter(partitions)
         .map(|partition| create_one(service, topic.with_partition(partition), subscriptions))
         .buffer_unordered(TOPICS_AT_A_TIME)
@@ -155,11 +107,11 @@ async fn create_all(
 async fn subscriptions(
     service: &BrokerService,
     partition: &TopicName,
-) -> Result<BTreeMap<String, Subscription>, ChangeError> {
+) -> Result<BTreeMap<String, Subscription>, CallError> {
     if !service.store.topic_exists(partition).await? {
         return Ok(BTreeMap::new());
     }
-    let mut subscriptions = stats(service, partition).await?.subscriptions;
+    let mut subscriptions = stats(service, partition).await.required()?.subscriptions;
     subscriptions.retain(|name, subscription| subscription.is_durable && !is_internal_cursor(name));
     Ok(subscriptions)
 }
@@ -170,7 +122,7 @@ pub async fn first_partition_has(
     service: &BrokerService,
     topic: &TopicName,
     subscription: &str,
-) -> Result<bool, ChangeError> {
+) -> Result<bool, CallError> {
     if topic.partition().is_none() {
         return Ok(false);
     }
@@ -180,10 +132,7 @@ pub async fn first_partition_has(
 /// Counts the subscriptions and consumers that a topic holds itself. Partition 0 stands for a partitioned topic, because
 /// clients subscribe to every partition.
 #[magnetar_common::boxed]
-pub async fn consumer_usage(
-    service: &BrokerService,
-    topic: &TopicName,
-) -> Result<ConsumerUsage, ChangeError> {
+pub async fn consumer_usage(service: &BrokerService, topic: &TopicName) -> Result<ConsumerUsage, CallError> {
     let first = if service.store.partitions(topic).await?.is_some() {
         topic.with_partition(0)
     } else {
@@ -192,22 +141,18 @@ pub async fn consumer_usage(
     if !service.store.topic_exists(&first).await? {
         return Ok(ConsumerUsage::default());
     }
-    let mut subscriptions = stats(service, &first).await?.subscriptions;
+    let mut subscriptions = stats(service, &first).await.required()?.subscriptions;
     subscriptions.retain(|name, _| !is_internal_cursor(name));
     let consumers = subscriptions.values().map(|subscription| subscription.consumers.len()).sum();
     Ok(ConsumerUsage { subscriptions: subscriptions.len(), consumers })
 }
 
 /// Returns whether a producer or a consumer is connected to the partition.
-pub(crate) async fn has_clients(service: &BrokerService, partition: &TopicName) -> Result<bool, ChangeError> {
+pub(crate) async fn has_clients(service: &BrokerService, partition: &TopicName) -> Result<bool, CallError> {
     if service.ownership.is_owned(partition) && service.topics.get(partition).is_none() {
         return Ok(false);
     }
-    let stats = match stats(service, partition).await {
-        Ok(stats) => stats,
-        Err(error) if error.is_not_found() => return Ok(false),
-        Err(error) => return Err(error),
-    };
+    let Some(stats) = stats(service, partition).await.optional()? else { return Ok(false) };
     // A mirror reads its own partitions by offset.
     let own_readers = usize::from(service.policies.of(partition).await?.is_mirror);
     Ok(!stats.publishers.is_empty()
@@ -222,7 +167,7 @@ pub async fn check_no_consumers(
     service: &BrokerService,
     topics: Vec<TopicName>,
     subscription: &str,
-) -> Result<(), ChangeError> {
+) -> Result<(), CallError> {
     stream::iter(topics)
         .map(|topic| check_no_consumers_in(service, topic, subscription))
         .buffer_unordered(TOPICS_AT_A_TIME)
@@ -234,11 +179,11 @@ async fn check_no_consumers_in(
     service: &BrokerService,
     topic: TopicName,
     subscription: &str,
-) -> Result<(), ChangeError> {
+) -> Result<(), CallError> {
     if topic.partition().is_none() || !service.store.topic_exists(&topic).await? {
         return Ok(());
     }
-    let subscriptions = stats(service, &topic).await?.subscriptions;
+    let subscriptions = stats(service, &topic).await.required()?.subscriptions;
     if subscriptions.get(subscription).is_some_and(|found| !found.consumers.is_empty()) {
         let reason =
             format!("subscription '{subscription}' has consumers connected; close them, or use --force");
@@ -247,62 +192,43 @@ async fn check_no_consumers_in(
     Ok(())
 }
 
-async fn stats(service: &BrokerService, partition: &TopicName) -> Result<Stats, ChangeError> {
-    let stats = match service.remote_owner(partition).await? {
-        Some(owner) => match service
-            .call_broker(&owner, Method::GET, &format!("{}/stats", topic_path(partition)), "")
-            .await?
-        {
-            answer if answer.is_success() => serde_json::from_slice(&answer.body)?,
-            answer => return Err(ChangeError::Refused(answer)),
-        },
-        None => {
-            let stats = service.topics.get_or_load(partition, false).await?.stats().await?;
-            serde_json::from_value(serde_json::to_value(stats)?)?
-        }
+async fn stats(service: &BrokerService, partition: &TopicName) -> Answer<Stats> {
+    let here = || async {
+        let stats = service.topics.get_or_load(partition, false).await?.stats().await?;
+        Ok(serde_json::from_value(serde_json::to_value(stats)?)?)
     };
-    Ok(stats)
+    service.call_owner(partition, &routes::read_topic(partition, TopicRead::Stats), here).await
 }
 
 async fn index_one(service: &BrokerService, partition: TopicName) -> Result<(), Unreachable> {
     let outcome = index_at_owner(service, &partition).await;
-    outcome.map_err(|error| Unreachable(format!("could not index {partition} for its Kafka groups: {error}")))
+    outcome.map_err(|error| {
+        Unreachable::new(format!("could not index {partition} for its Kafka groups: {error}"))
+    })
 }
 
 async fn create_one(
     service: &BrokerService,
     partition: TopicName,
     subscriptions: &BTreeMap<String, Subscription>,
-) -> Result<(), ChangeError> {
-    if let Some(owner) = service.remote_owner(&partition).await? {
-        let path = topic_path(&partition);
-        let put = async |path: String, body: Value| {
-            let body = body.to_string();
-            let answer = service.call_broker(&owner, Method::PUT, &path, body).await?;
-            match answer.status {
-                200..300 | 409 => Ok(()),
-                _ => Err(ChangeError::Refused(answer)),
+) -> Result<(), CallError> {
+    let add = || async {
+        match service.topics.add_partition(&partition).await {
+            Ok(_) | Err(LoadError::Store(StoreError::Exists(_))) => Ok(()),
+            Err(error) => Err(CallError::from(error)),
+        }
+    };
+    service.call_owner(&partition, &routes::add_partition(&partition), add).await.required()?;
+    for (name, Subscription { subscription_properties: properties, .. }) in subscriptions {
+        let copy = || async {
+            let handle = service.topics.get_or_load(&partition, false).await?;
+            match handle.copy_subscription(name, StartPosition::Earliest, properties.clone()).await {
+                Ok(()) | Err(TopicError::Exists(_)) => Ok(()),
+                Err(error) => Err(CallError::from(error)),
             }
         };
-        put(format!("{path}?magnetarAddPartition=true"), json!({})).await?;
-        for (name, subscription) in subscriptions {
-            let name = encode(name);
-            let earliest =
-                json!({ "ledgerId": -1, "entryId": -1, "properties": subscription.subscription_properties });
-            put(format!("{path}/subscription/{name}"), earliest).await?;
-        }
-        return Ok(());
-    }
-    let handle = match service.topics.add_partition(&partition).await {
-        Err(LoadError::Store(StoreError::Exists(_))) => service.topics.get_or_load(&partition, false).await?,
-        created => created?,
-    };
-    for (name, subscription) in subscriptions {
-        let properties = subscription.subscription_properties.clone();
-        match handle.copy_subscription(name, StartPosition::Earliest, properties).await {
-            Ok(()) | Err(TopicError::Exists(_)) => {}
-            Err(error) => return Err(error.into()),
-        }
+        let call = routes::create_subscription(&partition, name, properties);
+        service.call_owner(&partition, &call, copy).await.required()?;
     }
     Ok(())
 }

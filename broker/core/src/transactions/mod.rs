@@ -31,7 +31,7 @@ pub use self::local::Local;
 pub use self::producers::{Origin, Protocol};
 pub(crate) use self::routing::forget_namespace;
 pub use self::routing::{
-    PEER_PATH, PeerRequest, Request, Response, call, join, overviews, serve_peer, status, topic_stats,
+    PEER, PeerRequest, Request, Response, call, join, overviews, serve_peer, status, topic_stats,
 };
 use self::table::Table;
 use crate::coordinator::{Coordinators, StateTopic};

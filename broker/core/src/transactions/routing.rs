@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::Method;
 use futures::future::try_join_all;
 use magnetar_broker_topic::Purpose;
 use magnetar_broker_topic::transactions::{
@@ -16,12 +15,13 @@ use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::{Deserialize, Serialize};
 
 use super::{COORDINATORS, Description, Local, Overview, STATE_TOPIC, timeout_limit};
+use crate::calls::{CallError, Endpoint, Route};
 use crate::namespace::StoreError;
 use crate::protocol::Groups;
 use crate::service::BrokerService;
 
-/// The path on which a broker serves the [`PeerRequest`]s of other brokers.
-pub const PEER_PATH: &str = "/admin/v3/transactions/peer";
+pub const PEER: Endpoint<PeerRequest, Result<Response, TransactionError>> =
+    Endpoint::new(Route::Transactions);
 
 /// Timeout of one attempt. It ends the wait for a broker that is paused or cut off, whose bundles move after 3 s.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -208,28 +208,9 @@ async fn at_owner(
     topic: &TopicName,
     request: &PeerRequest,
 ) -> Result<Response, TransactionError> {
-    let attempt = async {
-        if !service.ownership.is_owned(topic) {
-            let owner = service
-                .serving(topic)
-                .await
-                .ok_or_else(|| unavailable(format!("no broker serves {topic} now")))?;
-            if owner != service.advertised {
-                let body = serde_json::to_vec(request).map_err(unavailable)?;
-                let answer =
-                    service.call_broker(&owner, Method::POST, PEER_PATH, body).await.map_err(unavailable)?;
-                return answer.json().map_err(unavailable)?;
-            }
-        }
-        serve_peer(service, request.clone()).await
-    };
-    tokio::select! {
-        biased;
-        result = Box::pin(attempt) => result,
-        () = service.clock.sleep(ATTEMPT_TIMEOUT) => {
-            Err(unavailable(format!("the broker of {topic} did not respond in time")))
-        }
-    }
+    let call = PEER.call(request).once().within(ATTEMPT_TIMEOUT);
+    let here = || async { Ok::<_, CallError>(serve_peer(service, request.clone()).await) };
+    service.call_owner(topic, &call, here).await.required().map_err(unavailable)?
 }
 
 /// Serves a request for a coordinator or a participant of this broker.

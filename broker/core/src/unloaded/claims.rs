@@ -4,12 +4,12 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use axum::http::Method;
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::layout;
-use magnetar_common::topic_name::{NamespaceName, TopicName, decode, encode};
+use magnetar_common::topic_name::{NamespaceName, TopicName, decode};
 
+use crate::calls::routes;
 use crate::namespace::{Cluster, Located, LookupOptions, StoreError};
 use crate::service::BrokerService;
 
@@ -95,14 +95,9 @@ async fn unserved(
 async fn place(service: &BrokerService, topic: &TopicName) -> Result<(), StoreError> {
     if let Located::Ask { broker, authoritative: true } =
         service.ownership.locate(topic, LookupOptions::default()).await?
+        && let Err(error) = service.call(&broker, &routes::look_up(topic, true)).await.required()
     {
-        let scheme = topic.scheme();
-        let namespace = topic.namespace();
-        let local = encode(topic.local());
-        let path = format!("/lookup/v2/topic/{scheme}/{namespace}/{local}?authoritative=true");
-        if let Err(error) = service.peers.call(&broker, Method::GET, &path, "").await {
-            tracing::debug!(%topic, %error, "could not ask the chosen broker to claim the topic's bundle; retrying at the next check");
-        }
+        tracing::debug!(%topic, %error, "could not ask the chosen broker to claim the topic's bundle; retrying at the next check");
     }
     Ok(())
 }

@@ -3,28 +3,28 @@
 use std::sync::Arc;
 
 use axum::Json;
-use axum::http::{Method, Request, StatusCode};
+use axum::http::{Request, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{self, BoxFuture};
 use magnetar_broker_core::access::{Caller, Permission, audit};
-use magnetar_broker_core::namespace::{Owner, recording};
+use magnetar_broker_core::calls::routes::{MIRRORS_PATH, Route};
+use magnetar_broker_core::namespace::recording;
 use magnetar_broker_core::protocol::{HttpApi, HttpServices};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::metadata::{Expect, Op};
 use magnetar_common::net::{Link, Stream};
 use magnetar_common::topic_name::{NamespaceName, decode};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::source::{LATEST, Settings, Source};
-use super::{Stall, groups, record_key, stall, status, topics};
+use super::{Stall, groups, record_key, status, topics};
 use crate::state::Kafka;
 use crate::{KafkaProtocol, share};
 
-const PREFIX: &str = "/admin/v2/mirrors/";
+const SHARE_GROUPS_PATH: &str = Route::KafkaShareGroups.path();
 const AUDITED: [&str; 3] = ["start", "promote", "failover"];
 
 struct Failure(StatusCode, String);
@@ -48,7 +48,7 @@ impl HttpServices for KafkaProtocol {
 
 impl HttpApi for KafkaProtocol {
     fn prefixes(&self) -> &'static [&'static str] {
-        &[PREFIX, share::PEER_PATH]
+        &[MIRRORS_PATH, SHARE_GROUPS_PATH]
     }
 
     fn serve(
@@ -59,7 +59,7 @@ impl HttpApi for KafkaProtocol {
     ) -> BoxFuture<'static, Response> {
         let kafka = self.on(service);
         let is_on = self.is_on();
-        if request.uri().path().starts_with(share::PEER_PATH) {
+        if request.uri().path().starts_with(SHARE_GROUPS_PATH) {
             return share::serve_peer(kafka, caller, request.into_body()).boxed();
         }
         async move {
@@ -70,23 +70,6 @@ impl HttpApi for KafkaProtocol {
         }
         .boxed()
     }
-}
-
-/// Calls one of the verbs that brokers use among themselves.
-pub(super) async fn call<T: DeserializeOwned>(
-    kafka: &Kafka,
-    broker: &Owner,
-    namespace: &NamespaceName,
-    verb: &str,
-    body: &(impl Serialize + Sync),
-) -> Result<T, Stall> {
-    let path = format!("{PREFIX}{namespace}/{verb}");
-    kafka
-        .service
-        .call_broker(broker, Method::POST, &path, serde_json::to_vec(body)?)
-        .await?
-        .json()
-        .map_err(stall)
 }
 
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
@@ -121,9 +104,13 @@ async fn serve(
         ));
     }
     let (head, body) = request.into_parts();
-    let unknown =
-        || Failure(StatusCode::NOT_FOUND, format!("the paths of a mirror are {PREFIX}TENANT/NAMESPACE/VERB"));
-    let (namespace, verb) = head.uri.path()[PREFIX.len()..].rsplit_once('/').ok_or_else(unknown)?;
+    let unknown = || {
+        Failure(
+            StatusCode::NOT_FOUND,
+            format!("the paths of a mirror are {MIRRORS_PATH}TENANT/NAMESPACE/VERB"),
+        )
+    };
+    let (namespace, verb) = head.uri.path()[MIRRORS_PATH.len()..].rsplit_once('/').ok_or_else(unknown)?;
     let namespace: &NamespaceName =
         &decode(namespace).and_then(|name| name.parse().ok()).ok_or_else(unknown)?;
     if service.store.namespace(namespace).await?.is_none() {

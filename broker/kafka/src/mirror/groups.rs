@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use magnetar_broker_core::calls::{CallError, routes};
 use magnetar_common::topic_name::NamespaceName;
 use magnetar_proto_kafka::client::ListGroupsRequestData;
 use magnetar_proto_kafka::messages::offset_fetch_request::OffsetFetchRequestData;
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::source::{Layout, Source, check};
 use super::topics::local_name;
-use super::{Mirror, Stall, api, stall};
+use super::{Mirror, Stall, stall};
 use crate::context::GROUP_BYTES_MAX;
 use crate::groups::{CommittedOffset, GroupName, STATE_TOPIC};
 use crate::state::{Kafka, shard_topic};
@@ -139,10 +140,13 @@ async fn send_to_shard(
     shard: u32,
     offsets: &[Offset],
 ) -> Result<Vec<String>, Stall> {
-    match kafka.service.relay_target(&shard_topic(shard)).await? {
-        Some(owner) => api::call(kafka, &owner, namespace, "offsets", &offsets).await,
-        None => store(kafka, namespace, offsets.to_vec()).await,
-    }
+    let call = routes::mirror_offsets(namespace, &offsets).once();
+    let here = || async {
+        store(kafka, namespace, offsets.to_vec())
+            .await
+            .map_err(|Stall(reason)| CallError::unavailable(reason))
+    };
+    Ok(kafka.service.call_owner(&shard_topic(shard), &call, here).await.required()?)
 }
 
 /// Stores offsets of one shard, which this broker must serve. Returns the groups that differ from them afterwards.

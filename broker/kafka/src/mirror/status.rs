@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use magnetar_broker_core::calls::routes;
 use magnetar_broker_core::namespace::Owner;
 use magnetar_common::topic_name::NamespaceName;
 use serde::{Deserialize, Serialize};
 
 use super::source::{EARLIEST, Key, LATEST, Layout, Source};
 use super::topics::{self, Local};
-use super::{Progress, Stall, api, groups};
+use super::{Progress, Stall, groups};
 use crate::state::Kafka;
 
 /// One line of a plan or a status. `magnetar migrate` prints it.
@@ -164,7 +165,9 @@ pub(super) async fn status(
                 let owner = kafka.service.relay_target(&partition).await?;
                 if !parts.iter().any(|(known, _)| *known == owner) {
                     let part = match &owner {
-                        Some(owner) => api::call(kafka, owner, namespace, "part", &()).await?,
+                        Some(owner) => {
+                            kafka.service.call(owner, &routes::mirror_progress(namespace)).await.required()?
+                        }
                         None => own_part(kafka, namespace),
                     };
                     parts.push((owner.clone(), part));

@@ -13,7 +13,7 @@ mod renewal;
 mod settings;
 
 pub(crate) use fetching::ShareSessions;
-pub(crate) use offsets::{PEER_PATH, serve_peer};
+pub(crate) use offsets::serve_peer;
 pub(crate) use queue::Queues;
 pub(crate) use renewal::Renewals;
 pub(crate) use settings::{ShareGroup, record_type};

@@ -4,11 +4,12 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use axum::Json;
-use axum::http::{Method, StatusCode};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use magnetar_broker_core::access::{Caller, Permission};
+use magnetar_broker_core::calls::{Endpoint, Route};
 use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_topic::TopicError;
 use magnetar_common::topic_name::TopicName;
@@ -38,8 +39,7 @@ use crate::error::{KafkaError, RETRIABLE, error_fields};
 use crate::groups::{Coordinator, GroupName};
 use crate::state::{Kafka, TopicDescription};
 
-/// The path on which the owner of a partition receives a [`Call`] from another broker.
-pub(crate) const PEER_PATH: &str = "/admin/v2/kafka-share-groups";
+const ACT: Endpoint<Call, Option<Progress>> = Endpoint::new(Route::KafkaShareGroups);
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) enum Action {
@@ -123,16 +123,12 @@ pub(super) async fn at_owners(
 ) -> Vec<(i32, Result<Option<Progress>, KafkaError>)> {
     let at_owner = |number: i32, action: Action| async move {
         let partition = topic.partition(number).ok_or(Code::UnknownTopicOrPartition)?;
-        let Some(owner) = kafka.service.remote_owner(&partition).await? else {
-            return perform(kafka, &partition, group, action).await;
-        };
-        let call = Call { partition: partition.to_string(), group: group.into(), action };
-        let body = serde_json::to_vec(&call).expect("a call has only string keys");
-        let answer = kafka.service.call_broker(&owner, Method::POST, PEER_PATH, body).await;
-        answer
-            .map_err(|error| error.to_string())
-            .and_then(|answer| answer.json())
-            .map_err(|reason| KafkaError::new(RETRIABLE, reason))
+        let call = ACT.call(&Call { partition: partition.to_string(), group: group.into(), action });
+        kafka
+            .service
+            .call_owner(&partition, &call, || perform(kafka, &partition, group, action))
+            .await
+            .required()
     };
     let numbered =
         |(number, action)| async move { (number, at_owner(number, action).await.map_err(for_retry)) };

@@ -3,12 +3,16 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use axum::http::Method;
+use futures::TryFutureExt;
 use futures::future::try_join_all;
+use magnetar_broker_core::calls::CallError;
+use magnetar_broker_core::namespace::LoadError;
 use magnetar_broker_core::namespace::StoreError;
+use magnetar_broker_core::protocol::PURGE_GROUPS;
 use magnetar_common::topic_name::{InvalidName, NamespaceName};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::Kafka;
 use super::coordination::{groups_topic, shard_topic};
@@ -134,33 +138,23 @@ impl Kafka {
         if !self.service.store.topic_exists(&topic).await? {
             return Ok(());
         }
-        let owner =
-            self.service.serving(&topic).await.ok_or_else(|| unavailable(shard, "no broker serves it"))?;
-        if owner == self.service.advertised {
-            return self.purge_here(shard, purge.clone()).await;
+        let call = PURGE_GROUPS.call(&json!(PurgeRequest::new(shard, purge))).once();
+        let here = || self.purge_here(shard, purge.clone()).map_err(CallError::from);
+        match self.service.call_owner(&topic, &call, here).await.required() {
+            Ok(()) => Ok(()),
+            Err(CallError::Here(LoadError::Store(error))) => Err(error),
+            // During a rolling upgrade, deletions and the creation of namespaces must keep working.
+            Err(error) if error.may_lack_route() => {
+                tracing::warn!(
+                    shard,
+                    ?purge,
+                    "the other broker runs a release that cannot delete Kafka groups and offsets; those that \
+                     it coordinates remain until they expire"
+                );
+                Ok(())
+            }
+            Err(error) => Err(unavailable(shard, error)),
         }
-        let body = serde_json::to_vec(&PurgeRequest::new(shard, purge))
-            .expect("a purge request always serializes to JSON");
-        let response = self.service.call_broker(&owner, Method::POST, "/admin/v2/kafka/purge", body).await;
-        let response = response.map_err(|error| unavailable(shard, error))?;
-        if response.is_success() {
-            return Ok(());
-        }
-        // During a rolling upgrade, deletions and the creation of namespaces must keep working.
-        if matches!(response.status, 404 | 405) {
-            tracing::warn!(
-                broker = owner.http_url,
-                ?purge,
-                "the other broker runs a release that cannot delete Kafka groups and offsets; those that \
-                 it coordinates remain until they expire"
-            );
-            return Ok(());
-        }
-        let reason = String::from_utf8_lossy(&response.body);
-        Err(unavailable(
-            shard,
-            format!("broker {} responded with status {} {reason}", owner.http_url, response.status),
-        ))
     }
 
     /// Runs a purge that another broker has requested.

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use axum::http::Method;
 use futures::future::try_join_all;
 use magnetar_broker_core::namespace::{Owner, StoreError};
+use magnetar_broker_core::protocol::GROUP_USAGE;
 use magnetar_broker_core::protocol::GroupsError;
 use magnetar_broker_topic::ConsumerUsage;
 use magnetar_common::topic_name::TopicName;
@@ -13,10 +13,6 @@ use magnetar_proto_kafka::Code;
 use super::Kafka;
 use super::coordination::groups_topic;
 use crate::groups::{Coordinator, UsageByTopic};
-
-/// The admin API path that reports a broker's group usage. The request is a JSON array of topic names. The
-/// response maps those names to the usage at the broker's own coordinators.
-const PATH: &str = "/admin/v2/kafka/usage";
 
 impl Kafka {
     pub(crate) async fn usage(&self, topics: &BTreeSet<TopicName>) -> Result<UsageByTopic, GroupsError> {
@@ -48,16 +44,13 @@ impl Kafka {
         broker: &Owner,
         topics: &BTreeSet<TopicName>,
     ) -> Result<UsageByTopic, GroupsError> {
-        let body = serde_json::to_vec(&Vec::from_iter(topics.iter().map(TopicName::as_str)))
-            .expect("a list of strings always serializes to JSON");
-        let response = self.service.call_broker(broker, Method::POST, PATH, body).await;
-        let response = response.map_err(|error| GroupsError::CoordinatorUnavailable(error.to_string()))?;
-        // During a rolling upgrade, the groups at an older broker do not count.
-        if matches!(response.status, 404 | 405) {
-            return Ok(UsageByTopic::new());
-        }
-        let by_name: BTreeMap<String, ConsumerUsage> =
-            response.json().map_err(GroupsError::CoordinatorUnavailable)?;
+        let call = GROUP_USAGE.call(&topics.iter().map(TopicName::to_string).collect());
+        let by_name = match self.service.call(broker, &call).await.required() {
+            Ok(by_name) => by_name,
+            // During a rolling upgrade, the groups at an older broker do not count.
+            Err(error) if error.may_lack_route() => return Ok(UsageByTopic::new()),
+            Err(error) => return Err(GroupsError::CoordinatorUnavailable(error.to_string())),
+        };
         Ok(topics.iter().filter_map(|topic| Some((topic.clone(), *by_name.get(topic.as_str())?))).collect())
     }
 }

@@ -2,10 +2,10 @@
 
 use crate::ToServerError;
 use magnetar_broker_core::access::Denied;
+use magnetar_broker_core::calls::CallError;
 use magnetar_broker_core::client::ClientError;
 use magnetar_broker_core::namespace::{LoadError, StoreError};
 use magnetar_broker_core::service::ListError;
-use magnetar_broker_core::service::partitions::ChangeError;
 use magnetar_broker_topic::TopicError;
 use magnetar_common::identity::Rejected;
 use magnetar_common::topic_name::InvalidName;
@@ -121,11 +121,11 @@ impl From<ListError> for PulsarError {
     }
 }
 
-impl From<ChangeError> for PulsarError {
-    fn from(error: ChangeError) -> Self {
+impl From<CallError> for PulsarError {
+    fn from(error: CallError) -> Self {
         match error {
-            ChangeError::Here(error) => error.into(),
-            ChangeError::Refused(ref response) if matches!(response.status, 405 | 412) => {
+            CallError::Here(error) => error.into(),
+            CallError::Refused(ref response) if matches!(response.status, 405 | 412) => {
                 PulsarError::not_allowed(error.to_string())
             }
             _ => PulsarError::not_ready(error.to_string()),

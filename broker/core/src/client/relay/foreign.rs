@@ -16,8 +16,8 @@ use magnetar_proto_pulsar::frame::FRAME_PADDING;
 
 use super::connection::{Connection, Member};
 use super::{Lane, Relay, Traffic};
+use crate::calls::http::PeerClient;
 use crate::client::ClientError;
-use crate::service::peers::PeerClient;
 
 const QUIC_SCHEME: &str = "pulsar+quic://";
 const REDIRECTS_MAX: usize = 10;

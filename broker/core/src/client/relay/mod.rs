@@ -28,9 +28,9 @@ pub(super) use self::consumer::RemoteConsumer;
 pub(crate) use self::foreign::{ForeignCluster, ForeignProducer};
 pub(super) use self::producer::RemoteProducer;
 use super::ClientError;
+use crate::calls::http::{PeerClient, TLS_MISMATCH};
 use crate::namespace::{Located, LookupOptions, Owner, StoreError};
 use crate::service::BrokerService;
-use crate::service::peers::{PeerClient, TLS_MISMATCH};
 
 /// Maximum number of per-tenant connections to one broker. Further tenants share a connection.
 const TENANT_CONNECTIONS_MAX: usize = 32;

@@ -1,22 +1,22 @@
 //! Implements a producer on a topic that another broker owns.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::http::Method;
 use bytes::Bytes;
 use magnetar_broker_message::Format;
 use magnetar_broker_topic::{Attached, TopicError};
 use magnetar_common::budget::{ByteBudget, Ticket};
-use magnetar_common::topic_name::{TopicName, encode};
+use magnetar_common::topic_name::TopicName;
 use magnetar_proto_pulsar::{Command, api};
 
 use super::connection::{Listener, Member};
 use super::{Traffic, connection_to};
+use crate::calls::{Answer, routes};
 use crate::client::attachment::Incarnation;
 use crate::client::{ClientError, EntrySchema, METADATA_ALLOWANCE_BYTES, ProducerOptions};
 use crate::namespace::{LoadError, Owner};
 use crate::service::BrokerService;
-use crate::service::peers::topic_path;
 
 pub(in crate::client) struct RemoteProducer {
     member: Member,
@@ -123,16 +123,11 @@ async fn create_subscription(
     topic: &TopicName,
     subscription: &str,
 ) -> Result<(), ClientError> {
-    const EARLIEST: &str = r#"{"ledgerId":-1,"entryId":-1}"#;
-    const EXISTS: u16 = 409;
-    let path = format!("{}/subscription/{}", topic_path(topic), encode(subscription));
-    let answer = service.call_broker(owner, Method::PUT, &path, EARLIEST).await;
-    let answer = answer.map_err(|error| TopicError::NotReady(error.to_string()))?;
-    if answer.is_success() || answer.status == EXISTS {
-        return Ok(());
+    let call = routes::create_subscription(topic, subscription, &BTreeMap::<String, String>::new());
+    let reason = |error| format!("could not create subscription {subscription}: {error}");
+    match service.call(owner, &call).await {
+        Answer::Present(()) => Ok(()),
+        Answer::Absent(error) | Answer::Refused(error) => Err(TopicError::NotAllowed(reason(error)).into()),
+        Answer::Unknown(error) => Err(TopicError::NotReady(reason(error)).into()),
     }
-    let reason =
-        format!("could not create subscription {subscription}: {}", String::from_utf8_lossy(&answer.body));
-    Err(if answer.status >= 500 { TopicError::NotReady(reason) } else { TopicError::NotAllowed(reason) }
-        .into())
 }

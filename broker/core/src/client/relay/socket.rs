@@ -16,8 +16,8 @@ use tokio::io::AsyncReadExt;
 use super::connection::Connection;
 use super::output::Output;
 use super::wire;
+use crate::calls::http::PeerClient;
 use crate::client::ClientError;
-use crate::service::peers::PeerClient;
 
 /// The client version that the owner shows in the statistics of relayed producers and consumers.
 const CLIENT_VERSION: &str = concat!("Magnetar-relay-", env!("CARGO_PKG_VERSION"));

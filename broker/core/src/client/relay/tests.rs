@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 
 use super::connection::Connection;
 use super::{Lane, Relay, TENANT_CONNECTIONS_MAX, Traffic};
-use crate::service::peers::PeerClient;
+use crate::calls::http::PeerClient;
 
 struct Fixture {
     relay: Relay,

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::Method;
 use magnetar_broker_topic::ConnectionId;
 use magnetar_common::net::{Link, Stream};
 use magnetar_common::topic_name::NamespaceName;
@@ -18,14 +17,15 @@ use serde::{Deserialize, Serialize};
 
 pub use self::traffic::Metered;
 use self::traffic::Traffic;
-use super::{BrokerService, Gathered};
+use super::BrokerService;
 use crate::access::{Caller, home_of, user_of};
+use crate::calls::{Endpoint, Gathered, Route, routes};
 use crate::jobs::Job;
 use crate::namespace::StoreError;
 use crate::session::Session;
 
 /// The path at which a broker lists its own connections for the other brokers. A connection's id follows to close it.
-pub const CONNECTIONS_PATH: &str = "/admin/v2/broker-stats/connections";
+pub const CONNECTIONS: Endpoint<(), Vec<ConnectionView>> = Endpoint::new(Route::Connections);
 
 /// The time over which rates are measured.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -188,7 +188,7 @@ impl BrokerService {
     #[magnetar_common::boxed]
     pub async fn connections_for(&self, caller: &Caller) -> Result<Gathered<ConnectionView>, StoreError> {
         let mut administered = self.administered_by(caller);
-        let mut all = self.gather(self.own_connections(), CONNECTIONS_PATH).await;
+        let mut all = self.gather(self.own_connections(), CONNECTIONS.call(&())).await;
         if administered.includes(None).await? {
             return Ok(all);
         }
@@ -216,15 +216,13 @@ impl BrokerService {
             return Err(all.unreachable.first().map_or_else(missing, |broker| unreachable(broker)));
         };
         let Some(broker) =
-            self.other_brokers().into_iter().find(|broker| broker.http_url == connection.broker)
+            self.other_brokers().into_iter().find(|broker| broker.web_service_url == connection.broker)
         else {
             self.close_own_connection(id);
             return Ok(());
         };
-        match self.call_broker(&broker, Method::DELETE, &format!("{CONNECTIONS_PATH}/{id}"), "").await {
-            Ok(answer) if answer.is_success() => Ok(()),
-            _ => Err(unreachable(&broker.http_url)),
-        }
+        let answer = self.call(&broker.addresses(), &routes::close_connection(id)).await;
+        answer.required().map_err(|_| unreachable(&broker.web_service_url))
     }
 
     /// Closes a connection of this broker, unless it has ended.

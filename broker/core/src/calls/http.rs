@@ -1,5 +1,4 @@
-//! Calls the HTTP ports of the cluster's other brokers, for operations that only the owner of a topic or a
-//! bundle can perform.
+//! Sends HTTP requests to other brokers, with this broker's credentials and over pooled connections.
 
 mod connector;
 #[cfg(test)]
@@ -25,14 +24,15 @@ use magnetar_common::identity::{Credentials, CredentialsFrom};
 use magnetar_common::net::Stream;
 use magnetar_common::net::quic::Dialled;
 use magnetar_common::net::tls::TlsClient;
-use magnetar_common::topic_name::{NamespaceName, TopicName, encode};
+use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::de::DeserializeOwned;
 
 use self::connector::Connector;
-use super::BrokerService;
+use super::routes;
 use crate::access::{Caller, ORIGINAL_DETAILS, original_details};
 use crate::balance::BrokerRecord;
 use crate::namespace::{HandOver, Located, LookupOptions, Owner, Peers, StoreError};
+use crate::service::BrokerService;
 
 /// The timeout of one call. Unloading a bundle takes seconds when its bookies are slow.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -61,8 +61,26 @@ pub const REDIRECTS_MAX: usize = 5;
 /// The error for a call to another broker that got no usable response. The message includes advice for the
 /// user.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct Unreachable(pub(crate) String);
+#[error("{reason}")]
+pub struct Unreachable {
+    reason: String,
+    pub(super) has_ended: bool,
+    pub(super) is_tls_mismatch: bool,
+}
+
+impl Unreachable {
+    pub(crate) fn new(reason: String) -> Self {
+        Unreachable { reason, has_ended: false, is_tls_mismatch: false }
+    }
+
+    fn because_of(error: &io::Error, broker: &Owner) -> Self {
+        Unreachable {
+            reason: format!("could not reach broker {}: {error}; retry the request", broker.http_url),
+            has_ended: error.kind() == io::ErrorKind::ConnectionRefused,
+            is_tls_mismatch: error.to_string() == TLS_MISMATCH,
+        }
+    }
+}
 
 /// Another broker's HTTP response.
 #[derive(Debug)]
@@ -240,6 +258,31 @@ impl PeerClient {
         self.exchange(&self.url(broker, path), None, method, body.into()).await
     }
 
+    /// Makes one call, and follows the redirects that `may_follow` accepts.
+    #[magnetar_common::boxed]
+    pub async fn call_following(
+        &self,
+        caller: Option<&Caller>,
+        broker: &Owner,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        may_follow: &(dyn Fn(&str) -> bool + Sync),
+    ) -> Result<PeerAnswer, Unreachable> {
+        let mut url = self.url(broker, path);
+        for _ in 0..REDIRECTS_MAX {
+            let answer = self.exchange(&url, caller, method.clone(), body.clone()).await;
+            let answer = answer.map_err(|error| Unreachable::because_of(&error, broker))?;
+            match answer.location {
+                Some(next) if may_follow(&next) => url = next,
+                Some(_) => break,
+                None => return Ok(answer),
+            }
+        }
+        let reason = "the brokers do not agree yet on the owner of this topic or bundle; retry the request";
+        Err(Unreachable::new(reason.into()))
+    }
+
     async fn exchange(
         &self,
         url: &str,
@@ -278,11 +321,6 @@ pub fn redirected<B>(answer: &Response<B>) -> Option<String> {
     location.to_str().ok().filter(|url| url.starts_with("http")).map(str::to_owned)
 }
 
-/// Returns the topic's path in the admin REST API.
-pub fn topic_path(topic: &TopicName) -> String {
-    format!("/admin/v2/{}/{}/{}", topic.scheme_in_paths(), topic.namespace(), encode(topic.local()))
-}
-
 impl BrokerService {
     /// Returns the broker that serves the topic, or `None` if it is this broker.
     #[magnetar_common::boxed]
@@ -302,52 +340,13 @@ impl BrokerService {
         !self.access.is_on()
             || self.cluster.as_ref().is_some_and(|cluster| cluster.directory().now().values().any(is_of))
     }
-
-    /// Calls another broker with this broker's permissions, and follows redirects.
-    pub async fn call_broker(
-        &self,
-        broker: &Owner,
-        method: Method,
-        path: &str,
-        body: impl Into<Bytes>,
-    ) -> Result<PeerAnswer, Unreachable> {
-        self.call_broker_for(None, broker, method, path, body.into()).await
-    }
-
-    /// Works like [`Self::call_broker`], but with no more permissions than `caller` has.
-    #[magnetar_common::boxed]
-    pub async fn call_broker_for(
-        &self,
-        caller: Option<&Caller>,
-        broker: &Owner,
-        method: Method,
-        path: &str,
-        body: Bytes,
-    ) -> Result<PeerAnswer, Unreachable> {
-        let mut url = self.peers.url(broker, path);
-        for _ in 0..REDIRECTS_MAX {
-            let answer = self.peers.exchange(&url, caller, method.clone(), body.clone()).await;
-            let answer = answer.map_err(|error| {
-                Unreachable(format!("could not reach broker {}: {error}; retry the request", broker.http_url))
-            })?;
-            match answer.location {
-                Some(next) if self.may_follow(&next) => url = next,
-                Some(_) => break,
-                None => return Ok(answer),
-            }
-        }
-        Err(Unreachable(
-            "the brokers do not agree yet on the owner of this topic or bundle; retry the request".into(),
-        ))
-    }
 }
 
 impl Peers for PeerClient {
     fn load_of<'a>(&'a self, broker: &'a BrokerRecord) -> BoxFuture<'a, Result<BrokerRecord, String>> {
         async move {
-            let path = "/admin/v2/broker-stats/load-report";
-            let answer = self.call(&broker.addresses(), Method::GET, path, "").await;
-            answer.map_err(|error| error.to_string())?.json()
+            let answer = self.attempt(&broker.addresses(), &routes::load_report(), &|_| false).await;
+            answer.map_err(|error| error.to_string())
         }
         .boxed()
     }
@@ -360,11 +359,8 @@ impl Peers for PeerClient {
         request: &'a HandOver,
     ) -> BoxFuture<'a, Result<(), String>> {
         async move {
-            let path = format!("/admin/v2/namespaces/{namespace}/{range}/takeOver");
-            let body = serde_json::to_vec(request).map_err(|error| error.to_string())?;
-            let answer = self.call(&broker.addresses(), Method::PUT, &path, body).await;
-            let answer = answer.map_err(|error| error.to_string())?;
-            if answer.is_success() { Ok(()) } else { Err(String::from_utf8_lossy(&answer.body).into_owned()) }
+            let call = routes::take_over(format!("{namespace}/{range}"), request);
+            self.attempt(&broker.addresses(), &call, &|_| false).await.map_err(|error| error.to_string())
         }
         .boxed()
     }

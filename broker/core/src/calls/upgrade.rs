@@ -11,11 +11,9 @@ use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use magnetar_common::net::Stream;
 
-use super::BrokerService;
+use super::routes::TUNNEL_PATH;
 use crate::namespace::Owner;
-
-/// The path of the request. Its `Upgrade` header names the protocol.
-pub const PATH: &str = "/admin/v2/broker-stats/tunnel";
+use crate::service::BrokerService;
 
 /// Returns either end of an upgraded connection as a stream.
 pub fn stream(connection: Upgraded, peer: String) -> Stream {
@@ -45,10 +43,11 @@ impl BrokerService {
     /// Opens a tunnel to the protocol with this name. The caller must apply its own timeout.
     #[magnetar_common::boxed]
     pub async fn open_tunnel(&self, broker: &Owner, protocol: &'static str) -> io::Result<Stream> {
-        let request =
-            Request::post(PATH).header(header::CONNECTION, "upgrade").header(header::UPGRADE, protocol);
+        let request = Request::post(TUNNEL_PATH)
+            .header(header::CONNECTION, "upgrade")
+            .header(header::UPGRADE, protocol);
         let request = request.body(Bytes::new()).map_err(io::Error::other)?;
-        let response = self.peers.send(&self.peers.url(broker, PATH), None, request).await?;
+        let response = self.peers.send(&self.peers.url(broker, TUNNEL_PATH), None, request).await?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             let status = response.status();
             return Err(io::Error::other(format!(

@@ -1,0 +1,94 @@
+//! Serves the [`Endpoint`]s, which only other brokers call.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::http::Method;
+use magnetar_broker_core::calls::Endpoint;
+use magnetar_broker_core::protocol::{GROUP_USAGE, Groups, PURGE_GROUPS};
+use magnetar_broker_core::service::{BrokerService, clients, group_lag, group_offsets, indexing};
+use magnetar_broker_core::{access, backup, controller, transactions};
+use magnetar_broker_topic::ConsumerUsage;
+use magnetar_common::topic_name::TopicName;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::error::{AdminError, AdminResult};
+use super::extract::Body;
+use super::routes::for_brokers;
+use super::survey::object_stores;
+use super::{Routes, Service, kafka_groups, readers, targets};
+
+type Broker = Arc<BrokerService>;
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .serve(access::REFUSALS, async |service: Broker, ()| Ok(service.access.refusals()))
+        .serve(
+            backup::STEP,
+            async |service: Broker, request| Ok(backup::serve_peer(&service, request).await?),
+        )
+        .serve(clients::CONNECTIONS, async |service: Broker, ()| Ok(service.own_connections()))
+        .serve(controller::ORDER, async |service: Broker, (segment, order)| {
+            Ok(controller::carry_out(&service, &segment.parse()?, &order).await?)
+        })
+        .serve(controller::REQUEST, async |service: Broker, (topic, request)| {
+            Ok(controller::serve(&service, &topic.parse::<TopicName>()?.scalable(), request).await?)
+        })
+        .serve(group_lag::REPORT, async |service: Broker, report| {
+            group_lag::receive(&service, report);
+            Ok(())
+        })
+        .serve(group_offsets::SLOWEST, async |service: Broker, question| {
+            Ok(group_offsets::answer(&service, question).await?)
+        })
+        .serve(indexing::INDEX, async |service: Broker, partition| {
+            targets::load(&service, &partition.parse()?).await?.index().await?;
+            Ok(())
+        })
+        .serve(PURGE_GROUPS, async |service: Broker, purge| {
+            Ok(kafka(&service)?.serve_purge(&service, purge).await?)
+        })
+        .serve(GROUP_USAGE, usage)
+        .serve(object_stores::FAILING, async |service: Broker, ()| Ok(object_stores::failing(&service)))
+        .serve(readers::WORK, readers::serve)
+        .serve(transactions::PEER, async |service: Broker, request| {
+            Ok(transactions::serve_peer(&service, request).await)
+        })
+}
+
+fn kafka(service: &BrokerService) -> AdminResult<&dyn Groups> {
+    service
+        .groups_of(kafka_groups::PROTOCOL)
+        .ok_or_else(|| AdminError::not_found("the Kafka protocol handler"))
+}
+
+async fn usage(service: Broker, topics: Vec<String>) -> AdminResult<BTreeMap<String, ConsumerUsage>> {
+    Ok(kafka(&service)?.serve_usage(&service, topics).await?)
+}
+
+impl Routes {
+    fn serve<Q, R, F>(
+        self,
+        endpoint: Endpoint<Q, R>,
+        work: impl Fn(Broker, Q) -> F + Copy + Send + Sync + 'static,
+    ) -> Self
+    where
+        Q: DeserializeOwned + Send + 'static,
+        R: Serialize + 'static,
+        F: Future<Output = AdminResult<R>> + Send + 'static,
+    {
+        let method = endpoint.route.method();
+        let has_body = method != Method::GET;
+        let handler = move |service: Service, body: Body| async move {
+            let request = if has_body {
+                body.json()?
+            } else {
+                serde_json::from_str("null").map_err(AdminError::internal)?
+            };
+            work(service.0, request).await.map(Json)
+        };
+        self.route(endpoint.route.path(), for_brokers(method, handler))
+    }
+}
