@@ -3,7 +3,8 @@
 //! The value comes from the namespace, otherwise from the brokers' dynamic settings, otherwise from
 //! Magnetar's defaults.
 
-use magnetar_broker_core::namespace::{Policies, PolicyCache};
+use magnetar_broker_core::namespace::Policies;
+use magnetar_broker_core::policies::PolicyCache;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::topic_name::{Form, NamespaceName, TopicName};
 use serde_json::{Value, json};

@@ -10,8 +10,8 @@ use axum::extract::DefaultBodyLimit;
 use axum::http::StatusCode;
 use futures::future::BoxFuture;
 use futures::{FutureExt, stream};
-use magnetar_broker_core::backup::{
-    self, BackupError, Definitions, Imported, Job, Keep, Manifest, ScheduleStatus, Selection,
+use magnetar_broker_backup::{
+    self as backup, BackupError, Definitions, Imported, Job, Keep, Manifest, ScheduleStatus, Selection,
 };
 use magnetar_broker_topic::policies::{Kind, POLICIES};
 use magnetar_common::clock::SharedClock;

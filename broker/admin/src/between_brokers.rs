@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::http::Method;
+use magnetar_broker_backup as backup;
+use magnetar_broker_controller as controller;
 use magnetar_broker_core::calls::Endpoint;
 use magnetar_broker_core::protocol::{GROUP_USAGE, Groups, PURGE_GROUPS};
 use magnetar_broker_core::service::{BrokerService, clients, group_lag, group_offsets, indexing};
-use magnetar_broker_core::{access, backup, controller, transactions};
+use magnetar_broker_core::{access, transactions};
 use magnetar_broker_topic::ConsumerUsage;
 use magnetar_common::topic_name::TopicName;
 use serde::Serialize;

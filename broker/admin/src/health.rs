@@ -238,7 +238,8 @@ mod tests {
 
     use futures::future::join_all;
     use magnetar_broker_core::config::BrokerConfig;
-    use magnetar_broker_core::namespace::{LoadTopic, Owner, Purpose};
+    use magnetar_broker_core::loading::{LoadTopic, Purpose};
+    use magnetar_broker_core::lookup::Owner;
     use magnetar_broker_topic::TopicError;
     use magnetar_common::Environment;
     use magnetar_common::clock::{ManualClock, SharedClock};

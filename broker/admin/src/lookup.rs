@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::OriginalUri;
 use axum::http::HeaderMap;
-use magnetar_broker_core::namespace::{Located, LookupOptions};
+use magnetar_broker_core::lookup::{Located, LookupOptions};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use axum::response::NoContent;
 use futures::stream::{self, StreamExt, TryStreamExt};
+use magnetar_broker_controller as controller;
+use magnetar_broker_controller::Request;
 use magnetar_broker_core::calls::routes::THIS_BROKER;
 use magnetar_broker_core::calls::routes::{self, TopicRead};
-use magnetar_broker_core::controller;
-use magnetar_broker_core::controller::Request;
 use magnetar_broker_core::namespace::internal_topics::is_internal;
 use magnetar_broker_core::namespace::topic_list;
 use magnetar_broker_core::service::{BrokerService, partitions};

@@ -11,7 +11,7 @@ use axum::{Extension, Json};
 use bytes::Bytes;
 use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::client::{BatchWriter, ClientError, EntrySchema, ProducerOptions, Stored};
-use magnetar_broker_core::namespace::version_bytes;
+use magnetar_broker_core::schemas::version_bytes;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_pulsar::api::schema::Type;

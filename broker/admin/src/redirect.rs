@@ -8,7 +8,7 @@ use axum::http::Method;
 use axum::http::{StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use magnetar_broker_core::namespace::{Located, LookupOptions, Owner};
+use magnetar_broker_core::lookup::{Located, LookupOptions, Owner};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::topic_name::{NamespaceName, TopicName, decode};
 

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use schemars::JsonSchema;
 
 use magnetar_broker_core::access::rules::Operation;
-use magnetar_broker_core::namespace::{PolicyCache, SchemaRecord};
+use magnetar_broker_core::policies::PolicyCache;
+use magnetar_broker_core::schemas::SchemaRecord;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_message::schemas::Rule;
 use magnetar_common::topic_name::TopicName;

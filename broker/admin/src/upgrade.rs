@@ -1,8 +1,8 @@
 //! Shows which release each server runs, and finalises an upgrade. Pulsar does not have these paths.
 
 use axum::Json;
-use magnetar_broker_core::namespace::Directory;
 use magnetar_broker_core::namespace::StoreError;
+use magnetar_broker_core::ownership::Directory;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_common::{bookies, layout, version};

@@ -34,9 +34,9 @@ use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 
+use magnetar_broker_core::cache::Cache;
 use magnetar_broker_core::calls::Tunnels;
 use magnetar_broker_core::jobs;
-use magnetar_broker_core::records::Cache;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::accounts::Account;
 use magnetar_common::shutdown::{Gate, Signal};

@@ -88,7 +88,7 @@ impl Amqp {
     }
 
     /// Returns the other broker that an address names.
-    fn broker_of_address(&self, address: &str) -> Option<magnetar_broker_core::namespace::Owner> {
+    fn broker_of_address(&self, address: &str) -> Option<magnetar_broker_core::lookup::Owner> {
         let name = address.split('.').nth(3)?;
         self.other_brokers().into_iter().find(|broker| broker_name(&broker.http_url) == name)
     }

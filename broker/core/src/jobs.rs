@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_common::clock::SharedClock;
 use magnetar_common::runtime::chained;
 use magnetar_common::shutdown::Signal;
 
 use crate::service::BrokerService;
+pub use crate::timeout::within;
 
 /// The brokers that run a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,16 +72,6 @@ pub fn spawn_until(stop: &Signal, work: impl Future<Output = ()> + Send + 'stati
             () = stop.given() => {}
         }
     }));
-}
-
-/// Returns the result of `work`, or `None` if it takes longer than `timeout`.
-pub async fn within<T>(clock: &SharedClock, timeout: Duration, work: impl Future<Output = T>) -> Option<T> {
-    tokio::select! {
-        biased;
-        done = work => Some(done),
-        // The timer is created only if the work has to wait.
-        () = async { clock.sleep(timeout).await } => None,
-    }
 }
 
 impl BrokerService {

@@ -2,31 +2,37 @@
 //! access control and deletion.
 //!
 //! The protocol crates and the admin API share one [`service::BrokerService`]. This crate must never depend
-//! on them: it reaches a protocol only through [`protocol::Protocol`].
+//! on them: it reaches a protocol only through [`protocol::Protocol`], and the other crates above it through [`features`].
 //!
 //! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released
 //! paths.
 
 pub mod access;
-pub mod backup;
 pub mod balance;
+pub mod cache;
 pub mod calls;
 pub mod client;
 pub mod config;
-pub mod controller;
 pub mod coordinator;
 pub mod deletion;
+pub mod features;
 pub mod fitness;
 pub mod inspection;
 pub mod jobs;
+pub mod keyed_locks;
+pub mod loading;
+pub mod lookup;
 pub mod losses;
 pub mod namespace;
+pub mod ownership;
+pub mod policies;
 pub mod protocol;
 pub mod records;
-pub mod replication;
 pub mod scalable;
 pub mod scheduler;
+pub mod schemas;
 pub mod service;
 pub mod session;
+mod timeout;
 pub mod transactions;
 pub mod unloaded;

@@ -24,7 +24,8 @@ use crate::access::Caller;
 use crate::calls::{Endpoint, Route};
 use crate::config::BrokerConfig;
 use crate::inspection::Inspection;
-use crate::namespace::{Owner, StoreError};
+use crate::lookup::Owner;
+use crate::namespace::StoreError;
 use crate::records::RecordType;
 use crate::service::{BrokerService, Census};
 

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 pub(super) use magnetar_broker_core::access::rules::Operation;
 use magnetar_broker_core::access::{Denied, Object, Permission, audit};
+use magnetar_broker_core::loading::Purpose;
 use magnetar_broker_core::namespace::internal_topics::is_internal;
-use magnetar_broker_core::namespace::{LoadError, Purpose, recording};
+use magnetar_broker_core::namespace::{LoadError, recording};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::session::{Session, Unsent};
 use magnetar_broker_core::transactions::{Origin, is_state_topic};

@@ -8,7 +8,8 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use magnetar_broker_core::config::BrokerConfig;
 use magnetar_broker_core::inspection::Inspection;
-use magnetar_broker_core::namespace::{Owner, StoreError};
+use magnetar_broker_core::lookup::Owner;
+use magnetar_broker_core::namespace::StoreError;
 use magnetar_broker_core::protocol::{
     ConnectionHandler, Deleted, Greeting, Group, Groups, GroupsError, HttpServices, Monitoring, Port,
     Protocol, Registration, TopicGroups, Transport,

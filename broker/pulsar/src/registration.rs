@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use magnetar_broker_core::config::BrokerConfig;
-use magnetar_broker_core::namespace::Owner;
+use magnetar_broker_core::lookup::Owner;
 use magnetar_broker_core::protocol::{ConnectionHandler, Greeting, Port, Protocol, Transport, port_of};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::net::{Link, Stream};

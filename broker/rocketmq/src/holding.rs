@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use magnetar_broker_core::backup::is_restoring;
+use magnetar_broker_backup::is_restoring;
 use magnetar_broker_core::jobs::Job;
-use magnetar_broker_core::namespace::{Owner, Purpose};
+use magnetar_broker_core::loading::Purpose;
+use magnetar_broker_core::lookup::Owner;
 use magnetar_broker_core::scheduler::{
     self, CheckBack, Decision, HeldMessage, Host, KnownLogs, Log, Release, Schedule,
 };

@@ -12,7 +12,8 @@ use magnetar_broker_core::calls::Contract;
 use magnetar_broker_core::config::BrokerConfig;
 use magnetar_broker_core::inspection::Inspection;
 use magnetar_broker_core::jobs::{self, Job};
-use magnetar_broker_core::namespace::{Owner, StoreError};
+use magnetar_broker_core::lookup::Owner;
+use magnetar_broker_core::namespace::StoreError;
 use magnetar_broker_core::protocol::{
     ConnectionHandler, Greeting, HttpServices, Monitoring, Port, Protocol, Registration, Transport,
 };

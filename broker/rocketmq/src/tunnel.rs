@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures::FutureExt;
 use magnetar_broker_core::calls::{self, Contract, Packet, Served};
-use magnetar_broker_core::namespace::Owner;
+use magnetar_broker_core::lookup::Owner;
 use magnetar_common::net::Stream;
 use serde::{Deserialize, Serialize};
 

@@ -7,7 +7,18 @@ use std::process::Command;
 
 /// The shared broker crates, in dependency order: each may depend only on those before it. Every other crate
 /// below `broker/` is a protocol or the admin API, except this one, which assembles them.
-const SHARED: [&str; 7] = ["log", "message", "dispatch", "policy", "topic", "core", "registry"];
+const SHARED: [&str; 10] = [
+    "log",
+    "message",
+    "dispatch",
+    "policy",
+    "topic",
+    "core",
+    "backup",
+    "controller",
+    "registry",
+    "replication",
+];
 
 fn workspace() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")

@@ -8,7 +8,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use magnetar_broker_admin::LatestSession;
 use magnetar_broker_core::config::BrokerConfig;
-use magnetar_broker_core::namespace::Owner;
+use magnetar_broker_core::lookup::Owner;
 use magnetar_broker_core::protocol::{ConnectionHandler, Greeting, Port, Transport, port_of};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::clock::SharedClock;

@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use magnetar_broker_core::config::BrokerConfig;
-use magnetar_broker_core::namespace::{Owner, StoreError};
+use magnetar_broker_core::lookup::Owner;
+use magnetar_broker_core::namespace::StoreError;
 use magnetar_broker_core::protocol::{Port, Protocol, Registration, Transport};
 use magnetar_broker_pulsar::PulsarProtocol;
 use magnetar_common::metadata::SharedMetadata;

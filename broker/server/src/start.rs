@@ -6,24 +6,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_amqp::AmqpProtocol;
+use magnetar_broker_controller as controller;
 use magnetar_broker_core::balance::{BrokerRecord, Listener};
 use magnetar_broker_core::config::{BrokerConfig, Membership};
 use magnetar_broker_core::deletion::{ResumeDeletions, delete_unused};
 use magnetar_broker_core::jobs;
-use magnetar_broker_core::namespace::{
-    Cluster, ClusterData, ClusterSettings, Owner, PolicyCache, StoreError, bootstrap,
-};
+use magnetar_broker_core::loading::Loader;
+use magnetar_broker_core::lookup::Owner;
+use magnetar_broker_core::namespace::{ClusterData, StoreError, bootstrap};
+use magnetar_broker_core::ownership::{Cluster, ClusterSettings};
+use magnetar_broker_core::policies::PolicyCache;
 use magnetar_broker_core::protocol::Registration;
-use magnetar_broker_core::service::loader::Loader;
 use magnetar_broker_core::service::{
     BrokerService, EntryStore, balancing, clients, group_lag, group_rates, history, idle, object_sweep,
     policy_store, tenant_limits,
 };
 use magnetar_broker_core::transactions;
-use magnetar_broker_core::{controller, fitness, unloaded};
+use magnetar_broker_core::{fitness, unloaded};
 use magnetar_broker_kafka::KafkaProtocol;
 use magnetar_broker_log::managed_ledger::MlEnv;
 use magnetar_broker_log::offload::Tier;
+use magnetar_broker_replication::GeoReplication;
 use magnetar_broker_rocketmq::RocketMqProtocol;
 use magnetar_broker_topic::accounts::Accounts;
 use magnetar_broker_topic::meters::Meters;
@@ -210,6 +213,8 @@ impl Broker {
         service.backup_hold = backup_hold;
         service.resource_groups = Arc::clone(&groups);
         service.protocols = protocols;
+        service.features.replication = Some(&GeoReplication);
+        service.features.controller = Some(&controller::Deletions);
         let service = Arc::new(service);
         entries.belongs_to(&service);
         if service.cluster.is_some() {
@@ -260,7 +265,7 @@ impl Broker {
         jobs::spawn(&service, stop, ResumeDeletions::default());
         if service.tier.is_some() {
             jobs::spawn(&service, stop, object_sweep::SweepObjects);
-            jobs::spawn(&service, stop, magnetar_broker_core::backup::ScheduledBackups::default());
+            jobs::spawn(&service, stop, magnetar_broker_backup::ScheduledBackups::default());
         }
         jobs::spawn(&service, stop, clients::SampleRates::default());
         jobs::spawn(&service, stop, history::RecordHistory::default());

@@ -4,7 +4,7 @@
 use std::io::Cursor;
 use std::time::Duration;
 
-use magnetar_broker_core::namespace::Owner;
+use magnetar_broker_core::lookup::Owner;
 use magnetar_broker_core::protocol::{Greeting, port_of};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::net::Stream;

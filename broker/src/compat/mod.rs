@@ -35,7 +35,7 @@ pub fn are_entry_filters(value: &serde_json::Value) -> bool {
 }
 
 #[deprecated(note = "use `namespace::Peers`")]
-pub use magnetar_broker_core::namespace::Peers as Neighbours;
+pub use magnetar_broker_core::ownership::Peers as Neighbours;
 
 #[deprecated(note = "use `balance::BrokerRecord`")]
 pub type BrokerRecord = balance::BrokerRecord;

@@ -45,11 +45,14 @@ mod inner {
     pub(super) use magnetar_broker_admin::router;
     pub(super) use magnetar_broker_core::access::{Access, Denied, Permission, REPLICATION};
     pub(super) use magnetar_broker_core::config::BrokerConfig;
+    pub(super) use magnetar_broker_core::loading::{LoadTopic, TopicRegistry, follow_policies, follow_with};
+    pub(super) use magnetar_broker_core::lookup::Ownership;
     pub(super) use magnetar_broker_core::namespace::{
-        Boundaries, BundleError, Cluster, LoadError, LoadTopic, NamespaceStore, Ownership, PolicyCache,
-        SchemaRegistry, StoreError, TopicFeeds, TopicRegistry, bootstrap, cluster_name, follow_policies,
-        follow_with,
+        LoadError, NamespaceStore, StoreError, TopicFeeds, bootstrap, cluster_name,
     };
+    pub(super) use magnetar_broker_core::ownership::{Boundaries, BundleError, Cluster};
+    pub(super) use magnetar_broker_core::policies::PolicyCache;
+    pub(super) use magnetar_broker_core::schemas::SchemaRegistry;
     pub(super) use magnetar_broker_core::service::BrokerService;
     pub(super) use magnetar_broker_pulsar::outbound::Outbound;
     pub(super) use magnetar_broker_server::{Broker, StartError};

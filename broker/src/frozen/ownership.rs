@@ -6,11 +6,9 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use magnetar_broker_core::balance::BrokerRecord;
-use magnetar_broker_core::namespace::VersionedBundles;
-use magnetar_broker_core::namespace::{
-    ClusterSettings, Directory, HandOver, Located, LookupOptions, Owner, Ownership as _, Peers, SingleBroker,
-    SplitAt,
-};
+use magnetar_broker_core::lookup::{Located, LookupOptions, Owner, Ownership as _, SingleBroker};
+use magnetar_broker_core::ownership::VersionedBundles;
+use magnetar_broker_core::ownership::{ClusterSettings, Directory, HandOver, Peers, SplitAt};
 use magnetar_common::Environment;
 use magnetar_common::bundles::{BundleRange, Bundles};
 use magnetar_common::metadata::{Expect, MetadataError, SharedMetadata};

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use magnetar_broker_core::namespace::{AutoCreate, SchemaRecord, TopicFeed};
+use magnetar_broker_core::loading::AutoCreate;
+use magnetar_broker_core::namespace::TopicFeed;
+use magnetar_broker_core::schemas::SchemaRecord;
 use magnetar_broker_log::managed_ledger::Conditions;
 use magnetar_broker_message::schemas::Strategy;
 use magnetar_broker_topic::{Departed, Purpose};

@@ -6,19 +6,21 @@ use std::sync::{Arc, OnceLock};
 use axum::Router;
 use axum::http::Method;
 use bytes::Bytes;
+use magnetar_broker_controller::{Deletions, Scalable};
 use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::balance::Parts;
 use magnetar_broker_core::calls::CallError;
 use magnetar_broker_core::calls::http::{PeerAnswer, PeerClient, Unreachable};
 use magnetar_broker_core::client::{Admitted, ClientError};
-use magnetar_broker_core::controller::Scalable;
-use magnetar_broker_core::namespace::{Located, LookupOptions, Owner, Target};
+use magnetar_broker_core::lookup::{Located, LookupOptions, Owner};
+use magnetar_broker_core::namespace::Target;
 use magnetar_broker_core::protocol::{Deleted, Groups, Protocol};
 use magnetar_broker_core::service::Lookup;
 use magnetar_broker_core::service::Searches;
 use magnetar_broker_core::service::{Census, Connections, ListError};
 use magnetar_broker_core::session::{Payer, RequestMemory};
 use magnetar_broker_core::unloaded::Unloaded;
+use magnetar_broker_replication::GeoReplication;
 use magnetar_broker_topic::{ConnectionId, RateQuota};
 use magnetar_common::Environment;
 use magnetar_common::budget::ByteBudget;
@@ -122,7 +124,7 @@ impl BrokerService {
             connections: service.connections.clone(),
             searches: Part::of(&assembly, |assembly| &assembly.get().searches),
             protocols: service.protocols.clone(),
-            scalable: Part::of(&assembly, |assembly| &assembly.get().scalable),
+            scalable: Part::of(&assembly, |assembly| Scalable::of(assembly.get())),
             ledgers: service.ledgers.clone(),
             publish_budget: service.publish_budget.clone(),
             request_memory: Part::of(&assembly, |assembly| &assembly.get().request_memory),
@@ -417,7 +419,7 @@ impl BrokerService {
         authenticator: Option<Authenticator>,
         peer_tls: Option<TlsClient>,
     ) -> Self {
-        let service = inner::BrokerService::new(
+        let mut service = inner::BrokerService::new(
             config.clone().into(),
             metadata,
             Arc::clone(&policies.inner),
@@ -428,6 +430,8 @@ impl BrokerService {
             authenticator,
             peer_tls,
         );
+        service.features.replication = Some(&GeoReplication);
+        service.features.controller = Some(&Deletions);
         let released = Self::view(config, &service, Arc::default());
         *released.assembly.unused.lock() = Some(service);
         released

@@ -2,13 +2,16 @@
 
 pub mod topic_list;
 
+pub use magnetar_broker_core::loading::{AutoCreate, Purpose};
+pub use magnetar_broker_core::lookup::{Located, LookupOptions, Owner, SingleBroker};
 pub use magnetar_broker_core::namespace::{
-    AutoCreate, AutoSubscriptionCreation, AutoTopicCreation, BY_CLUSTER, BookieAffinityGroup, BrokerSettings,
-    Brokers, ClusterData, ClusterSettings, Directory, HandOver, LOOKUPS, Located, LookupOptions, Others,
-    Owner, PartitionedTopicMetadata, Peers, Policies, PolicyChanges, Purpose, SchemaRecord, SingleBroker,
-    SplitAt, TOPIC_POLICIES, TenantInfo, TopicChange, TopicFeed, TopicWatch, Written, heartbeat_of,
-    is_heartbeat, recording, topic_policies_key, version_bytes, version_of,
+    AutoSubscriptionCreation, AutoTopicCreation, BY_CLUSTER, BookieAffinityGroup, BrokerSettings,
+    ClusterData, LOOKUPS, Others, PartitionedTopicMetadata, Policies, PolicyChanges, TOPIC_POLICIES,
+    TenantInfo, TopicChange, TopicFeed, TopicWatch, Written, heartbeat_of, is_heartbeat, recording,
+    topic_policies_key,
 };
+pub use magnetar_broker_core::ownership::{Brokers, ClusterSettings, Directory, HandOver, Peers, SplitAt};
+pub use magnetar_broker_core::schemas::{SchemaRecord, version_bytes, version_of};
 
 pub use crate::frozen::{
     Boundaries, BundleError, Cluster, LoadError, LoadTopic, NamespaceStore, Ownership, PolicyCache,

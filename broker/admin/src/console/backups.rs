@@ -1,7 +1,7 @@
 //! Renders the backups of one object store, and their schedule.
 
 use axum::http::StatusCode;
-use magnetar_broker_core::backup::Manifest;
+use magnetar_broker_backup::Manifest;
 use magnetar_common::text::{age, count, size};
 use magnetar_common::topic_name::encode;
 use maud::{Markup, html};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use magnetar_broker_core::backup::{self, ScheduleStatus};
+use magnetar_broker_backup::{self as backup, ScheduleStatus};
 use magnetar_broker_core::jobs::within;
 use magnetar_broker_core::protocol::Metric;
 use magnetar_broker_core::service::BrokerService;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use magnetar_broker_core::protocol::Metric;
 use magnetar_broker_core::service::{BrokerService, Census};
+use magnetar_broker_replication::Links;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -17,7 +18,7 @@ pub(super) async fn metrics(
     census: &Arc<Census>,
     objects_max: usize,
 ) -> Vec<Metric> {
-    let mut metrics = service.replication.metrics();
+    let mut metrics = Links::of(service).metrics();
     for protocol in &service.protocols {
         if let Some(monitoring) = protocol.monitoring() {
             metrics.extend(monitoring.metrics(service, census, objects_max).await);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt;
 use magnetar_broker_core::calls::{self, Contract, EventSender, Packet, Served, Tunnel};
-use magnetar_broker_core::namespace::Owner;
+use magnetar_broker_core::lookup::Owner;
 use magnetar_common::net::Stream;
 use serde::{Deserialize, Serialize};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use magnetar_broker_core::calls::{Broken, Contract};
-use magnetar_broker_core::namespace::Owner;
+use magnetar_broker_core::lookup::Owner;
 use magnetar_broker_core::records::Record;
 use magnetar_common::metadata::{Lease, LeaseId};
 use magnetar_common::topic_name::NamespaceName;

@@ -39,7 +39,8 @@ use self::rules::{Operation, RuleIndex};
 use self::users::{Directory, is_tenant_role, short_name};
 use crate::config::BrokerConfig;
 use crate::jobs::within;
-use crate::namespace::{PolicyCache, StoreError};
+use crate::namespace::StoreError;
+use crate::policies::PolicyCache;
 use crate::records::{Record, RecordType, kind_of};
 use crate::service::BrokerService;
 
@@ -283,7 +284,7 @@ impl BrokerService {
 }
 
 /// Returns whether a key is that of a user, a rule or one of RabbitMQ's permissions.
-pub(crate) fn is_access_key(key: &str) -> bool {
+pub fn is_access_key(key: &str) -> bool {
     kind_of(key)
         .is_some_and(|kind| [users::User::KIND, rules::Rule::KIND, rules::PatternGrant::KIND].contains(&kind))
 }

@@ -4,6 +4,7 @@
 //! store, a clock or a socket: it takes reports and the time as input and returns decisions.
 
 mod anti_affinity;
+mod condition;
 mod decide;
 #[cfg(test)]
 mod decide_tests;
@@ -14,6 +15,7 @@ mod record;
 mod shares;
 
 pub use anti_affinity::{FailureDomain, apart};
+pub use condition::{Condition, Lack, Rank, Ranking};
 pub use decide::{Action, Balancer, Limits, View};
 pub use isolation::{AutoFailover, InvalidPattern, Isolation, IsolationPolicies, IsolationPolicy};
 pub use load::{BUNDLE_LOAD, ResourceQuota, bundle_load, rate_of};

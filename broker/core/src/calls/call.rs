@@ -15,7 +15,8 @@ use super::http::{PeerAnswer, PeerClient, Unreachable};
 use super::routes::Route;
 use crate::access::Caller;
 use crate::jobs::within;
-use crate::namespace::{Located, LookupOptions, Owner, StoreError};
+use crate::lookup::{Located, LookupOptions, Owner};
+use crate::namespace::StoreError;
 use crate::service::BrokerService;
 
 /// The default timeout of a call, with its lookups and retries.

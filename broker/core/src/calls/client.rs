@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::wire::Wire;
 use super::{Contract, Encoding, Packet};
 use crate::jobs::{spawn_until, within};
-use crate::namespace::Owner;
+use crate::lookup::Owner;
 use crate::service::BrokerService;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

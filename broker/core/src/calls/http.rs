@@ -31,7 +31,9 @@ use self::connector::Connector;
 use super::routes;
 use crate::access::{Caller, ORIGINAL_DETAILS, original_details};
 use crate::balance::BrokerRecord;
-use crate::namespace::{HandOver, Located, LookupOptions, Owner, Peers, StoreError};
+use crate::lookup::{Located, LookupOptions, Owner};
+use crate::namespace::StoreError;
+use crate::ownership::{HandOver, Peers};
 use crate::service::BrokerService;
 
 /// The timeout of one call. Unloading a bundle takes seconds when its bookies are slow.
@@ -126,11 +128,7 @@ pub struct PeerClient {
 
 impl PeerClient {
     /// Creates a client. If `tls` is set, the client never sends anything without TLS.
-    pub(crate) fn new(
-        environment: Environment,
-        tls: Option<TlsClient>,
-        credentials: CredentialsFrom,
-    ) -> Self {
+    pub fn new(environment: Environment, tls: Option<TlsClient>, credentials: CredentialsFrom) -> Self {
         let connector = Connector { network: Arc::clone(&environment.network), tls: tls.map(Arc::new) };
         // The pool retries a request only if none of it was written, which is safe for every method.
         let pool = Client::builder(TokioExecutor::new())
@@ -142,11 +140,11 @@ impl PeerClient {
         PeerClient { environment, credentials, fixed: None, prefers_quic: false, connector, pool }
     }
 
-    pub(crate) fn with_credentials(self, fixed: Option<Credentials>) -> Self {
+    pub fn with_credentials(self, fixed: Option<Credentials>) -> Self {
         PeerClient { fixed, ..self }
     }
 
-    pub(crate) fn preferring_quic(self, prefers_quic: bool) -> Self {
+    pub fn preferring_quic(self, prefers_quic: bool) -> Self {
         PeerClient { prefers_quic, ..self }
     }
 
@@ -169,12 +167,7 @@ impl PeerClient {
     }
 
     /// Calls a URL of another cluster, and follows its redirects.
-    pub(crate) async fn call_url(
-        &self,
-        mut url: String,
-        method: Method,
-        body: Bytes,
-    ) -> io::Result<PeerAnswer> {
+    pub async fn call_url(&self, mut url: String, method: Method, body: Bytes) -> io::Result<PeerAnswer> {
         for _ in 0..REDIRECTS_MAX {
             let answer = self.exchange(&url, None, method.clone(), body.clone()).await?;
             let Some(next) = answer.location else { return Ok(answer) };

@@ -36,7 +36,7 @@ pub use self::packet::{Encoding, Packet};
 pub use self::routes::Route;
 pub use self::server::{EventSender, Served, serve};
 use crate::client::ClientError;
-use crate::namespace::Owner;
+use crate::lookup::Owner;
 use crate::service::BrokerService;
 
 /// The backoff before a topic that has moved is looked up again. A planned move takes a few times the first delay.

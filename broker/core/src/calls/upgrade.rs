@@ -12,7 +12,7 @@ use hyper_util::rt::TokioIo;
 use magnetar_common::net::Stream;
 
 use super::routes::TUNNEL_PATH;
-use crate::namespace::Owner;
+use crate::lookup::Owner;
 use crate::service::BrokerService;
 
 /// Returns either end of an upgraded connection as a stream.

@@ -9,7 +9,7 @@ use magnetar_proto_pulsar::api;
 
 use super::ClientError;
 use crate::coordinator::StateTopic;
-use crate::namespace::Purpose;
+use crate::loading::Purpose;
 use crate::service::BrokerService;
 
 /// A loaded topic that a producer may join.

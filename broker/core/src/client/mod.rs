@@ -25,7 +25,8 @@ pub(crate) use batch_writer::partition_for;
 pub use consumer::{Consumer, ConsumerOptions};
 pub use error::ClientError;
 pub use producer::{EntrySchema, Producer, ProducerEvent, ProducerOptions, Stored};
-pub(crate) use relay::{ForeignCluster, ForeignProducer, Relay};
+pub(crate) use relay::Relay;
+pub use relay::{ForeignCluster, ForeignProducer};
 
 /// Number of bytes by which an entry may exceed the largest message. The rest of a Pulsar frame's padding is for what the
 /// broker adds, such as the headers of a dead letter. Pulsar's Java client cannot read past an entry that exceeds the frame.

@@ -11,9 +11,10 @@ use tokio::sync::mpsc;
 use super::retry::PROGRESS_TIMEOUT;
 use super::{ClientError, Producer, ProducerEvent, ProducerOptions};
 use crate::config::BrokerConfig;
-use crate::namespace::{ClusterData, Owner, bootstrap};
+use crate::loading::Loader;
+use crate::lookup::Owner;
+use crate::namespace::{ClusterData, bootstrap};
 use crate::service::BrokerService;
-use crate::service::loader::Loader;
 
 fn is_timeout(event: Option<ProducerEvent>, expected: u64) -> bool {
     let Some(ProducerEvent::Outcome { tag, result }) = event else { return false };

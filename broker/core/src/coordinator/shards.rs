@@ -16,7 +16,8 @@ use super::handle::{Coordinator, Unavailable};
 use super::machine::StateMachine;
 use super::state_topic::StateTopic;
 use super::task::{self, Failure};
-use crate::namespace::{LoadError, Purpose};
+use crate::loading::Purpose;
+use crate::namespace::LoadError;
 use crate::service::BrokerService;
 
 /// Maximum number of queued requests at one coordinator. Further requests wait in their connections.

@@ -11,9 +11,10 @@ use tokio::sync::oneshot;
 
 use super::*;
 use crate::config::BrokerConfig;
-use crate::namespace::{ClusterData, Owner, bootstrap};
+use crate::loading::Loader;
+use crate::lookup::Owner;
+use crate::namespace::{ClusterData, bootstrap};
 use crate::service::BrokerService;
-use crate::service::loader::Loader;
 
 const TOPIC: StateTopic = StateTopic { namespace: "test", name: "map", shards: 2 };
 

@@ -10,9 +10,10 @@ use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, Op};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 
-use crate::namespace::{Mode, SCHEMAS, StoreError, TOPIC_POLICIES, Target, schemas_key, topic_policies_key};
+use crate::namespace::{Mode, SCHEMAS, StoreError, TOPIC_POLICIES, Target, topic_policies_key};
 use crate::protocol::Deleted;
 use crate::records::{Area, topic_routing_key};
+use crate::schemas::schemas_key;
 use crate::service::BrokerService;
 
 #[derive(Clone, Copy, Debug)]
@@ -58,7 +59,7 @@ impl Belonging {
 impl BrokerService {
     /// Deletes everything that the target owns. `fence` is a metadata check that fails once the target can be
     /// recreated, so a late call cannot delete a successor's data.
-    pub(crate) async fn remove_belongings(
+    pub async fn remove_belongings(
         self: &Arc<Self>,
         target: &Target,
         mode: Mode,

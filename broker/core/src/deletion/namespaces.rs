@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use magnetar_common::topic_name::{Form, NamespaceName};
+use magnetar_common::topic_name::{Form, NamespaceName, TopicName};
 
 use crate::calls::CallError;
-use crate::controller;
-use crate::controller::{Order, Request};
 use crate::namespace::{Mark, Mode, StoreError, Target};
 use crate::service::BrokerService;
 
@@ -39,7 +37,7 @@ impl BrokerService {
     ) -> Result<(), CallError> {
         for topic in self.store.scalable_topics(namespace).await? {
             self.check_unfinished(mark).await?;
-            match controller::request(self, &topic, Request::Delete { force: true }).await {
+            match self.delete_scalable(&topic).await {
                 Err(error) if !error.is_not_found() => return Err(error),
                 _ => {}
             }
@@ -50,10 +48,15 @@ impl BrokerService {
         // These segments were created by a controller that had already been replaced, so no record listed them.
         for segment in segments {
             self.check_unfinished(mark).await?;
-            controller::order::<()>(self, &segment, &Order::Delete).await?;
+            self.delete_scalable(&segment).await?;
         }
         topics.extend(self.non_persistent_topics(namespace).await?);
         self.delete_marked_logs(topics).await
+    }
+
+    async fn delete_scalable(self: &Arc<Self>, topic: &TopicName) -> Result<(), CallError> {
+        let missing = || CallError::unavailable("this broker has no controller of scalable topics");
+        self.features.controller.ok_or_else(missing)?.delete(self, topic).await
     }
 
     /// Fails with `NotFound` if the deletion has already finished. A scalable topic's controller does not

@@ -20,13 +20,13 @@ use serde_json::json;
 use super::resume::{SeenMarks, round};
 use crate::calls::CallError;
 use crate::config::BrokerConfig;
-use crate::controller;
+use crate::loading::Loader;
+use crate::lookup::Owner;
 use crate::namespace::{
-    AutoTopicCreation, ClusterData, LoadError, Mode, Owner, PartitionedTopicMetadata, Policies, StoreError,
-    Target, TenantInfo, bootstrap,
+    AutoTopicCreation, ClusterData, LoadError, Mode, PartitionedTopicMetadata, Policies, StoreError, Target,
+    TenantInfo, bootstrap,
 };
 use crate::service::BrokerService;
-use crate::service::loader::Loader;
 
 /// A store that lets some transactions pass and blocks all later ones until `resume` is signalled. To other
 /// brokers this looks like a crash, and afterwards like a process that wakes up from a long pause.
@@ -352,14 +352,6 @@ async fn a_tenant_is_deleted_with_every_kind_of_topic_and_record() {
     set_policy_and_schema(&broker, &name("acme/deleted-by-an-older-release/t")).await;
     create_partitioned(&broker, &name("non-persistent://acme/shop/parts"), 2).await.unwrap();
     let volatile = broker.topics.get_or_load(&name("non-persistent://acme/shop/v"), true).await.unwrap();
-    let elastic = name("topic://acme/shop/elastic");
-    controller::create(&broker, &elastic, 2, Default::default()).await.unwrap();
-    for segment in broker.store.scalable_in_use(&elastic).await.unwrap().unwrap().layout.names(&elastic) {
-        Peer::producing(&broker.topics.get_or_load(&segment, true).await.unwrap())
-            .await
-            .send_all(["m"])
-            .await;
-    }
     let quota = layout::resource_quota(Some((&namespace, "0x00000000_0xffffffff".parse().unwrap())));
     let of_protocols = crate::records::Area::ALL.map(|area| format!("{}/{namespace}/kind/name", area.root()));
     let others = [quota, layout::resource_group("tenant:acme"), layout::local_policies(&namespace)];

@@ -6,7 +6,8 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use magnetar_ledger::Reach;
 
-use crate::namespace::{Cluster, Owner};
+use crate::lookup::Owner;
+use crate::ownership::Cluster;
 use crate::service::BrokerService;
 
 /// Maximum number of other brokers that are contacted in one check.

@@ -16,7 +16,9 @@ use super::view::{SYNC_INTERVAL, VALIDITY};
 use crate::balance::BrokerRecord;
 use crate::calls::routes;
 use crate::jobs::within;
-use crate::namespace::{Cluster, Owner, StoreError};
+use crate::lookup::Owner;
+use crate::namespace::StoreError;
+use crate::ownership::Cluster;
 use crate::service::BrokerService;
 
 /// Time after which a broker is asked again.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::condition::{Condition, Rank};
+use crate::balance::{Condition, Rank};
 
 /// Time for which a fitter broker must exist before this one steps aside. It is longer than the time by which two brokers
 /// may differ in noticing a fault that both have.

@@ -5,7 +5,6 @@
 //! must never depend on a protocol: a listener is only a name here.
 
 mod checks;
-mod condition;
 mod confirmation;
 mod judge;
 mod monitor;
@@ -23,7 +22,7 @@ use magnetar_broker_topic::Validity;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-pub use condition::{Condition, Lack, Rank, Ranking};
+pub use crate::balance::{Condition, Lack, Rank, Ranking};
 pub use judge::Stance;
 pub use monitor::start;
 pub use status::{Finding, Report};

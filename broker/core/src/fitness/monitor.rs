@@ -19,7 +19,7 @@ use super::view::SYNC_INTERVAL;
 use super::witnesses::{self, Verdict};
 use super::{Condition, Rank, Stance, roster};
 use crate::jobs::{self, within};
-use crate::namespace::Cluster;
+use crate::ownership::Cluster;
 use crate::service::BrokerService;
 
 /// Interval between decisions while no check has a new result.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use magnetar_common::metadata::{Expect, Lease, MetadataError, SharedMetadata};
 
 use crate::balance::BrokerRecord;
-use crate::namespace::Cluster;
+use crate::ownership::Cluster;
 use crate::service::BrokerService;
 
 const ROSTER: &str = "/magnetar/running-brokers/";

@@ -11,7 +11,7 @@ use super::{Lack, Stance, roster};
 use crate::balance::BrokerRecord;
 use crate::calls::{Endpoint, Route};
 use crate::jobs::within;
-use crate::namespace::Owner;
+use crate::lookup::Owner;
 use crate::service::BrokerService;
 
 /// The path at which a broker serves its [`Report`], also while it has no metadata store.

@@ -14,7 +14,8 @@ use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::SharedMetadata;
 use tokio::sync::{Notify, watch};
 
-use crate::namespace::{POLICY_PREFIXES, StoreError};
+use crate::loading::POLICY_PREFIXES;
+use crate::namespace::StoreError;
 use crate::records::RecordStore;
 use crate::service::BrokerService;
 

@@ -13,7 +13,7 @@ use super::checks::sample_of_brokers;
 use super::status::Answer;
 use super::view::VALIDITY;
 use crate::jobs::within;
-use crate::namespace::Cluster;
+use crate::ownership::Cluster;
 use crate::service::BrokerService;
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -16,19 +16,19 @@ use super::policies::BY_CLUSTER;
 use super::store::NamespaceStore;
 
 /// The policies that all topics of a namespace share.
-pub(super) struct CommonPolicies {
+pub(crate) struct CommonPolicies {
     policies: Map<String, Value>,
     isolation: Isolation,
-    pub(super) resource_groups: Vec<ResourceGroup>,
+    pub(crate) resource_groups: Vec<ResourceGroup>,
     ceilings: Ceilings,
-    pub(super) grants: Arc<Grants>,
+    pub(crate) grants: Arc<Grants>,
     /// The clusters that the namespace's tenant may use.
-    pub(super) allowed_clusters: Vec<String>,
+    pub(crate) allowed_clusters: Vec<String>,
 }
 
 impl CommonPolicies {
     /// Returns the effective policies of a topic whose topic-level policies are `own`.
-    pub(super) fn with(&self, own: &Map<String, Value>) -> TopicPolicies {
+    pub(crate) fn with(&self, own: &Map<String, Value>) -> TopicPolicies {
         self.ceilings.cap(TopicPolicies {
             isolation: self.isolation.clone(),
             resource_groups: self.resource_groups.clone(),
@@ -36,17 +36,17 @@ impl CommonPolicies {
         })
     }
 
-    pub(super) fn clusters(&self) -> Vec<String> {
+    pub(crate) fn clusters(&self) -> Vec<String> {
         let clusters = self.policies.get("replication_clusters").and_then(Value::as_array);
         clusters.into_iter().flatten().filter_map(|name| name.as_str().map(str::to_owned)).collect()
     }
 
-    pub(super) fn property(&self, key: &str) -> Option<&str> {
+    pub(crate) fn property(&self, key: &str) -> Option<&str> {
         self.policies.get("properties")?.get(key)?.as_str()
     }
 
     /// Returns the rule for new schemas of a topic whose topic-level policies are `own`.
-    pub(super) fn schema_rule(&self, own: &Map<String, Value>) -> Rule {
+    pub(crate) fn schema_rule(&self, own: &Map<String, Value>) -> Rule {
         let find = |name: &str| own.get(name).or_else(|| self.policies.get(name));
         let text = |name: &str| find(name).and_then(Value::as_str).filter(|text| *text != "UNDEFINED");
         let flag = |name: &str| find(name).and_then(Value::as_bool);
@@ -63,7 +63,7 @@ impl CommonPolicies {
 impl NamespaceStore {
     /// Reads the namespace's shared policies from the metadata store.
     #[magnetar_common::boxed]
-    pub(super) async fn common_policies(
+    pub(crate) async fn common_policies(
         &self,
         namespace: &NamespaceName,
     ) -> Result<CommonPolicies, StoreError> {

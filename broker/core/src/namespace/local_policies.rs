@@ -17,7 +17,7 @@ use super::store::NamespaceStore;
 const ATTEMPTS: usize = 8;
 
 /// The property of the local policies that names the namespace's anti-affinity group.
-pub(super) const ANTI_AFFINITY: &str = "namespaceAntiAffinityGroup";
+pub(crate) const ANTI_AFFINITY: &str = "namespaceAntiAffinityGroup";
 
 impl NamespaceStore {
     /// Returns the namespace's anti-affinity group, or `None` if it has none. The namespaces of a group are

@@ -26,7 +26,7 @@ use super::records::put;
 use super::store::NamespaceStore;
 
 /// The parent key of all deletion marks.
-pub(super) const MARKS: &str = "/magnetar/deletions";
+pub(crate) const MARKS: &str = "/magnetar/deletions";
 
 const FORMAT_VERSION: u32 = 1;
 
@@ -103,7 +103,7 @@ impl Target {
     }
 
     /// Returns the key of the target's own record. Among topics only a partitioned one has such a record.
-    pub(crate) fn record_key(&self) -> String {
+    pub fn record_key(&self) -> String {
         match self {
             Target::Tenant(name) => layout::tenant(name),
             Target::Namespace(name) => layout::namespace(name),
@@ -112,7 +112,7 @@ impl Target {
     }
 
     /// Returns a transaction check that passes only if the target is not being deleted.
-    pub(crate) fn is_unmarked(&self) -> Op {
+    pub fn is_unmarked(&self) -> Op {
         Op::Check { key: self.mark_key(), expect: Expect::Missing }
     }
 
@@ -141,7 +141,7 @@ impl Target {
     }
 
     /// Returns the retriable error for an attempt to use the target while it is being deleted.
-    pub(super) fn being_deleted(&self) -> StoreError {
+    pub(crate) fn being_deleted(&self) -> StoreError {
         StoreError::Unplaced(format!("{self} is being deleted; retry when the deletion has finished"))
     }
 }

@@ -25,7 +25,7 @@ const INCARNATIONS: &str = "/counters/partitioned-topic";
 const PAGE_SIZE: usize = 256;
 
 /// Returns whether the topic holds a RocketMQ group's dead letters or retries, which do not work with partitions.
-pub(super) fn is_of_rocketmq_group(topic: &TopicName) -> bool {
+pub(crate) fn is_of_rocketmq_group(topic: &TopicName) -> bool {
     ["%DLQ%", "%RETRY%"].iter().any(|prefix| topic.local().starts_with(prefix))
 }
 

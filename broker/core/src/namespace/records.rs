@@ -15,7 +15,7 @@ use super::written;
 const UPDATE_ATTEMPTS: usize = 200;
 
 #[derive(Clone)]
-pub(super) struct Records {
+pub(crate) struct Records {
     pub(super) metadata: SharedMetadata,
     pub(super) changes: PolicyChanges,
 }
@@ -176,7 +176,7 @@ impl Records {
         written::transact(&self.metadata, ops).await
     }
 
-    pub(super) async fn read<T: DeserializeOwned>(
+    pub(crate) async fn read<T: DeserializeOwned>(
         &self,
         key: &str,
     ) -> Result<Option<(T, Version)>, StoreError> {
@@ -209,7 +209,7 @@ pub(super) fn put<T: Serialize>(key: &str, value: &T, expect: Expect) -> Result<
 const DEPTH_MAX: usize = 64;
 
 /// Fails for a JSON record that is nested too deeply to be read back everywhere.
-pub(crate) fn check_depth(json: &[u8]) -> Result<(), StoreError> {
+pub fn check_depth(json: &[u8]) -> Result<(), StoreError> {
     let mut depth = 0_usize;
     let mut is_in_string = false;
     let mut bytes = json.iter();

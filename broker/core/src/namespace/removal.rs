@@ -6,10 +6,10 @@ use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, Op};
 use magnetar_common::topic_name::TopicName;
 
+use super::areas::Area;
 use super::error::StoreError;
 use super::policies::Policies;
 use super::store::NamespaceStore;
-use crate::records::Area;
 
 /// Number of records that are read and deleted per transaction. It is small because a schema can take a
 /// megabyte.

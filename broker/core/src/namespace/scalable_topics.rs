@@ -25,7 +25,7 @@ fn decoded(key: String, value: &Value) -> Result<Record, StoreError> {
 }
 
 /// Returns the scalable topic whose record has this metadata key.
-pub(crate) fn scalable_topic_of(key: &str) -> Option<TopicName> {
+pub fn scalable_topic_of(key: &str) -> Option<TopicName> {
     let (namespace, local) =
         key.strip_prefix(layout::SCALABLE_TOPICS)?.strip_prefix('/')?.rsplit_once('/')?;
     TopicName::of_scheme("topic", namespace.parse().ok()?, &decode(local)?).ok()
@@ -63,7 +63,7 @@ impl NamespaceStore {
 
     /// Applies `of` to each scalable topic's record in a namespace, or in all namespaces for `None`, and
     /// collects the `Some` results. Records that cannot be decoded are logged and skipped.
-    pub(crate) async fn scan_scalable<T>(
+    pub async fn scan_scalable<T>(
         &self,
         namespace: Option<&NamespaceName>,
         of: impl Fn(&Record) -> Option<T>,
@@ -105,7 +105,7 @@ impl NamespaceStore {
 
     /// Creates a scalable topic's record. For a migration, the same transaction deletes the partitioned
     /// topic's record.
-    pub(crate) async fn create_scalable(&self, topic: &TopicName, record: &Record) -> Result<(), StoreError> {
+    pub async fn create_scalable(&self, topic: &TopicName, record: &Record) -> Result<(), StoreError> {
         record.check_size()?;
         let namespace = topic.namespace();
         let regular = topic.whole();
@@ -172,11 +172,7 @@ impl NamespaceStore {
         Ok(version_of_put(written.first())?)
     }
 
-    pub(crate) async fn delete_scalable(
-        &self,
-        topic: &TopicName,
-        version: Version,
-    ) -> Result<(), StoreError> {
+    pub async fn delete_scalable(&self, topic: &TopicName, version: Version) -> Result<(), StoreError> {
         let key = layout::scalable_topic(topic);
         self.records
             .metadata

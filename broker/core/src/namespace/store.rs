@@ -22,7 +22,7 @@ type Cached<T> = Arc<Mutex<Option<(u64, Arc<T>)>>>;
 /// and visible to all brokers before it returns. Cheap to clone.
 #[derive(Clone)]
 pub struct NamespaceStore {
-    pub(super) records: Records,
+    pub(crate) records: Records,
     pub(super) settings: Cached<BrokerSettings>,
     pub(super) group_names: Cached<[String]>,
     pub(super) started_with: Arc<BTreeMap<String, String>>,
@@ -293,10 +293,7 @@ impl NamespaceStore {
     }
 
     /// Returns everything in the namespace that has a managed ledger: plain topics, partitions and segments.
-    pub(crate) async fn stored_topics(
-        &self,
-        namespace: &NamespaceName,
-    ) -> Result<Vec<TopicName>, StoreError> {
+    pub async fn stored_topics(&self, namespace: &NamespaceName) -> Result<Vec<TopicName>, StoreError> {
         let mut stored = Vec::new();
         for scheme in layout::STORED_SCHEMES {
             let keys = self.records.names(&layout::managed_ledgers_of(namespace, scheme)).await?;

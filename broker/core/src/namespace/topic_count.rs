@@ -13,9 +13,9 @@ use magnetar_common::metadata::{Expect, Op};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, encode};
 use serde_json::Value;
 
+use super::SCHEMAS;
 use super::error::StoreError;
 use super::internal_topics::is_internal;
-use super::schemas::SCHEMAS;
 use super::store::NamespaceStore;
 use super::topic_list;
 use super::topic_policies::TOPIC_POLICIES;
@@ -30,7 +30,7 @@ impl NamespaceStore {
 
     /// Checks the namespace's topic limit for the creation of `topic`. Schemas and policies that are already
     /// stored under its name are not counted separately.
-    pub(crate) async fn check_topic_limit_for(&self, topic: &TopicName, more: u32) -> Result<(), StoreError> {
+    pub async fn check_topic_limit_for(&self, topic: &TopicName, more: u32) -> Result<(), StoreError> {
         if is_internal(topic) {
             return Ok(());
         }
@@ -39,7 +39,7 @@ impl NamespaceStore {
 
     /// Checks the namespace's topic limit before the first schema or policy is stored under a name that has
     /// no persistent topic.
-    pub(super) async fn check_topic_limit_for_name(&self, topic: &TopicName) -> Result<(), StoreError> {
+    pub(crate) async fn check_topic_limit_for_name(&self, topic: &TopicName) -> Result<(), StoreError> {
         let (_, ceiling) = self.topic_limits(topic.namespace()).await?;
         if ceiling.is_none() || self.has_persistent_topic(topic).await? {
             return Ok(());
@@ -48,7 +48,7 @@ impl NamespaceStore {
     }
 
     /// Returns whether a plain, partitioned or scalable topic uses the schemas of this name.
-    pub(crate) async fn has_persistent_topic(&self, topic: &TopicName) -> Result<bool, StoreError> {
+    pub async fn has_persistent_topic(&self, topic: &TopicName) -> Result<bool, StoreError> {
         let whole = persistent_name(topic);
         for check in is_missing(&whole) {
             if self.records.exists(check.key()).await? {
@@ -115,7 +115,7 @@ impl NamespaceStore {
 }
 
 /// Returns the name of the persistent topic that shares its schemas with this one.
-pub(super) fn persistent_name(topic: &TopicName) -> TopicName {
+pub(crate) fn persistent_name(topic: &TopicName) -> TopicName {
     let whole = topic.whole();
     TopicName::new(Domain::Persistent, whole.namespace().clone(), whole.local())
         .expect("the name is valid in any domain")
@@ -123,7 +123,7 @@ pub(super) fn persistent_name(topic: &TopicName) -> TopicName {
 
 /// Returns transaction checks that pass only if no non-partitioned, partitioned or scalable topic has this
 /// name.
-pub(super) fn is_missing(topic: &TopicName) -> [Op; 3] {
+pub(crate) fn is_missing(topic: &TopicName) -> [Op; 3] {
     let plain = layout::managed_ledger(&topic.managed_ledger_name());
     [plain, layout::partitioned_topic(topic), layout::scalable_topic(topic)]
         .map(|key| Op::Check { key, expect: Expect::Missing })

@@ -9,9 +9,9 @@ use magnetar_common::metadata::{Value, Version};
 use magnetar_common::topic_name::NamespaceName;
 use parking_lot::RwLock;
 
-use super::areas::{Place, ROUTING};
 use super::record::{Decoded, Record, RecordType};
 use crate::namespace::StoreError;
+use crate::namespace::areas::{Place, ROUTING};
 
 /// The memory of a row, without its key and its record.
 const ROW_BYTES: usize = 160;

@@ -13,9 +13,9 @@ use magnetar_common::metadata::{MetadataError, Value, Watch, WatchEvent};
 use tokio::sync::oneshot;
 use tokio::task::unconstrained;
 
-use super::areas::ROUTING;
 use super::record::RecordType;
 use super::store::RecordStore;
+use crate::namespace::areas::ROUTING;
 
 const PAGE_RECORDS: usize = 64;
 const CONCURRENT_READS_MAX: usize = 32;

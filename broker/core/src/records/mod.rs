@@ -1,11 +1,9 @@
-//! Stores the records that protocols declare, and caches reads from the metadata store.
+//! Stores the records that protocols declare.
 //!
 //! A protocol implements [`Record`] for a type and lists it in [`Protocol::records`](crate::protocol::Protocol::records).
 //! That is enough for the records to be versioned, limited, charged to their tenant, copied to every broker, backed up,
 //! exported and deleted with their namespace. This module must never know what a record means.
 
-mod areas;
-mod cache;
 mod copies;
 mod follower;
 mod record;
@@ -13,9 +11,9 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-pub use self::areas::{Area, MIRRORS, ROUTING, TIMED_TOPICS, TOPIC_KIND, routing_key, topic_routing_key};
-pub(crate) use self::areas::{is_part, kind_of, needs_access_rules};
-pub use self::cache::Cache;
-pub(crate) use self::cache::Silence;
 pub use self::record::{Record, RecordType, Update, json_memory_bytes, key_of, part_key_of};
 pub use self::store::{RecordStore, Stored};
+pub use crate::namespace::areas::{
+    Area, MIRRORS, ROUTING, TIMED_TOPICS, TOPIC_KIND, routing_key, topic_routing_key,
+};
+pub use crate::namespace::areas::{is_part, kind_of, needs_access_rules};

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::areas::routing_key;
+use crate::namespace::areas::routing_key;
 use crate::namespace::{StoreError, check_depth};
 
 /// The size of a node of a JSON object, which has room for 11 fields and is at least half full.

@@ -12,9 +12,9 @@ use magnetar_common::topic_name::NamespaceName;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use super::areas::{Place, ROUTING};
 use super::copies::{self, Copies};
 use super::record::{Record, decode, encode};
+use crate::namespace::areas::{Place, ROUTING};
 use crate::namespace::{NamespaceStore, StoreError};
 
 /// Maximum number of attempts to change a record that other clients change too.

@@ -55,4 +55,4 @@ pub(crate) enum DecodeError {
     "a scalable topic's properties and subscription names may take at most {} KiB; delete some",
     TEXT_BYTES_MAX >> 10
 )]
-pub(crate) struct RecordTooLarge;
+pub struct RecordTooLarge;

@@ -23,7 +23,7 @@ pub enum Reading {
 
 /// A subscription's progress on a sealed segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Progress {
+pub enum Progress {
     Unread,
     /// The segment's consumer has acknowledged nothing since it connected. Java's client drops messages that
     /// are redelivered after a lost acknowledgement, and no later message arrives to trigger a new one. The
@@ -45,7 +45,7 @@ pub struct Assignment {
 
 /// A consumer group of a scalable topic. `A` is the address to which a member's assignments are sent, and
 /// also identifies its registration.
-pub(crate) struct Group<A> {
+pub struct Group<A> {
     layout: Arc<Layout>,
     reading: Reading,
     /// The progress on each sealed segment that has been checked.
@@ -65,20 +65,20 @@ struct Member<A> {
 }
 
 impl<A: Clone + PartialEq> Group<A> {
-    pub(crate) fn new(layout: Arc<Layout>, reading: Reading) -> Self {
+    pub fn new(layout: Arc<Layout>, reading: Reading) -> Self {
         Group { layout, reading, progress: BTreeMap::new(), members: BTreeMap::new(), has_grown: false }
     }
 
-    pub(crate) fn layout(&self) -> &Layout {
+    pub fn layout(&self) -> &Layout {
         &self.layout
     }
 
-    pub(crate) fn addresses(&self) -> impl Iterator<Item = &A> {
+    pub fn addresses(&self) -> impl Iterator<Item = &A> {
         self.members.values().map(|member| &member.address)
     }
 
     /// Adds a member. It replaces any member of the same name and inherits that member's segments.
-    pub(crate) fn join(&mut self, name: &str, address: A) {
+    pub fn join(&mut self, name: &str, address: A) {
         let before = self.members.remove(name).map(|before| (before.segments, before.shared_segment));
         let (segments, shared_segment) = before.unwrap_or_default();
         self.members.insert(name.to_owned(), Member { address, segments, shared_segment, last_sent: None });
@@ -86,14 +86,14 @@ impl<A: Clone + PartialEq> Group<A> {
     }
 
     /// Removes a member, unless another registration has since taken over its name.
-    pub(crate) fn leave(&mut self, name: &str, address: &A) {
+    pub fn leave(&mut self, name: &str, address: &A) {
         if self.members.get(name).is_some_and(|member| member.address == *address) {
             self.members.remove(name);
         }
     }
 
     /// Updates the group with a newer layout.
-    pub(crate) fn on_layout(&mut self, layout: Arc<Layout>) {
+    pub fn on_layout(&mut self, layout: Arc<Layout>) {
         self.progress.retain(|id, _| layout.get(*id).is_some());
         // A newly sealed segment that is already assigned stays with its reader, without waiting for a
         // progress check.
@@ -107,7 +107,7 @@ impl<A: Clone + PartialEq> Group<A> {
 
     /// Discards the progress on all segments, after the subscription was reset or the topic was recreated. All
     /// assignments are sent again, because a new topic has other segments under the same ids.
-    pub(crate) fn forget_progress(&mut self) {
+    pub fn forget_progress(&mut self) {
         self.progress.clear();
         for member in self.members.values_mut() {
             member.last_sent = None;
@@ -115,7 +115,7 @@ impl<A: Clone + PartialEq> Group<A> {
     }
 
     /// Records the result of a progress check on one of the [`Self::awaited`] segments.
-    pub(crate) fn on_progress(&mut self, id: u64, progress: Progress) {
+    pub fn on_progress(&mut self, id: u64, progress: Progress) {
         if self.awaited().any(|(awaited, _)| awaited == id) {
             self.progress.insert(id, progress);
         }
@@ -123,13 +123,13 @@ impl<A: Clone + PartialEq> Group<A> {
 
     /// Returns the sealed segments that block their children, each with its known progress. No assignments
     /// are sent until the progress of all of them is known.
-    pub(crate) fn awaited(&self) -> impl Iterator<Item = (u64, Option<Progress>)> {
+    pub fn awaited(&self) -> impl Iterator<Item = (u64, Option<Progress>)> {
         let sealed = self.open().filter(|segment| self.reading == Reading::Stream && !segment.is_active());
         sealed.map(|segment| (segment.id, self.progress.get(&segment.id).copied()))
     }
 
     /// Rebalances the group, and returns the new assignment of each member whose assignment has changed.
-    pub(crate) fn take_assignments(&mut self) -> Vec<(A, Assignment)> {
+    pub fn take_assignments(&mut self) -> Vec<(A, Assignment)> {
         if self.awaited().any(|(_, known)| known.is_none()) {
             return Vec::new();
         }

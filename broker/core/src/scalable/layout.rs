@@ -63,7 +63,7 @@ pub struct Layout {
     /// The partition count of the regular topic that this layout describes or was migrated from, or 0 if that
     /// topic is not partitioned. The partitions have the lowest segment ids.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) partitions: Option<u32>,
+    pub partitions: Option<u32>,
     /// The active and sealed segments, sorted by id.
     pub segments: Vec<Segment>,
 }
@@ -80,7 +80,7 @@ pub enum Step {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
     /// The new segments, sorted by id.
-    pub(crate) children: Vec<Segment>,
+    pub children: Vec<Segment>,
 }
 
 impl Segment {
@@ -88,12 +88,12 @@ impl Segment {
         self.sealed.is_none()
     }
 
-    pub(crate) fn width(&self) -> u32 {
+    pub fn width(&self) -> u32 {
         u32::from(self.last - self.first) + 1
     }
 
     /// Returns whether the hash range of `other` starts immediately after this segment's range.
-    pub(crate) fn precedes(&self, other: &Segment) -> bool {
+    pub fn precedes(&self, other: &Segment) -> bool {
         self.last.checked_add(1) == Some(other.first)
     }
 
@@ -105,7 +105,7 @@ impl Segment {
 }
 
 impl Change {
-    pub(crate) fn parents(&self) -> BTreeSet<u64> {
+    pub fn parents(&self) -> BTreeSet<u64> {
         self.children.iter().flat_map(|child| child.parents.iter().copied()).collect()
     }
 }
@@ -136,7 +136,7 @@ fn equal_segments(count: u32, id: u64, parents: &[u64], created: Stamp) -> Vec<S
 
 impl Layout {
     /// Creates the layout of a new scalable topic with this many segments.
-    pub(crate) fn new(segments: u32, now_ms: u64) -> Result<Self, LayoutError> {
+    pub fn new(segments: u32, now_ms: u64) -> Result<Self, LayoutError> {
         if !(1..=INITIAL_SEGMENTS_MAX).contains(&(segments as usize)) {
             return Err(LayoutError::InvalidSegmentCount(segments));
         }
@@ -147,7 +147,7 @@ impl Layout {
     /// Returns the layout that represents a regular topic. Its hash ranges are only informational, because
     /// clients choose a partition by the hash modulo the partition count. That count never decreases, so it
     /// serves as the epoch.
-    pub(crate) fn of_regular(partitions: u32, now_ms: u64) -> Self {
+    pub fn of_regular(partitions: u32, now_ms: u64) -> Self {
         let segments = equal_segments(partitions.max(1), 0, &[], Stamp { epoch: 0, ms: now_ms });
         let epoch = partitions.into();
         let next_id = segments.len() as u64;
@@ -159,7 +159,7 @@ impl Layout {
     }
 
     /// Returns the active segments, sorted by hash range.
-    pub(crate) fn active(&self) -> Vec<&Segment> {
+    pub fn active(&self) -> Vec<&Segment> {
         let mut active: Vec<_> = self.segments.iter().filter(|segment| segment.is_active()).collect();
         active.sort_by_key(|segment| segment.first);
         active
@@ -222,7 +222,7 @@ impl Layout {
 
     /// Returns the change that migrates a regular topic to a scalable one. Any partition may hold any key, so
     /// every partition is a parent of every new segment.
-    pub(crate) fn migration(&self) -> Result<Change, LayoutError> {
+    pub fn migration(&self) -> Result<Change, LayoutError> {
         let parents: Vec<u64> = self.segments.iter().map(|segment| segment.id).collect();
         if parents.len() > INITIAL_SEGMENTS_MAX {
             return Err(LayoutError::TooManyPartitions);
@@ -239,7 +239,7 @@ impl Layout {
     }
 
     /// Reserves the ids of a change's children, so that they are never reused even if the change fails.
-    pub(crate) fn reserve(&mut self, change: &Change) {
+    pub fn reserve(&mut self, change: &Change) {
         self.next_id = change.children.iter().map(|child| child.id + 1).fold(self.next_id, u64::max);
     }
 
@@ -258,12 +258,12 @@ impl Layout {
 
     /// Returns whether a sealed segment may be removed once the segments in `leaving` are removed. Its
     /// parents must go first, because clients derive the read order from parent links alone.
-    pub(crate) fn is_removable(&self, segment: &Segment, leaving: &BTreeSet<u64>) -> bool {
+    pub fn is_removable(&self, segment: &Segment, leaving: &BTreeSet<u64>) -> bool {
         let is_gone = |parent: &u64| leaving.contains(parent) || self.get(*parent).is_none();
         !segment.is_active() && segment.parents.iter().all(is_gone)
     }
 
-    pub(crate) fn remove(&mut self, leaving: &BTreeSet<u64>) {
+    pub fn remove(&mut self, leaving: &BTreeSet<u64>) {
         for segment in self.segments.iter().filter(|segment| leaving.contains(&segment.id)) {
             assert!(
                 self.is_removable(segment, leaving),

@@ -12,11 +12,11 @@ mod scaler;
 mod tests;
 
 pub use error::LayoutError;
-pub(crate) use error::RecordTooLarge;
+pub use error::RecordTooLarge;
 pub use group::{Assignment, Reading};
-pub(crate) use group::{Group, Progress};
-pub(crate) use layout::Change;
+pub use group::{Group, Progress};
+pub use layout::Change;
 pub use layout::{Layout, Segment, Step};
-pub(crate) use record::Subscriptions;
+pub use record::Subscriptions;
 pub use record::{Properties, Record};
-pub(crate) use scaler::Scaler;
+pub use scaler::Scaler;

@@ -18,7 +18,7 @@ pub(super) const TEXT_BYTES_MAX: usize = 256 << 10;
 pub type Properties = BTreeMap<String, String>;
 
 /// A topic's subscriptions by name, each with the properties that it is created with.
-pub(crate) type Subscriptions = BTreeMap<String, Properties>;
+pub type Subscriptions = BTreeMap<String, Properties>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -26,7 +26,7 @@ pub struct Record {
     format: u32,
     /// The creation time in ms since the Unix epoch, which distinguishes the topic from earlier topics of the
     /// same name.
-    pub(crate) created_ms: u64,
+    pub created_ms: u64,
     pub layout: Layout,
     /// The topic's subscriptions. Every segment has a cursor for each, and a new segment gets its cursors
     /// before it accepts a message.
@@ -37,18 +37,18 @@ pub struct Record {
     /// The change in progress. Its parents may already be sealed, so it must be finished before any other
     /// operation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) pending: Option<Change>,
+    pub pending: Option<Change>,
     /// The segment topics that still have to be deleted: segments removed from the layout, and children of a
     /// change that never became pending.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) leftovers: Vec<String>,
+    pub leftovers: Vec<String>,
     /// Whether the topic is being deleted. If so, no client may use it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) deleted: bool,
+    pub deleted: bool,
 }
 
 impl Record {
-    pub(crate) fn new(layout: Layout, properties: Properties, now_ms: u64) -> Self {
+    pub fn new(layout: Layout, properties: Properties, now_ms: u64) -> Self {
         Record {
             format: FORMAT,
             created_ms: now_ms,
@@ -76,19 +76,19 @@ impl Record {
     }
 
     /// Checks that the topic's properties and subscriptions fit within `TEXT_BYTES_MAX`.
-    pub(crate) fn check_size(&self) -> Result<(), RecordTooLarge> {
+    pub fn check_size(&self) -> Result<(), RecordTooLarge> {
         let text = serde_json::to_vec(&(&self.subscriptions, &self.properties)).unwrap_or_default();
         if text.len() <= TEXT_BYTES_MAX { Ok(()) } else { Err(RecordTooLarge) }
     }
 
     /// Returns whether the topic has a single segment and no operation in progress, so that its controller
     /// has nothing to do.
-    pub(crate) fn is_settled(&self) -> bool {
+    pub fn is_settled(&self) -> bool {
         self.layout.segments.len() == 1 && !self.has_operation_in_progress()
     }
 
     /// Returns whether a split, a merge or a deletion has started and not finished.
-    pub(crate) fn has_operation_in_progress(&self) -> bool {
+    pub fn has_operation_in_progress(&self) -> bool {
         self.pending.is_some() || !self.leftovers.is_empty() || self.deleted
     }
 }

@@ -23,7 +23,7 @@ const NEIGHBOURHOOD: u32 = 4;
 const MERGE_SEGMENTS_MAX: usize = SEGMENTS_MAX * 3 / 4;
 
 #[derive(Debug, Default)]
-pub(crate) struct Scaler {
+pub struct Scaler {
     /// The time since which each active segment has been cold at every check, in ms since the Unix epoch.
     cold_since: BTreeMap<u64, u64>,
 }
@@ -42,7 +42,7 @@ struct Snapshot<'a> {
 impl Scaler {
     /// Returns the splits or merges to perform now. `traffic` must cover every active segment, and
     /// `consumers` is the size of the largest consumer group.
-    pub(crate) fn decide(
+    pub fn decide(
         &mut self,
         layout: &Layout,
         traffic: &BTreeMap<u64, Traffic>,

@@ -14,10 +14,11 @@ use serde_json::{Map, Value, json};
 use super::Host;
 use super::held::{ID, INCARNATION, TARGET};
 use crate::client::ClientError;
+use crate::keyed_locks::KeyedLocks;
 use crate::namespace::StoreError;
 use crate::namespace::internal_topics::{DELAYED_MESSAGES, HALF_MESSAGES};
 use crate::records::TIMED_TOPICS;
-use crate::service::{BrokerService, KeyedLocks};
+use crate::service::BrokerService;
 
 const INACTIVITY_POLICY: &str = "inactive_topic_policies";
 const PAGE_RECORDS: usize = 1_000;

@@ -34,7 +34,8 @@ pub use self::held::HeldMessage;
 pub use self::logs::{KnownLogs, Log, hold, logs_of_this_broker, policies};
 use self::state::State;
 use crate::client::{ClientError, Consumer, ConsumerOptions};
-use crate::service::{BrokerService, KeyedLocks};
+use crate::keyed_locks::KeyedLocks;
+use crate::service::BrokerService;
 
 /// The only subscription of a holding log. The name is part of the stored format.
 pub const SUBSCRIPTION: &str = "rocketmq";

@@ -10,7 +10,7 @@ use super::BrokerService;
 use crate::balance::{Action, Balancer, Limits, View};
 use crate::calls::routes;
 use crate::jobs::{Job, Scope};
-use crate::namespace::Cluster;
+use crate::ownership::Cluster;
 
 /// Interval between balancing rounds. It is longer than the interval between load reports.
 const BALANCE_INTERVAL: Duration = Duration::from_secs(10);

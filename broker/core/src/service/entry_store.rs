@@ -21,7 +21,7 @@ use crate::calls::{CallError, routes};
 use crate::client::{
     BatchWriter, ClientError, EntrySchema, Producer, ProducerEvent, ProducerOptions, partition_for,
 };
-use crate::namespace::Purpose;
+use crate::loading::Purpose;
 use crate::transactions;
 
 /// The subscription that retains the entries of a dead-letter topic. Without a subscription they would
@@ -64,18 +64,18 @@ impl Replicators for EntryStore {
     }
 
     fn wake(&self, topic: &str, has_changed: bool) {
-        if let Some((service, topic)) = self.service.get().and_then(Weak::upgrade).zip(topic.parse().ok()) {
-            if has_changed {
-                crate::replication::wake(&service, &topic)
-            } else {
-                crate::replication::nudge(&service, &topic)
-            }
+        if let Some((service, topic)) = self.service.get().and_then(Weak::upgrade).zip(topic.parse().ok())
+            && let Some(replication) = service.features.replication
+        {
+            replication.wake(&service, &topic, has_changed);
         }
     }
 
     fn status(&self, topic: &str, cluster: &str) -> LinkStatus {
         let found = self.service.get().and_then(Weak::upgrade).zip(topic.parse().ok());
-        found.and_then(|(service, topic)| service.replication.status(&topic, cluster)).unwrap_or_default()
+        found
+            .and_then(|(service, topic)| service.features.replication?.status(&service, &topic, cluster))
+            .unwrap_or_default()
     }
 }
 

@@ -18,7 +18,8 @@ use serde::{Deserialize, Serialize};
 use super::{BrokerService, Census};
 use crate::calls::{Endpoint, Route, routes};
 use crate::jobs::{Job, within};
-use crate::namespace::{Cluster, Owner};
+use crate::lookup::Owner;
+use crate::ownership::Cluster;
 use crate::protocol::Group;
 
 /// The path on which a broker receives the [`Report`]s of other brokers.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::BrokerService;
 use crate::calls::{CallError, Endpoint, Route};
 use crate::jobs::within;
-use crate::namespace::Owner;
+use crate::lookup::Owner;
 
 pub const SLOWEST: Endpoint<Question, Option<u64>> = Endpoint::new(Route::SlowestOffset);
 

@@ -8,7 +8,8 @@ use super::BrokerService;
 use crate::balance::{BrokerRecord, Parts};
 use crate::calls::routes;
 use crate::jobs::Job;
-use crate::namespace::{Cluster, StoreError};
+use crate::namespace::StoreError;
+use crate::ownership::Cluster;
 
 /// Interval between usage reports to the leader.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);

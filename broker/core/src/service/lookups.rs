@@ -9,7 +9,8 @@ use serde_json::Value;
 
 use super::BrokerService;
 use crate::calls::routes;
-use crate::namespace::{LOOKUPS, Located, LookupOptions, Owner, StoreError};
+use crate::lookup::{Located, LookupOptions, Owner};
+use crate::namespace::{LOOKUPS, StoreError};
 
 /// Default limit on concurrent lookups, which is the same as Pulsar's.
 const LOOKUPS_MAX: usize = 50_000;

@@ -17,14 +17,14 @@ pub mod group_rates;
 pub mod history;
 pub mod idle;
 pub mod indexing;
-mod keyed_locks;
 mod listings;
-pub mod loader;
 mod lookups;
 mod non_persistent;
 pub mod object_sweep;
+mod outages;
 mod outside_usage;
 pub mod partitions;
+mod policy_changes;
 mod quotas;
 mod searches;
 pub mod tenant_limits;
@@ -32,7 +32,6 @@ pub mod tenant_limits;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub use keyed_locks::KeyedLocks;
 use magnetar_broker_message::schemas::is_of_bytes;
 use magnetar_broker_topic::accounts::Accounts;
 use magnetar_broker_topic::meters::Meters;
@@ -57,18 +56,22 @@ pub use searches::{Searches, TooManySearches};
 
 use crate::access::Access;
 use crate::balance::{Parts, Shares};
+use crate::cache::Cache;
 use crate::calls::http::PeerClient;
 use crate::client::Relay;
 use crate::config::BrokerConfig;
+use crate::features::Features;
 use crate::fitness::Fitness;
-use crate::namespace::{
-    AutoCreate, Cluster, LoadTopic, NamespaceStore, Owner, Ownership, PolicyCache, SchemaRegistry,
-    SingleBroker, StoreError, TopicFeeds, TopicRegistry,
-};
-use crate::records::{Cache, RecordStore, Silence};
+use crate::loading::{AutoCreate, LoadTopic, TopicRegistry};
+use crate::lookup::{Owner, Ownership, SingleBroker};
+use crate::namespace::{NamespaceStore, StoreError, TopicFeeds};
+use crate::ownership::Cluster;
+use crate::policies::PolicyCache;
+use crate::protocol;
+use crate::records::RecordStore;
+use crate::schemas::SchemaRegistry;
 use crate::session::{RequestMemory, StalledReaders};
 use crate::unloaded::Unloaded;
-use crate::{controller, protocol};
 
 /// The state that all protocol handlers of a broker share.
 pub struct BrokerService {
@@ -77,7 +80,7 @@ pub struct BrokerService {
     pub store: NamespaceStore,
     /// The records that protocols declare, such as exchanges, queues and bindings.
     pub records: RecordStore,
-    pub(crate) silence: Silence,
+    silence: outages::Silence,
     descriptions: Cache<TopicName, Description>,
     /// The memory and the objects that each tenant or role holds on this broker.
     pub accounts: Accounts,
@@ -112,20 +115,17 @@ pub struct BrokerService {
     pub(crate) relay: Relay,
     census: census::CensusCache,
     pub(crate) replicas: crate::losses::RecentCount,
-    /// The links to other clusters.
-    pub replication: crate::replication::Links,
+    pub features: Features,
     pub meters: Arc<Meters>,
     pub history: history::History,
     group_lag: group_lag::Reports,
     /// Every wire protocol of the broker, with or without a port.
     pub protocols: Vec<Arc<dyn protocol::Protocol>>,
-    pub scalable: controller::Scalable,
     pub(crate) transactions: crate::transactions::Transactions,
     /// The ledger client, used to query bookies for their status.
     pub ledgers: Option<magnetar_ledger::Client>,
     /// The broker's object stores, if it has any.
     pub tier: Option<Arc<magnetar_broker_log::offload::Tier>>,
-    pub(crate) backup_copies: crate::backup::Copies,
     pub backup_hold: Arc<magnetar_broker_topic::BackupHold>,
     /// The brokers' shares of the resource groups' rate limits. Only the leader uses this field.
     shares: Mutex<Shares>,
@@ -176,7 +176,7 @@ impl BrokerService {
             records,
             clients: clients::Clients::new(environment.random.next_u64() as u32),
             sign_on: None,
-            silence: Silence::default(),
+            silence: Default::default(),
             descriptions: Cache::default(),
             stalled_readers: StalledReaders::default(),
             peers: PeerClient::new(environment.clone(), peer_tls, config.peer_credentials.clone()),
@@ -185,16 +185,14 @@ impl BrokerService {
             relay: Relay::default(),
             census: Default::default(),
             replicas: Default::default(),
-            replication: Default::default(),
+            features: Features::default(),
             meters: Arc::default(),
             history: Default::default(),
             group_lag: Default::default(),
             protocols: Vec::new(),
-            scalable: Default::default(),
             transactions: Default::default(),
             ledgers: None,
             tier: None,
-            backup_copies: Default::default(),
             backup_hold: Arc::default(),
             schemas: SchemaRegistry::new(Arc::clone(&metadata), Arc::clone(&environment.clock))
                 .with_limits(store.clone(), accounts.clone()),

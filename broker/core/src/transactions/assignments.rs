@@ -7,7 +7,8 @@ use futures::future::join_all;
 use tokio::sync::Mutex;
 
 use super::{COORDINATORS, STATE_TOPIC};
-use crate::namespace::{Owner, StoreError};
+use crate::lookup::Owner;
+use crate::namespace::StoreError;
 use crate::service::BrokerService;
 
 /// Maximum age of a result. All watchers of a broker share it, so their number adds no lookups.

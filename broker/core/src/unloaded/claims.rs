@@ -10,7 +10,9 @@ use magnetar_common::layout;
 use magnetar_common::topic_name::{NamespaceName, TopicName, decode};
 
 use crate::calls::routes;
-use crate::namespace::{Cluster, Located, LookupOptions, StoreError};
+use crate::lookup::{Located, LookupOptions};
+use crate::namespace::StoreError;
+use crate::ownership::Cluster;
 use crate::service::BrokerService;
 
 /// Interval at which the leader checks for bundles without an owner. A bundle without clients may stay

@@ -33,7 +33,7 @@ use figures::Due;
 pub use figures::{Figures, Unloaded};
 use namespaces::Namespaces;
 use records::Pages;
-pub(crate) use records::TopicRecords;
+pub use records::TopicRecords;
 use stored_topic::{RecordError, StoredTopic};
 
 use crate::jobs::Job;
@@ -215,8 +215,10 @@ async fn note(
                 return service.unloaded.note_damaged(topic.clone(), due_ms, now_ms);
             }
         };
-    if stored.needs_replicators(policies, &service.config.cluster) {
-        crate::replication::wake(service, topic);
+    if stored.needs_replicators(policies, &service.config.cluster)
+        && let Some(replication) = service.features.replication
+    {
+        replication.wake(service, topic, true);
     }
     let oldest_ms = visited.as_ref().and_then(|visited| visited.at_rest.oldest_ms);
     let unused_ms = service.unloaded.unused_ms(topic).unwrap_or(now_ms);

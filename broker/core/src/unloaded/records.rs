@@ -14,14 +14,14 @@ const PAGE_SIZE: usize = 200;
 /// The metadata records of one topic. Cursors that cannot be decoded are omitted, and are reported when the
 /// topic is loaded.
 #[derive(Debug, Default)]
-pub(crate) struct TopicRecords {
+pub struct TopicRecords {
     /// The managed ledger's record, or `None` if only the cursors of a partly deleted topic remain.
-    pub(crate) ledgers: Option<Value>,
-    pub(crate) cursors: Vec<StoredCursor>,
+    pub ledgers: Option<Value>,
+    pub cursors: Vec<StoredCursor>,
 }
 
 impl TopicRecords {
-    pub(crate) async fn read(metadata: &SharedMetadata, topic: &TopicName) -> Result<Self, MetadataError> {
+    pub async fn read(metadata: &SharedMetadata, topic: &TopicName) -> Result<Self, MetadataError> {
         let key = layout::managed_ledger(&topic.managed_ledger_name());
         let ledgers = metadata.get(&key).await?;
         let prefix = format!("{key}/");

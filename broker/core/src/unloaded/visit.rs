@@ -9,7 +9,8 @@ use magnetar_common::topic_name::TopicName;
 
 use super::figures::Due;
 use super::{Figures, RETRY_DELAY, VisitResult, inspect_topic, later, pause_after_work};
-use crate::namespace::{LoadError, Purpose};
+use crate::loading::Purpose;
+use crate::namespace::LoadError;
 use crate::service::BrokerService;
 
 /// Maximum number of topics that are loaded for maintenance concurrently.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use magnetar_broker_core::calls::routes;
-use magnetar_broker_core::namespace::Owner;
+use magnetar_broker_core::lookup::Owner;
 use magnetar_common::topic_name::NamespaceName;
 use serde::{Deserialize, Serialize};
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use magnetar_broker_core::service::KeyedLocks;
+use magnetar_broker_core::keyed_locks::KeyedLocks;
 use magnetar_broker_topic::accounts::Charge;
 use magnetar_broker_topic::dispatch::MessageId;
 use magnetar_broker_topic::{

@@ -10,7 +10,8 @@ mod usage;
 
 use std::sync::Arc;
 
-use magnetar_broker_core::service::{BrokerService, KeyedLocks};
+use magnetar_broker_core::keyed_locks::KeyedLocks;
+use magnetar_broker_core::service::BrokerService;
 use magnetar_common::topic_name::NamespaceName;
 
 pub(crate) use catalog::TopicDescription;

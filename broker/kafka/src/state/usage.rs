@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::try_join_all;
-use magnetar_broker_core::namespace::{Owner, StoreError};
+use magnetar_broker_core::lookup::Owner;
+use magnetar_broker_core::namespace::StoreError;
 use magnetar_broker_core::protocol::GROUP_USAGE;
 use magnetar_broker_core::protocol::GroupsError;
 use magnetar_broker_topic::ConsumerUsage;

@@ -1,7 +1,8 @@
 //! Handles topic lookups, partition metadata requests, and listings of a namespace's topics.
 
 use bytes::Bytes;
-use magnetar_broker_core::namespace::{Located, LookupOptions, topic_list};
+use magnetar_broker_core::lookup::{Located, LookupOptions};
+use magnetar_broker_core::namespace::topic_list;
 use magnetar_broker_core::transactions::{COORDINATORS, STATE_TOPIC, check_cluster, is_state_topic};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto_pulsar::api;

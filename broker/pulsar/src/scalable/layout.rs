@@ -1,6 +1,6 @@
 //! Converts segment layouts and assignments to the protocol messages of Pulsar 5.
 
-use magnetar_broker_core::namespace::Owner;
+use magnetar_broker_core::lookup::Owner;
 use magnetar_broker_core::scalable::{Assignment, Layout, Segment};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_pulsar::api;

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use magnetar_broker_controller::Scalable;
 use magnetar_broker_core::namespace::LoadError;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto_pulsar::api;
@@ -64,7 +65,7 @@ impl Context {
         let list = || async {
             service.store.scalable_topics_with(&namespace, &filters).await.map(BTreeSet::from_iter)
         };
-        let changes = service.scalable.feeds.of_namespace(&namespace);
+        let changes = Scalable::of(service).feeds.of_namespace(&namespace);
         let mut seen = changes.count();
         let mut known: BTreeSet<TopicName> = list().await?;
         let snapshot = Some(api::ScalableTopicsSnapshot { topics: names(known.iter()) });

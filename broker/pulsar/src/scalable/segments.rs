@@ -1,7 +1,7 @@
 //! Handles the special cases of producers and consumers on a segment of a scalable topic.
 
-use magnetar_broker_core::controller;
-use magnetar_broker_core::controller::{Request, Start};
+use magnetar_broker_controller as controller;
+use magnetar_broker_controller::{Request, Start};
 use magnetar_broker_core::namespace::LoadError;
 use magnetar_broker_topic::{Handle, TopicError};
 use magnetar_common::topic_name::{Form, TopicName};

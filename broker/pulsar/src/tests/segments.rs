@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use magnetar_broker_core::controller;
+use magnetar_broker_controller as controller;
 use magnetar_broker_core::namespace::PartitionedTopicMetadata;
 use magnetar_broker_core::scalable::Step;
 use magnetar_common::metadata::Expect;
@@ -283,7 +283,7 @@ async fn consumers_of_a_group_share_the_partitions() {
     one.send(api::CommandScalableTopicUnsubscribe { request_id: 9, consumer_id: 1 }).await;
     assert_eq!(one.receive().await, Some(api::CommandSuccess { request_id: 9, schema: None }.into()));
     let all_left = async {
-        while !fixture.service.scalable.groups.is_empty() {
+        while !controller::Scalable::of(&fixture.service).groups.is_empty() {
             tokio::task::yield_now().await;
         }
     };

@@ -74,7 +74,9 @@ pub(crate) struct Activity {
 
 impl Progress {
     fn commit(&mut self, offset: u64) {
-        if self.moved_to.is_none() && self.committed != Some(offset) {
+        // An earlier commit of the same offset may have been cut to the end of the queue.
+        let is_known = self.committed == Some(offset) && self.stored == Some(offset);
+        if self.moved_to.is_none() && !is_known {
             self.committed = Some(offset);
             self.is_dirty = true;
         }
@@ -488,6 +490,7 @@ mod tests {
         progress.confirm(4);
         assert_eq!(progress.due(), Some(5));
         progress.confirm(5);
+        progress.stored = Some(5);
         progress.commit(5);
         assert_eq!(progress.due(), None);
     }

@@ -16,9 +16,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryFutureExt;
-use magnetar_broker_core::namespace::{LoadError, Purpose};
+use magnetar_broker_core::keyed_locks::KeyedLocks;
+use magnetar_broker_core::loading::Purpose;
+use magnetar_broker_core::namespace::LoadError;
 use magnetar_broker_core::scheduler::{self, Arrivals, Log, Release, Schedule};
-use magnetar_broker_core::service::KeyedLocks;
 use magnetar_broker_topic::accounts::Account;
 use magnetar_broker_topic::{Acks, Converter, Handle, is_internal_cursor};
 use magnetar_common::topic_name::TopicName;

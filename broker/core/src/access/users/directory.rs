@@ -246,7 +246,7 @@ impl Directory {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Rejected> {
         let permit = Arc::clone(&self.hashing).acquire_owned().await;
-        let done = tokio::task::spawn_blocking(move || {
+        let done = magnetar_common::runtime::spawn_blocking(move || {
             let _permit = permit;
             work()
         });

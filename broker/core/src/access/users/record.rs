@@ -14,7 +14,7 @@ use crate::records::{Record, kind_of};
 /// The tag that makes a user's role an administrator of its home tenant.
 pub const ADMINISTRATOR: &str = "administrator";
 /// The field of a stored user that has all its secrets.
-pub(crate) const CREDENTIALS: &str = "credentials";
+pub const CREDENTIALS: &str = "credentials";
 pub(in crate::access) const PASSWORD_BYTES_MAX: usize = 512;
 
 const NAME_BYTES_MAX: usize = 255;
@@ -170,7 +170,7 @@ impl Record for User {
     }
 }
 
-pub(crate) fn is_user_key(key: &str) -> bool {
+pub fn is_user_key(key: &str) -> bool {
     kind_of(key) == Some(User::KIND)
 }
 

@@ -16,7 +16,8 @@ use tokio::sync::mpsc;
 use super::connection::Member;
 use super::{Traffic, connection_to};
 use crate::client::{ClientError, ConsumerOptions};
-use crate::namespace::{LoadError, Owner};
+use crate::lookup::Owner;
+use crate::namespace::LoadError;
 use crate::service::BrokerService;
 
 /// Maximum size of the entries that have arrived but were not yet returned to the caller. Permits keep a

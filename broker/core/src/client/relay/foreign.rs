@@ -26,8 +26,8 @@ const REDIRECTS_MAX: usize = 10;
 /// command. A new entry gets less, which leaves space for the metadata that replication adds.
 const PADDING_BYTES: usize = FRAME_PADDING - (1 << 10);
 
-pub(crate) struct ForeignCluster {
-    pub(crate) peers: PeerClient,
+pub struct ForeignCluster {
+    pub peers: PeerClient,
     /// The `host:port` of the brokers that answer lookups. There is at least one.
     addresses: Vec<String>,
     listener: Option<String>,
@@ -35,7 +35,7 @@ pub(crate) struct ForeignCluster {
     pool: Relay,
 }
 
-pub(crate) struct ForeignProducer {
+pub struct ForeignProducer {
     member: Member,
     topic: String,
     name: String,
@@ -55,7 +55,7 @@ fn without_scheme(url: &str) -> &str {
 
 impl ForeignCluster {
     /// `url` is a service URL with one or more hosts. Each connection holds `budget_bytes` of entries without a receipt.
-    pub(crate) fn new(peers: PeerClient, url: &str, listener: Option<String>, budget_bytes: usize) -> Self {
+    pub fn new(peers: PeerClient, url: &str, listener: Option<String>, budget_bytes: usize) -> Self {
         let addresses = url.split(',').map(|host| without_scheme(host.trim()).to_owned()).collect();
         let peers = peers.preferring_quic(url.starts_with(QUIC_SCHEME));
         ForeignCluster { peers, addresses, listener, budget_bytes, pool: Relay::default() }
@@ -81,7 +81,7 @@ impl ForeignCluster {
     }
 
     /// Returns the number of a topic's partitions, or `None` if the topic does not exist.
-    pub(crate) async fn partitions(&self, topic: &TopicName) -> Result<Option<u32>, ClientError> {
+    pub async fn partitions(&self, topic: &TopicName) -> Result<Option<u32>, ClientError> {
         let connection = self.any_connection(topic);
         let request = |request_id| {
             Command::from(api::CommandPartitionedTopicMetadata {
@@ -147,7 +147,7 @@ impl ForeignCluster {
     }
 
     /// Opens a producer that declares the remote topic's latest schema, which a topic that enforces one requires.
-    pub(crate) async fn open_producer(
+    pub async fn open_producer(
         &self,
         topic: &TopicName,
         name: String,
@@ -184,18 +184,18 @@ impl ForeignCluster {
 
 impl ForeignProducer {
     /// Returns the remote broker's address, with a scheme if the connection uses QUIC.
-    pub(crate) fn address(&self) -> String {
+    pub fn address(&self) -> String {
         let connection = &self.member.connection;
         let scheme = if connection.is_quic.load(Ordering::Relaxed) { QUIC_SCHEME } else { "" };
         format!("{scheme}{}", connection.address)
     }
 
-    pub(crate) fn budget(&self) -> &ByteBudget {
+    pub fn budget(&self) -> &ByteBudget {
         &self.member.connection.budget
     }
 
     /// Registers a schema for the remote topic if it is new there, and returns its version.
-    pub(crate) async fn schema_version(&self, schema: api::Schema) -> Result<Option<Bytes>, ClientError> {
+    pub async fn schema_version(&self, schema: api::Schema) -> Result<Option<Bytes>, ClientError> {
         let topic = self.topic.clone();
         let producer_name = Some(self.name.clone());
         let request = |request_id| {
@@ -214,12 +214,12 @@ impl ForeignProducer {
     }
 
     /// Returns whether an entry may be sent in parts. Apache Pulsar's deduplication expects one entry for each position.
-    pub(crate) fn accepts_parts(&self) -> bool {
+    pub fn accepts_parts(&self) -> bool {
         self.member.connection.is_magnetar()
     }
 
     /// Refuses an entry for which the broker would close the connection of all its producers.
-    pub(crate) fn check_size(&self, entry: &Bytes) -> Result<(), ClientError> {
+    pub fn check_size(&self, entry: &Bytes) -> Result<(), ClientError> {
         let bytes_max = self.member.connection.message_bytes_max();
         if entry.len() > bytes_max + PADDING_BYTES {
             Err(ClientError::TooLarge { bytes: entry.len(), bytes_max })
@@ -228,7 +228,7 @@ impl ForeignProducer {
         }
     }
 
-    pub(crate) fn send(&self, command: api::CommandSend, entry: Bytes, ticket: Arc<Ticket>) {
+    pub fn send(&self, command: api::CommandSend, entry: Bytes, ticket: Arc<Ticket>) {
         self.member.connection.send_entry(
             api::CommandSend { producer_id: self.member.id, ..command }.into(),
             entry,

@@ -25,11 +25,12 @@ use parking_lot::Mutex;
 
 use self::connection::Connection;
 pub(super) use self::consumer::RemoteConsumer;
-pub(crate) use self::foreign::{ForeignCluster, ForeignProducer};
+pub use self::foreign::{ForeignCluster, ForeignProducer};
 pub(super) use self::producer::RemoteProducer;
 use super::ClientError;
 use crate::calls::http::{PeerClient, TLS_MISMATCH};
-use crate::namespace::{Located, LookupOptions, Owner, StoreError};
+use crate::lookup::{Located, LookupOptions, Owner};
+use crate::namespace::StoreError;
 use crate::service::BrokerService;
 
 /// Maximum number of per-tenant connections to one broker. Further tenants share a connection.

@@ -15,7 +15,8 @@ use super::{Traffic, connection_to};
 use crate::calls::{Answer, routes};
 use crate::client::attachment::Incarnation;
 use crate::client::{ClientError, EntrySchema, METADATA_ALLOWANCE_BYTES, ProducerOptions};
-use crate::namespace::{LoadError, Owner};
+use crate::lookup::Owner;
+use crate::namespace::LoadError;
 use crate::service::BrokerService;
 
 pub(in crate::client) struct RemoteProducer {

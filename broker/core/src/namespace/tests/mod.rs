@@ -1,8 +1,5 @@
-//! Tests the namespace store, the schema registry and the topic registry against the in-memory metadata
-//! store.
+//! Tests the namespace store against the in-memory metadata store.
 
-mod registry;
-mod schemas;
 mod store;
 
 use std::sync::Arc;
@@ -13,21 +10,21 @@ use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 
 use super::*;
 
-fn topic(name: &str) -> TopicName {
+pub(crate) fn topic(name: &str) -> TopicName {
     name.parse().expect("a topic name")
 }
 
-fn namespace(name: &str) -> NamespaceName {
+pub(crate) fn namespace(name: &str) -> NamespaceName {
     name.parse().expect("a namespace")
 }
 
-async fn new_cluster() -> (SharedMetadata, NamespaceStore) {
+pub(crate) async fn new_cluster() -> (SharedMetadata, NamespaceStore) {
     let metadata: SharedMetadata = Arc::new(MemoryStore::new());
     bootstrap(&metadata, "standalone", &ClusterData::default(), 4).await.expect("the first start");
     (Arc::clone(&metadata), NamespaceStore::new(metadata))
 }
 
-async fn write_topic(metadata: &SharedMetadata, name: &str) {
+pub(crate) async fn write_topic(metadata: &SharedMetadata, name: &str) {
     let key = layout::managed_ledger(&topic(name).managed_ledger_name());
     metadata.put(&key, bytes::Bytes::new(), Expect::Any).await.expect("a put");
 }

@@ -1,0 +1,41 @@
+//! Creates, verifies, restores and prunes backups, and exports and imports definitions.
+//!
+//! ```text
+//! backups/manifests/<id>        written last: a backup exists once its manifest does
+//! backups/parts/<id>/contents   the definitions, the groups' offsets and the names of the topics
+//! backups/parts/<id>/<number>   the image of each topic
+//! backups/parts/<id>/draft-…    an image that is needed only while the backup runs
+//! backups/ledgers/<topic>/…     the ledgers, which all backups of the store share
+//! backups/restored/<id>         a notice that a cluster reads its ledgers from this backup
+//! ```
+//! The broker that gets an operator's request runs the job, and each topic's owner copies its topic. A job can be
+//! cancelled at any point, and is resumed by running it again.
+
+mod catalog;
+mod copies;
+mod create;
+mod definitions;
+mod detach;
+mod error;
+mod hold;
+mod job;
+mod moment;
+mod peers;
+mod prune;
+mod registries;
+mod restore;
+mod schedule;
+mod selection;
+mod surroundings;
+
+pub use catalog::{Manifest, Problem, list};
+pub use create::create;
+pub use definitions::{Definitions, Imported, export, import};
+pub use detach::{Detached, detach};
+pub use error::BackupError;
+pub use job::{Job, Progress, is_restoring};
+pub use peers::{PeerRequest, STEP, serve_peer};
+pub use prune::{Keep, Pruned, prune, verify};
+pub use restore::restore;
+pub use schedule::{Schedule, ScheduleStatus, ScheduledBackups, end_schedule, schedule_status, set_schedule};
+pub use selection::Selection;

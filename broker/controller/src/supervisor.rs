@@ -1,0 +1,126 @@
+//! Finds interrupted operations on scalable topics that have no controller.
+//!
+//! A bundle gets its owner when a client looks it up. No client looks up a topic that is being deleted, so after
+//! a crash of its controller the deletion would never finish. The leader therefore follows every topic with an
+//! operation in progress. If the operation stalls, the leader requests a review, which assigns the bundle.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::stream::{self, StreamExt};
+use magnetar_broker_log::failure_log::FailureLog;
+use magnetar_common::metadata::Version;
+use magnetar_common::topic_name::TopicName;
+use parking_lot::Mutex;
+
+use super::Scalable;
+use super::requests::{Request, request};
+use magnetar_broker_core::jobs::{Job, Scope};
+use magnetar_broker_core::namespace::StoreError;
+use magnetar_broker_core::scalable::Record;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
+
+/// Interval between rounds. An operation has stalled if its record is unchanged in two consecutive rounds.
+const INTERVAL: Duration = Duration::from_secs(3);
+
+static FAILURES: FailureLog = FailureLog::new("resume an interrupted operation on a scalable topic");
+
+/// The topics whose records have changed since the previous round.
+#[derive(Default)]
+pub(super) struct ChangedRecords {
+    topics: Mutex<BTreeSet<TopicName>>,
+    /// Whether changes may have been missed, so that all records must be scanned.
+    is_incomplete: AtomicBool,
+}
+
+impl ChangedRecords {
+    pub(super) fn add(&self, topic: &TopicName) {
+        self.topics.lock().insert(topic.clone());
+    }
+
+    pub(super) fn add_all(&self) {
+        self.is_incomplete.store(true, Ordering::Relaxed);
+    }
+}
+
+/// The topics that may have an operation in progress, each with the version that the previous round read.
+type Followed = BTreeMap<TopicName, Option<Version>>;
+
+/// Resumes stalled operations.
+#[derive(Default)]
+pub struct ResumeOperations {
+    followed: Followed,
+    has_led: bool,
+}
+
+impl Job for ResumeOperations {
+    const SCOPE: Scope = Scope::Leader;
+    const STARTS_AT_ONCE: bool = true;
+
+    fn interval(&mut self, _: &BrokerService) -> Duration {
+        INTERVAL
+    }
+
+    async fn round(&mut self, service: &Arc<BrokerService>) {
+        let changes = &Scalable::of(service).changed_records;
+        let changed = std::mem::take(&mut *changes.topics.lock());
+        self.followed.extend(changed.into_iter().map(|topic| (topic, None)));
+        let is_incomplete = changes.is_incomplete.swap(false, Ordering::Relaxed);
+        if is_incomplete || !self.has_led {
+            self.has_led = true;
+            scan(service, &mut self.followed).await;
+        }
+        self.followed = stream::iter(std::mem::take(&mut self.followed))
+            .map(|(topic, seen)| visit(service, topic, seen))
+            .buffer_unordered(TOPICS_AT_A_TIME)
+            .filter_map(std::future::ready)
+            .collect()
+            .await;
+    }
+
+    /// Drops the changes, because a new leader starts with a scan.
+    fn stand_by(&mut self, service: &BrokerService) {
+        Scalable::of(service).changed_records.topics.lock().clear();
+        *self = ResumeOperations::default();
+    }
+}
+
+/// Follows every topic that has an operation in progress. After a failure, the next round scans again.
+async fn scan(service: &BrokerService, followed: &mut Followed) {
+    let in_progress = |record: &Record| record.has_operation_in_progress().then_some(None);
+    match service.store.scan_scalable(None, in_progress).await {
+        Ok(topics) => followed.extend(topics),
+        Err(error) => {
+            FAILURES.failed(service.clock.now(), "the records of scalable topics", &error);
+            Scalable::of(service).changed_records.add_all();
+        }
+    }
+}
+
+/// Requests a review if the topic's operation has stalled. Returns `None` when the topic has no operation in
+/// progress.
+async fn visit(
+    service: &Arc<BrokerService>,
+    topic: TopicName,
+    seen: Option<Version>,
+) -> Option<(TopicName, Option<Version>)> {
+    let version = match service.store.scalable(&topic).await {
+        Ok(found) => found.filter(|(record, _)| record.has_operation_in_progress())?.1,
+        // No broker can act on such a record, and its repair is reported as a change.
+        Err(StoreError::Corrupt { .. }) => return None,
+        Err(error) => {
+            FAILURES.failed(service.clock.now(), topic.as_str(), &error);
+            return Some((topic, seen));
+        }
+    };
+    if seen == Some(version) {
+        match request(service, &topic, Request::Review).await {
+            Ok(()) => FAILURES.succeeded(),
+            Err(error) => FAILURES.failed(service.clock.now(), topic.as_str(), &error),
+        }
+    }
+    Some((topic, Some(version)))
+}
