@@ -47,6 +47,10 @@ impl Host for Rocket {
         &self.state.known_logs
     }
 
+    fn check_interval(&self) -> Duration {
+        self.timing().check_interval
+    }
+
     async fn append(&self, log: &TopicName, entry: Bytes) -> Outcome<Position> {
         let reply = self.call(log, Work::Append, entry).await?;
         if let Answer::Stored { place, .. } = reply.answer {

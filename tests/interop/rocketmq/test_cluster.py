@@ -163,7 +163,7 @@ class Cluster(unittest.TestCase):
 
         def answer_check_backs(client):
             for body, fields in client.check_backs():
-                # A new owner refuses a repeated commit, because it does not know the outcome.
+                # A decision fails while the owner of its log is being replaced.
                 with contextlib.suppress(Refused):
                     client.decide(fields, is_committed(body))
 

@@ -56,9 +56,14 @@ impl Schedule {
                 delivery = consumer.receive(), if has_room => {
                     let delivery = delivery?;
                     consumer.grant(1);
-                    working_bytes += delivery.bytes.len();
                     let checks = self.state.lock().checks(delivery.position);
-                    working.push(begin(delivery.position, Some(delivery.bytes), checks));
+                    if checks > 0 {
+                        // The last check-back may have been sent just now.
+                        later.insert((clock.now() + host.check_interval(), delivery.position), checks);
+                    } else {
+                        working_bytes += delivery.bytes.len();
+                        working.push(begin(delivery.position, Some(delivery.bytes), 0));
+                    }
                 }
                 () = timer.expired() => {
                     if let Some(((_, position), checks)) = later.pop_first() {

@@ -59,6 +59,9 @@ pub trait Host: Send + Sync {
 
     fn known_logs(&self) -> &KnownLogs;
 
+    /// Returns the time that a producer has to answer a check-back.
+    fn check_interval(&self) -> Duration;
+
     /// Appends an entry to a holding log of any broker, which creates the log if necessary.
     fn append(
         &self,

@@ -10,10 +10,10 @@ use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use prost::Message;
 
 const VERSION: u32 = 1;
-/// Maximum number of runs, and of messages whose check-backs are counted. The state must fit into the metadata store, where
-/// its cursor goes while no bookie is writable.
+/// Maximum number of runs, and of messages whose check-backs are counted. The state must leave room in the
+/// metadata store, where its cursor goes while no bookie is writable.
 const RUNS_MAX: usize = 1_000;
-const COUNTED_MAX: usize = 500;
+const COUNTED_MAX: usize = 100;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct State {
@@ -23,15 +23,11 @@ pub(super) struct State {
     checks: BTreeMap<Position, u32>,
 }
 
-#[derive(Clone, Copy, PartialEq, Message)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct Run {
-    #[prost(uint64, tag = "1")]
     ledger: u64,
-    #[prost(uint64, tag = "2")]
     first: u64,
-    #[prost(uint64, tag = "3")]
     length: u64,
-    #[prost(bool, tag = "4")]
     was_released: bool,
 }
 
@@ -49,8 +45,10 @@ struct Checks {
 struct Stored {
     #[prost(uint32, tag = "1")]
     version: u32,
-    #[prost(message, repeated, tag = "2")]
-    runs: Vec<Run>,
+    /// Three numbers for each run: the distance of its ledger from that of the run before, the distance of its first entry
+    /// from the end of that run, and its length, which is negative if its messages were dropped.
+    #[prost(sint64, repeated, tag = "2")]
+    runs: Vec<i64>,
     #[prost(message, repeated, tag = "3")]
     checks: Vec<Checks>,
 }
@@ -72,7 +70,17 @@ impl State {
             Stored::decode(bytes).ok().filter(|stored| stored.version == VERSION).unwrap_or_default();
         let entry =
             |checks: Checks| (Position::new(LedgerId(checks.ledger), EntryId(checks.entry)), checks.count);
-        State { runs: stored.runs, checks: stored.checks.into_iter().map(entry).collect() }
+        let mut runs = Vec::<Run>::new();
+        for &[ledger, first, length] in stored.runs.as_chunks().0 {
+            let previous = runs.last().copied().unwrap_or_default();
+            runs.push(Run {
+                ledger: previous.ledger.wrapping_add_signed(ledger),
+                first: previous.end().wrapping_add_signed(first),
+                length: length.unsigned_abs(),
+                was_released: length > 0,
+            });
+        }
+        State { runs, checks: stored.checks.into_iter().map(entry).collect() }
     }
 
     pub(super) fn encode(&self) -> Bytes {
@@ -82,7 +90,16 @@ impl State {
             count: *count,
         };
         let checks = self.checks.iter().map(checks).collect();
-        Stored { version: VERSION, runs: self.runs.clone(), checks }.encode_to_vec().into()
+        let mut runs = Vec::new();
+        let mut previous = Run::default();
+        for run in &self.runs {
+            let length = run.length.cast_signed();
+            runs.push(run.ledger.wrapping_sub(previous.ledger).cast_signed());
+            runs.push(run.first.wrapping_sub(previous.end()).cast_signed());
+            runs.push(if run.was_released { length } else { -length });
+            previous = *run;
+        }
+        Stored { version: VERSION, runs, checks }.encode_to_vec().into()
     }
 
     /// Returns whether a decided message was released, if that is remembered.
@@ -164,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_state_fits_the_metadata_store_and_keeps_the_latest_decision() {
+    fn a_full_state_is_small_and_keeps_the_latest_decision() {
         let mut state = State::default();
         for entry in 1..3 * RUNS_MAX as u64 {
             state.note_outcome(at(1 << 34, 40_000 + entry), entry % 2 == 0);
@@ -172,6 +189,6 @@ mod tests {
         }
         state.note_outcome(at(1, 0), true);
         assert_eq!((state.outcome(at(1, 0)), state.outcome(at(1 << 34, 40_001))), (Some(true), None));
-        assert!(state.encode().len() < 26 << 10, "{}", state.encode().len());
+        assert!(state.encode().len() < 6 << 10, "{}", state.encode().len());
     }
 }

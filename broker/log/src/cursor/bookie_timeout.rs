@@ -9,6 +9,9 @@ use magnetar_common::clock::SharedClock;
 /// The time after the start of a topic's close at which its cursors stop waiting for bookies. They need the rest of
 /// the close to write to the metadata store.
 const CLOSING_TIMEOUT: Duration = Duration::from_millis(500);
+/// The time for which a large cursor waits once it is closing itself. It is longer, because the metadata store can take
+/// such a cursor only as a last resort.
+const LARGE_CLOSING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The timeout for the requests that one write of a cursor sends to bookies. It expires at most once.
 ///
@@ -25,6 +28,15 @@ impl BookieTimeout {
         let expiry = async move {
             let deadline = closing_since.await + CLOSING_TIMEOUT;
             clock.sleep(deadline.saturating_sub(clock.now())).await;
+        };
+        Self(expiry.boxed().fuse())
+    }
+
+    /// Returns a timeout that counts from the moment at which `closing` ends.
+    pub(super) fn for_large_cursor(closing: BoxFuture<'static, Duration>, clock: SharedClock) -> Self {
+        let expiry = async move {
+            closing.await;
+            clock.sleep(LARGE_CLOSING_TIMEOUT).await;
         };
         Self(expiry.boxed().fuse())
     }

@@ -273,8 +273,10 @@ impl CursorStore {
         if record.len() > MAX_RECORD_BYTES {
             return Err(CursorError::TooLarge { name: self.name.clone(), bytes: record.len() });
         }
-        let mut timeout = if bytes <= MAX_FINAL_RECORD_BYTES {
+        let mut timeout = if bytes <= MAX_INLINE_BYTES {
             BookieTimeout::after(closing_since, self.env.clock.clone())
+        } else if bytes <= MAX_FINAL_RECORD_BYTES {
+            BookieTimeout::for_large_cursor(closing_since, self.env.clock.clone())
         } else {
             BookieTimeout::never()
         };
@@ -297,8 +299,8 @@ impl CursorStore {
             *self.writer.get_mut() = None;
         }
         let fits = self.is_small(&snapshot);
-        if fits && self.env.clock.now() < self.create_not_before {
-            return self.write_head(snapshot).await;
+        if (fits || self.has_final_record) && self.env.clock.now() < self.create_not_before {
+            return self.write_without_bookies(snapshot, record).await;
         }
         match self.switch_to_new_ledger(snapshot.clone(), record.clone(), !fits, timeout).await {
             Ok(true) => {
@@ -314,7 +316,8 @@ impl CursorStore {
         self.write_without_bookies(snapshot, record).await
     }
 
-    /// Writes a snapshot to the metadata store. `record` is its encoding.
+    /// Writes a snapshot to the metadata store. `record` is its encoding. The write of a large one is reported as failed, so
+    /// that it confirms nothing: the next owner may run a release that ignores it.
     async fn write_without_bookies(
         &mut self,
         snapshot: Snapshot,
@@ -326,8 +329,10 @@ impl CursorStore {
         }
         *self.writer.get_mut() = None;
         let head = Head { final_record: Some(record), ..self.stored_head().await? };
+        let ledger = self.ledger.or(self.next_ledger).unwrap_or(snapshot.mark.ledger_id);
         self.replace_head(head, None).await?;
-        Ok(Written::Head)
+        let reason = "they did not respond in time, so the cursor is kept in the metadata store".into();
+        Err(LedgerError::NotEnoughBookies { ledger, reason }.into())
     }
 
     /// Returns the stored head with this owner's properties and times. If another owner has written it, the next write fails.
@@ -379,24 +384,35 @@ impl CursorStore {
     #[magnetar_common::boxed]
     pub async fn close(self, snapshot: Snapshot, unused_since_ms: u64) -> Result<(), CursorError> {
         let now = self.env.clock.now();
-        self.close_with_topic(snapshot, unused_since_ms, now).await
+        // No deadline forces a large state into the metadata store.
+        let closing_since = if self.is_small(&snapshot) { ready(now).boxed() } else { pending().boxed() };
+        self.close_by(snapshot, unused_since_ms, closing_since).await
     }
 
     /// Closes the cursor like [`Self::close`]. `closing_since` is the time at which the topic began to close, so that
     /// all its cursors share one deadline for slow bookies.
     #[magnetar_common::boxed]
     pub async fn close_with_topic(
-        mut self,
+        self,
         snapshot: Snapshot,
         unused_since_ms: u64,
         closing_since: Duration,
+    ) -> Result<(), CursorError> {
+        self.close_by(snapshot, unused_since_ms, ready(closing_since).boxed()).await
+    }
+
+    async fn close_by(
+        mut self,
+        snapshot: Snapshot,
+        unused_since_ms: u64,
+        closing_since: BoxFuture<'static, Duration>,
     ) -> Result<(), CursorError> {
         self.unused_since_ms = Some(unused_since_ms);
         if self.fits_head(&snapshot) {
             return self.write_final_head(snapshot).await;
         }
         let version = self.version;
-        self.persist_until_closing(snapshot.clone(), ready(closing_since).boxed()).await?;
+        self.persist_until_closing(snapshot.clone(), closing_since).await?;
         if self.version == version {
             // `unused_since_ms` is stored only in the head, which `persist` did not rewrite.
             self.rewrite_head(snapshot).await?;

@@ -227,6 +227,10 @@ impl Group {
     /// Compares the group with its subscription, and stores its offset if that has changed.
     pub(super) async fn store(&self, rocket: &Rocket, partition: &Partition) -> Outcome {
         let _turn = self.storing.lock().await;
+        self.store_in_turn(rocket, partition).await
+    }
+
+    async fn store_in_turn(&self, rocket: &Rocket, partition: &Partition) -> Outcome {
         self.refresh(rocket, partition).await?;
         let Some(offset) = self.progress.lock().due() else { return Ok(()) };
         self.move_subscription(rocket, partition, offset, true).await?;
@@ -309,8 +313,11 @@ impl Group {
     }
 
     async fn offset(&self, rocket: &Rocket, partition: &Partition, starts_young: bool) -> Outcome<u64> {
-        self.store(rocket, partition).await?;
-        let stored = self.progress.lock().stored;
+        let stored = {
+            let _turn = self.storing.lock().await;
+            self.store_in_turn(rocket, partition).await?;
+            self.progress.lock().stored
+        };
         match stored {
             Some(offset) => Ok(offset),
             None if starts_young && partition.is_young(rocket).await? => Ok(0),
@@ -349,7 +356,9 @@ impl Group {
         if pull.offset > bounds.end {
             bounds = partition.fresh_bounds().await?;
         }
-        let is_unchecked = self.progress.lock().checked_at.is_none();
+        // Only a group with consumers is compared with its subscription at each interval.
+        let is_unchecked =
+            self.progress.lock().checked_at.is_none_or(|at| rocket.now() >= at + CHECK_INTERVAL);
         if is_unchecked && partition.topic.pending_reset(&self.name).await?.is_some() {
             Box::pin(self.store(rocket, partition)).await?;
         }

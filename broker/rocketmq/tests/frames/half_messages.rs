@@ -72,9 +72,9 @@ fn a_commit_fails_after_a_check_back_has_rolled_its_message_back() {
 fn a_commit_fails_after_a_rollback_even_if_the_log_has_moved() {
     let (broker, mut client) = start();
     let half = client.send_half("t", "half");
-    for reason in ["rolled back", "outcome is unknown"] {
+    for _ in 0..2 {
         client.call(half.rollback());
-        client.expect_refusal(half.commit(), reason);
+        client.expect_refusal(half.commit(), "rolled back");
         broker.unload(HALF_LOG);
     }
     assert_eq!(client.bodies("t"), [""; 0]);

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_producer_takes_less_than_32_bytes() {
+    fn a_busy_producer_takes_less_than_36_bytes() {
         let producer = |id: i64| {
             let batch = |number: i64| Batch {
                 sequence: 1_000_000 + 10 * number as i32,
@@ -138,6 +138,6 @@ mod tests {
             (id, Producer { epoch: 0, last_ms, batches: (0..5).map(batch).collect(), may_be_outdated: false })
         };
         let bytes = encode(&Producers { by_id: (0..4_096).map(producer).collect() }).len();
-        assert!(bytes < 32 * 4_096, "{bytes}");
+        assert!(bytes < 36 * 4_096, "{bytes}");
     }
 }

@@ -38,6 +38,13 @@ impl Subscriptions {
         list.last_confirmed().filter(|last| first <= *last).map(|_| first)
     }
 
+    /// Returns the earliest time from which the TTL of an exempt backlog counts, in ms since 1970.
+    pub(crate) fn first_exemption_ms(&self, base: &Base) -> Option<u64> {
+        let is_exempt =
+            |s: &&Subscription| s.exempt_until_ms(base) > base.now_ms() && s.backlog(base.log.ledgers()) > 0;
+        self.durable().filter(is_exempt).map(|subscription| subscription.set_at_ms).min()
+    }
+
     /// Returns the next time at which a recently created or moved subscription stops being exempt from
     /// backlog expiry.
     pub(crate) fn next_exemption_end(&self, base: &Base) -> Option<Duration> {

@@ -218,7 +218,17 @@ async fn a_reader_by_index_learns_which_entries_have_exceeded_the_ttl_right_afte
     let topic = world.reload(&topic).await;
     assert_eq!(topic.screen("s", entries.clone()).await.unwrap().expired, [true, false]);
     topic.reset_cursor("s", SeekTarget::Id(StartPosition::Earliest)).await.unwrap();
-    assert_eq!(topic.screen("s", entries).await.unwrap().expired, [false, false], "a seek renews the TTL");
+    assert_eq!(
+        topic.screen("s", entries.clone()).await.unwrap().expired,
+        [false, false],
+        "a seek renews the TTL"
+    );
+    let after_crash = world.topic().await;
+    assert_eq!(
+        after_crash.screen("s", entries).await.unwrap().expired,
+        [false, false],
+        "the renewal is saved"
+    );
 }
 
 #[tokio::test]
@@ -333,7 +343,7 @@ async fn producers_are_deduplicated_after_their_ledgers_are_deleted_behind_a_hel
 
 #[tokio::test]
 async fn stored_batches_of_many_producers_are_deduplicated_whichever_ledgers_are_deleted() {
-    /// Each ledger has more producers than the topic's metadata record can save.
+    /// Each ledger has more producers than release bb1f8bf0 has saved.
     const PER_LEDGER: usize = 140;
     // Producer 0 writes the first batch of each ledger. Every other batch has a producer of its own.
     let batch_at = |index: usize| match index % PER_LEDGER {
@@ -365,19 +375,17 @@ async fn stored_batches_of_many_producers_are_deduplicated_whichever_ledgers_are
 
         let topic = world.reload(&topic).await;
         let mut producer = kafka_producer(&topic).await;
-        for index in kept {
+        for index in 0..3 * PER_LEDGER {
             assert_eq!(produce_batch(&mut producer, batch_at(index)).await, index as u64, "{held:?}");
         }
         let next = produce_batch(&mut producer, batch_at(3 * PER_LEDGER)).await;
         assert_eq!(next, 3 * PER_LEDGER as u64 + 1, "{held:?}");
 
-        // The retry of a deleted batch may be stored twice, but its producer must be able to go on.
         let topic = world.reload(&topic).await;
         let mut producer = kafka_producer(&topic).await;
-        for sequence in 0..4 {
-            produce_batch(&mut producer, idempotent(0, sequence)).await;
+        for (sequence, index) in [(0, 0), (1, PER_LEDGER as u64), (3, next), (4, next + 1)] {
+            assert_eq!(produce_batch(&mut producer, idempotent(0, sequence)).await, index, "{held:?}");
         }
-        assert!(produce_batch(&mut producer, idempotent(0, 4)).await > next, "{held:?}");
     }
 }
 

@@ -385,6 +385,30 @@ async fn a_subscription_remembers_an_offset_within_a_batch() {
 }
 
 #[tokio::test]
+async fn a_commit_has_no_effect_until_its_consumer_has_followed_the_last_reset() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    topic.create_subscription("keeps", StartPosition::Earliest, Default::default()).await.unwrap();
+    topic.index().await.unwrap();
+    Peer::producing(&topic).await.send_all(numbers(0..6)).await;
+    let commit = async |topic: &Handle, index| {
+        topic.index_reader().await.unwrap().commit_offset("s", index).await.unwrap();
+        topic.subscription_index("s").await.unwrap()
+    };
+    assert_eq!(commit(&topic, 5).await, Some(5));
+    topic.reset_to_index("s", 4).await.unwrap();
+    let followed = topic.pending_reset("s").await.unwrap().unwrap();
+    topic.reset_to_index("s", 2).await.unwrap();
+    topic.clear_pending_reset("s", followed).await.unwrap();
+
+    let after_crash = world.topic().await;
+    assert_eq!([commit(&after_crash, 5).await, commit(&after_crash, 1).await], [Some(2), Some(2)]);
+    let last = after_crash.pending_reset("s").await.unwrap().unwrap();
+    after_crash.clear_pending_reset("s", last).await.unwrap();
+    assert_eq!([commit(&after_crash, 5).await, commit(&after_crash, 1).await], [Some(5), Some(1)]);
+}
+
+#[tokio::test]
 async fn after_a_crash_the_backlog_is_doubtful_only_if_deliveries_had_begun() {
     let world = World::start().await;
     let topic = world.topic().await;

@@ -14,13 +14,14 @@ use crate::closing::STORAGE_CLOSE_TIMEOUT;
 use crate::event::Events;
 use crate::subscription::Durability;
 
-/// Closes a cursor while no bookie responds. The bookies' connections share this thread, and it does not yield.
-fn close_without_bookies(durability: Durability, cursor: &Cursor, clock: &ManualClock) {
+/// Closes a cursor while no bookie responds, and returns whether that has confirmed its state. The bookies' connections
+/// share this thread, and it does not yield.
+fn close_without_bookies(durability: Durability, cursor: &Cursor, clock: &ManualClock) -> bool {
     // The topic began to close when the clock started, so the cursors of a test share this time.
     let mut closing = pin!(tokio::task::unconstrained(durability.close(cursor, Duration::ZERO)));
     while clock.now() < STORAGE_CLOSE_TIMEOUT {
         if let Some(closed) = closing.as_mut().now_or_never() {
-            return closed.unwrap();
+            return closed.is_ok();
         }
         clock.advance(Duration::from_millis(100));
     }
@@ -33,8 +34,9 @@ async fn check_close(
     has_ledger: bool,
     is_writing: bool,
     has_partial_batch: bool,
+    is_large: bool,
 ) {
-    let name = format!("ledger-{has_ledger}-writing-{is_writing}-batch-{has_partial_batch}");
+    let name = format!("ledger-{has_ledger}-writing-{is_writing}-batch-{has_partial_batch}-large-{is_large}");
     let env = MlEnv { clock: clock.clone(), ..cluster.env.clone() };
     let config = MlConfig::default();
     let mut log = cluster.open(config.clone()).await;
@@ -50,6 +52,9 @@ async fn check_close(
     }
 
     cursor.ack(positions[0], log.ledgers());
+    if is_large {
+        cursor.set_attachment(vec![7; 200 << 10].into());
+    }
     if is_writing {
         durability.changed_now(clock.now());
         durability.write_if_due(&cursor, &name.as_str().into(), &events, clock.now());
@@ -58,10 +63,20 @@ async fn check_close(
     if has_partial_batch {
         cursor.ack_batch(positions[3], &[0b10], 2, log.ledgers());
     }
-    close_without_bookies(durability, &cursor, clock);
+    assert_eq!(close_without_bookies(durability, &cursor, clock), !is_large, "{name}");
 
-    let recovered = CursorStore::recover(&env, &config, NAME, &name, None, log.ledgers()).await;
-    assert_eq!(recovered.unwrap().1, cursor, "{name}");
+    // The second owner takes the cursor over before the first one has written anything.
+    let recover = || CursorStore::recover(&env, &config, NAME, &name, None, log.ledgers());
+    assert_eq!(recover().await.unwrap().1, cursor, "{name}");
+    let (mut store, recovered, _) = recover().await.unwrap();
+    assert_eq!(recovered, cursor, "{name}");
+    if is_large {
+        cursor.ack(positions[1], log.ledgers());
+        store.persist(cursor.snapshot()).await.unwrap();
+        let (mut store, recovered, _) = recover().await.unwrap();
+        assert_eq!(recovered, cursor, "{name} must prefer a later state to its final record");
+        store.delete().await.unwrap();
+    }
     let of_topic = log.ledgers().iter().map(|(id, _)| id).collect();
     assert_eq!(cluster.ledgers().await, of_topic, "{name} must leave no cursor ledger");
     log.close().await.unwrap();
@@ -70,11 +85,14 @@ async fn check_close(
 #[tokio::test]
 async fn closing_cursors_keep_their_acknowledgements_although_no_bookie_responds() {
     let cluster = Cluster::start().await;
-    let clock = ManualClock::new();
+    let small_clock = ManualClock::new();
     for has_ledger in [false, true] {
         for is_writing in [false, true] {
             for has_partial_batch in [false, true] {
-                check_close(&cluster, &clock, has_ledger, is_writing, has_partial_batch).await;
+                check_close(&cluster, &small_clock, has_ledger, is_writing, has_partial_batch, false).await;
+                // Each large cursor has a timeout of its own.
+                check_close(&cluster, &ManualClock::new(), has_ledger, is_writing, has_partial_batch, true)
+                    .await;
             }
         }
     }

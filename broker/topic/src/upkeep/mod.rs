@@ -285,7 +285,9 @@ impl Upkeep {
             || self.cleaning.is_busy(now)
             || !ml.is_at_rest();
         let is_at_rest = !is_busy && parts.subscriptions.is_settled();
-        is_at_rest.then(|| AtRest { oldest_ms: self.oldest.map(|(_, since)| since) })
+        let oldest_ms = self.oldest.map(|(_, since)| since);
+        let exempt_ms = parts.subscriptions.first_exemption_ms(parts.base);
+        is_at_rest.then(|| AtRest { oldest_ms: oldest_ms.into_iter().chain(exempt_ms).min() })
     }
 
     /// Does the maintenance that the last batch of events requested. The call is cheap when nothing changed.
