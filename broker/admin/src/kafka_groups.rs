@@ -131,8 +131,11 @@ pub(super) async fn groups(
         return Ok(groups);
     }
     for owner in other_brokers {
-        let theirs: Vec<KafkaGroup> = service.call(&owner, &routes::kafka_groups(topic)).await.required()?;
-        groups.extend(theirs);
+        let answer = service.call::<Vec<KafkaGroup>>(&owner, &routes::kafka_groups(topic)).await;
+        // The other broker's status says nothing about the topic.
+        groups.extend(
+            answer.required().map_err(|error| AdminError::new(StatusCode::BAD_GATEWAY, error.to_string()))?,
+        );
     }
     let is_read =
         |(number, _): &(i32, TopicName)| groups.iter().any(|group| group.offsets.contains_key(number));

@@ -12,8 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use magnetar_broker_core::calls::CallError;
-use magnetar_broker_core::calls::{Endpoint, Route};
+use magnetar_broker_core::calls::{CallError, Endpoint, Route};
 use magnetar_broker_core::loading::Purpose;
 use magnetar_broker_core::namespace::LoadError;
 use magnetar_broker_core::scalable::{Progress, Subscriptions};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_core::namespace::Target;
+use magnetar_broker_core::namespace::{ClusterData, LoadError, PartitionedTopicMetadata, Target, bootstrap};
 use magnetar_broker_log::managed_ledger::test_store::FailingStore;
 use magnetar_broker_topic::testing::{Peer, World};
 use magnetar_broker_topic::{READER_GRACE_PERIOD, StartPosition};
@@ -20,7 +20,6 @@ use super::{Order, Request, Start, create, order, request};
 use magnetar_broker_core::config::BrokerConfig;
 use magnetar_broker_core::loading::Loader;
 use magnetar_broker_core::lookup::Owner;
-use magnetar_broker_core::namespace::{ClusterData, LoadError, PartitionedTopicMetadata, bootstrap};
 use magnetar_broker_core::scalable::{Progress, Properties, Record, Step};
 use magnetar_broker_core::service::BrokerService;
 

@@ -14,10 +14,7 @@ use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde_json::{Map, Value};
 
 use crate::cache::Cache;
-use crate::namespace::CommonPolicies;
-use crate::namespace::NamespaceStore;
-use crate::namespace::PolicyChanges;
-use crate::namespace::StoreError;
+use crate::namespace::{CommonPolicies, NamespaceStore, PolicyChanges, StoreError};
 
 /// Maximum number of namespaces, and of topics, in the cache. It covers a large bundle handover, at a few KiB
 /// per entry.

@@ -1,7 +1,6 @@
 //! Maps each of the broker's error types to a Kafka error code and message.
 
-use magnetar_broker_core::calls::CallError;
-use magnetar_broker_core::calls::{Failure, Verdict};
+use magnetar_broker_core::calls::{CallError, Failure, Verdict};
 use magnetar_broker_core::client::ClientError;
 use magnetar_broker_core::namespace::{LoadError, StoreError};
 use magnetar_broker_core::service::ListError;
@@ -142,6 +141,7 @@ impl From<CallError> for KafkaError {
         match error {
             CallError::Here(error) => error.into(),
             CallError::Unreachable(_) => KafkaError::new(RETRIABLE, error),
+            CallError::Refused(_) if error.verdict() == Verdict::Moved => KafkaError::new(RETRIABLE, error),
             CallError::Refused(_) | CallError::Undecodable(_) => {
                 KafkaError::new(Code::UnknownServerError, error)
             }

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use magnetar_broker_core::balance::{FailureDomain, IsolationPolicies};
-use magnetar_broker_core::namespace::DomainConflict;
 use magnetar_broker_core::namespace::{
-    BookieAffinityGroup, BrokerSettings, ClusterData, Mode, PartitionedTopicMetadata, Policies,
-    PolicyChanges, Target, TenantInfo,
+    BookieAffinityGroup, BrokerSettings, ClusterData, DomainConflict, Mode, PartitionedTopicMetadata,
+    Policies, PolicyChanges, Target, TenantInfo,
 };
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata, Version};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};

@@ -395,7 +395,9 @@ class Users(unittest.TestCase):
             amqp(other, "clerk")
         self.assertIn("clerk", on.run("admin access refusals"))
         other.kill()
-        self.assertIn("does not respond", on.run("admin connections list"))
+        partial = on.attempt("admin connections list")
+        self.assertIn("does not respond", partial.stdout)
+        self.assertEqual(partial.returncode, 3)
 
     def test_a_backup_has_the_users_and_the_rules_and_nothing_else_shows_a_secret(self):
         store = f"--object-store {self.enterContext(Stage()).folder}"

@@ -158,3 +158,17 @@ impl Ranking {
         self.conditions.get(broker)?.as_ref()
     }
 }
+
+/// A broker's response to its own condition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Stance {
+    /// The broker is fit, or no other one is fitter.
+    #[default]
+    Serving,
+    /// The broker lacks a listener or an object store, and hands its bundles over in the usual way.
+    HandingOver,
+    /// The broker cannot reach the bookies. It gives its bundles up, and still answers lookups and relays to other brokers.
+    Relaying,
+    /// The broker cannot serve any client. It gives its bundles up, and closes and refuses connections.
+    Closed,
+}

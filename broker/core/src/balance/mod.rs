@@ -15,7 +15,7 @@ mod record;
 mod shares;
 
 pub use anti_affinity::{FailureDomain, apart};
-pub use condition::{Condition, Lack, Rank, Ranking};
+pub use condition::{Condition, Lack, Rank, Ranking, Stance};
 pub use decide::{Action, Balancer, Limits, View};
 pub use isolation::{AutoFailover, InvalidPattern, Isolation, IsolationPolicies, IsolationPolicy};
 pub use load::{BUNDLE_LOAD, ResourceQuota, bundle_load, rate_of};

@@ -19,10 +19,10 @@ use crate::lookup::{Located, LookupOptions, Owner};
 use crate::namespace::StoreError;
 use crate::service::BrokerService;
 
-/// The default timeout of a call, with its lookups and retries.
+/// The default timeout of a lookup together with the attempt at another broker.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The time for which a topic that is between two owners is looked up again.
-const FOLLOW_TIME: Duration = Duration::from_millis(500);
+const FOLLOW_TIME: Duration = Duration::from_secs(1);
 /// The time after the start of a call from which it is not repeated, because its failure was no quick refusal.
 const REPEAT_TIME: Duration = Duration::from_secs(5);
 
@@ -32,7 +32,8 @@ pub struct Call<R> {
     pub(super) path: String,
     pub(super) body: Bytes,
     pub(super) caller: Option<Caller>,
-    timeout: Duration,
+    /// The timeout of the whole call, even if this broker does the work.
+    timeout: Option<Duration>,
     /// Whether the call may be sent again after it has failed, although it may have taken effect.
     is_repeatable: bool,
     /// Whether a broker that does not own the subject sends the call on to the owner, or claims the subject's bundle.
@@ -85,7 +86,7 @@ impl<R> Call<R> {
             path,
             body,
             caller: None,
-            timeout: TIMEOUT,
+            timeout: None,
             is_repeatable: true,
             is_redirected: true,
             decode,
@@ -111,8 +112,9 @@ impl<R> Call<R> {
         Call { caller: Some(caller.clone()), ..self }
     }
 
+    /// Replaces the default timeout. Unlike that one, this timeout also cancels the work if this broker is the owner.
     pub fn within(self, timeout: Duration) -> Self {
-        Call { timeout, ..self }
+        Call { timeout: Some(timeout), ..self }
     }
 
     /// Allows only one attempt, for a call that must not take effect twice or whose caller retries by itself.
@@ -120,8 +122,12 @@ impl<R> Call<R> {
         Call { is_repeatable: false, ..self }
     }
 
+    fn timeout(&self) -> Duration {
+        self.timeout.unwrap_or(TIMEOUT)
+    }
+
     fn timed_out(&self, subject: &str) -> CallError {
-        Unreachable::new(format!("{subject} did not respond within {:?}; retry the request", self.timeout))
+        Unreachable::new(format!("{subject} did not respond within {:?}; retry the request", self.timeout()))
             .into()
     }
 }
@@ -152,7 +158,8 @@ impl BrokerService {
     /// Sends a call to one broker, once.
     pub async fn call<R>(&self, broker: &Owner, call: &Call<R>) -> Answer<R> {
         let may_follow = |url: &str| self.may_follow(url);
-        let outcome = within(&self.clock, call.timeout, self.peers.attempt(broker, call, &may_follow)).await;
+        let outcome =
+            within(&self.clock, call.timeout(), self.peers.attempt(broker, call, &may_follow)).await;
         outcome.unwrap_or_else(|| Err(call.timed_out(&format!("broker {}", broker.http_url)))).into()
     }
 
@@ -164,9 +171,14 @@ impl BrokerService {
         call: &Call<R>,
         here: impl Fn() -> F,
     ) -> Answer<R, E> {
+        let timed_out = || call.timed_out(&format!("the broker of {topic}"));
+        let elsewhere = || async {
+            let Some(owner) = self.locate_for_call(topic, call.is_redirected).await? else { return Ok(None) };
+            self.peers.attempt(&owner, call, &|url| self.may_follow(url)).await.map(Some)
+        };
         let attempt = || async {
-            match self.locate_for_call(topic, call.is_redirected).await.map_err(CallError::from)? {
-                Some(owner) => Ok(self.peers.attempt(&owner, call, &|url| self.may_follow(url)).await?),
+            match within(&self.clock, call.timeout(), elsewhere()).await.ok_or_else(timed_out)?? {
+                Some(reply) => Ok(reply),
                 None => Box::pin(here()).await,
             }
         };
@@ -184,8 +196,17 @@ impl BrokerService {
                 following.wait(self, topic).await;
             }
         };
-        let outcome = within(&self.clock, call.timeout, attempts).await;
-        outcome.unwrap_or_else(|| Err(call.timed_out(&format!("the broker of {topic}")).into())).into()
+        let expiry = async {
+            match call.timeout {
+                Some(timeout) => self.clock.sleep(timeout).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            outcome = attempts => outcome.into(),
+            () = expiry => Answer::Unknown(timed_out().into()),
+        }
     }
 
     /// Returns the broker to which a call for the topic goes, or `None` if that is this one.

@@ -152,8 +152,13 @@ pub fn delete_subscription(topic: &TopicName, subscription: &str) -> Call<()> {
 
 /// Deletes a topic by force. With `only_if_marked`, a topic that is not marked for deletion is absent.
 pub(crate) fn delete_topic(topic: &TopicName, only_if_marked: bool) -> Call<()> {
-    let condition = if only_if_marked { format!("&{MARKED}=true") } else { String::new() };
-    Call::for_success(Method::DELETE, format!("{}?force=true{condition}", topic_path(topic)))
+    let path = format!("{}?force=true", topic_path(topic));
+    if only_if_marked {
+        Call::for_success(Method::DELETE, format!("{path}&{MARKED}=true"))
+    } else {
+        // A second attempt could delete a topic that a client has created again.
+        Call::for_success(Method::DELETE, path).once()
+    }
 }
 
 pub fn terminate<R: DeserializeOwned>(topic: &TopicName) -> Call<R> {

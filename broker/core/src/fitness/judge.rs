@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::balance::{Condition, Rank};
+use crate::balance::{Condition, Rank, Stance};
 
 /// Time for which a fitter broker must exist before this one steps aside. It is longer than the time by which two brokers
 /// may differ in noticing a fault that both have.
@@ -16,20 +16,6 @@ pub(super) const VIEW_AGE_MAX: Duration = Duration::from_secs(8);
 pub(super) const PROBATION: Duration = Duration::from_secs(30);
 /// Time beyond the lease for which the other brokers must be silent. Those that had died have left the cluster by then.
 const SILENCE_BEYOND_LEASE: Duration = Duration::from_secs(3);
-
-/// A broker's response to its own condition.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Stance {
-    /// The broker is fit, or no other one is fitter.
-    #[default]
-    Serving,
-    /// The broker lacks a listener or an object store, and hands its bundles over in the usual way.
-    HandingOver,
-    /// The broker cannot reach the bookies. It gives its bundles up, and still answers lookups and relays to other brokers.
-    Relaying,
-    /// The broker cannot serve any client. It gives its bundles up, and closes and refuses connections.
-    Closed,
-}
 
 /// A series of failed checks, with the start times of the first and the last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -22,8 +22,7 @@ use magnetar_broker_topic::Validity;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-pub use crate::balance::{Condition, Lack, Rank, Ranking};
-pub use judge::Stance;
+pub use crate::balance::{Condition, Lack, Rank, Ranking, Stance};
 pub use monitor::start;
 pub use status::{Finding, Report};
 pub use view::View;

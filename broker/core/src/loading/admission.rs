@@ -11,11 +11,8 @@ use magnetar_common::metadata::{Expect, Op};
 use magnetar_common::topic_name::{Domain, Form, TopicName};
 
 use super::TopicRegistry;
-use crate::namespace::SYSTEM_TENANT;
-use crate::namespace::Target;
 use crate::namespace::is_of_rocketmq_group;
-use crate::namespace::{LoadError, StoreError};
-use crate::namespace::{PartitionedTopicMetadata, Policies};
+use crate::namespace::{LoadError, PartitionedTopicMetadata, Policies, SYSTEM_TENANT, StoreError, Target};
 
 /// The name suffixes of clients' dead-letter and retry topics, which are always auto-created without
 /// partitions.

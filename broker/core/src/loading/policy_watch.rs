@@ -15,9 +15,7 @@ use magnetar_common::topic_name::{NamespaceName, TopicName};
 use tokio::task::unconstrained;
 
 use super::registry::TopicRegistry;
-use crate::namespace::MARKS;
-use crate::namespace::PolicyChanges;
-use crate::namespace::{TOPIC_POLICIES, topic_policies_key};
+use crate::namespace::{MARKS, PolicyChanges, TOPIC_POLICIES, topic_policies_key};
 
 /// Delay before a failed read of policies is retried. Topics keep their current policies in the meantime.
 const RETRY_DELAY: Duration = Duration::from_secs(5);

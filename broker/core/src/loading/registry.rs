@@ -19,9 +19,7 @@ use super::admission::{Intent, existing};
 use super::contract::{LoadTopic, Purpose};
 use super::policy_watch::ChangedNamespaces;
 use crate::lookup::Ownership;
-use crate::namespace::NamespaceStore;
-use crate::namespace::Target;
-use crate::namespace::{LoadError, StoreError};
+use crate::namespace::{LoadError, NamespaceStore, StoreError, Target};
 
 /// Maximum number of attempts to load a topic while the records that it depends on keep changing.
 const LOAD_ATTEMPTS: usize = 8;

@@ -6,14 +6,12 @@ use std::sync::{Arc, Mutex};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use magnetar_broker_topic::{Handle, TopicError};
-use magnetar_common::layout;
-use magnetar_common::metadata::{Expect, SharedMetadata};
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::TopicName;
 
 use super::{AutoCreate, LoadTopic, Purpose, TopicRegistry};
 use crate::lookup::{Owner, SingleBroker};
-use crate::namespace::tests::{namespace, new_cluster, topic, write_topic};
+use crate::namespace::tests::{namespace, new_cluster, topic};
 use crate::namespace::*;
 
 /// A loader of topics without a task. Each load waits until the test signals `go`.

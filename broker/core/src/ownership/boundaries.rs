@@ -15,9 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::namespace::ANTI_AFFINITY;
-use crate::namespace::Policies;
-use crate::namespace::StoreError;
+use crate::namespace::{ANTI_AFFINITY, Policies, StoreError};
 
 /// Maximum number of cached namespaces. The cache is cleared when it is full.
 const CACHED_MAX: usize = 100_000;

@@ -25,11 +25,9 @@ use super::directory::Directory;
 use super::peers::Peers;
 use super::probe::Probe;
 use super::table::{Bundle, State, Table};
-use crate::balance::Condition;
-use crate::balance::{BrokerRecord, Isolation, Placement};
+use crate::balance::{BrokerRecord, Condition, Isolation, Placement};
 use crate::loading::TopicRegistry;
-use crate::namespace::NamespaceStore;
-use crate::namespace::StoreError;
+use crate::namespace::{NamespaceStore, StoreError};
 
 /// Number of locks that all bundles share. It is large enough that bundles rarely contend.
 const BUNDLE_LOCKS: usize = 64;

@@ -17,8 +17,7 @@ use super::record::BundleOwner;
 use super::table::{Bundle, State};
 use crate::balance::{BrokerRecord, Candidate, Placement};
 use crate::lookup::{Located, LookupOptions, Owner, Ownership};
-use crate::namespace::StoreError;
-use crate::namespace::{heartbeat_of, is_heartbeat};
+use crate::namespace::{StoreError, heartbeat_of, is_heartbeat};
 
 /// Maximum time that a lookup waits for a bundle that is changing owners. It is longer than a lease, and well
 /// below the clients' 30 s timeout.

@@ -9,8 +9,7 @@ use magnetar_common::topic_name::NamespaceName;
 use super::cluster::Cluster;
 use super::table::Bundle;
 use crate::balance::{BUNDLE_LOAD, Candidate, FailureDomain, ResourceQuota, apart};
-use crate::namespace::NamespaceStore;
-use crate::namespace::StoreError;
+use crate::namespace::{NamespaceStore, StoreError};
 
 /// The data for placing a namespace away from the other namespaces of its anti-affinity group.
 pub(super) struct AntiAffinity {

@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::balance::{BrokerRecord, BundleStats, Listener};
 use crate::lookup::Owner;
-use crate::namespace::Others;
-use crate::namespace::StoreError;
+use crate::namespace::{Others, StoreError};
 
 /// A bundle's ownership record, which is stored under an ephemeral key.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -20,8 +20,8 @@ use tokio::sync::Semaphore;
 use super::slow_store::SlowStore;
 use super::*;
 use crate::balance::BrokerRecord;
-use crate::loading::Loader;
-use crate::loading::{AutoCreate, LoadTopic, Purpose, TopicRegistry};
+use crate::loading::{AutoCreate, LoadTopic, Loader, Purpose, TopicRegistry};
+use crate::lookup::{Located, LookupOptions, Owner, Ownership};
 use crate::namespace::{ClusterData, NamespaceStore, Policies, bootstrap, heartbeat_of};
 
 /// Timeout for operations that normally take milliseconds.

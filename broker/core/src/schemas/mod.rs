@@ -26,10 +26,7 @@ use prost::Message;
 
 use self::index::{Anchor, Indexes, Summary, Versions};
 use self::usage::SchemaUsage;
-use crate::namespace::NamespaceStore;
-use crate::namespace::SCHEMAS;
-use crate::namespace::StoreError;
-use crate::namespace::{is_missing, persistent_name};
+use crate::namespace::{NamespaceStore, SCHEMAS, StoreError, is_missing, persistent_name};
 
 /// Maximum number of schema versions per topic. It stops a client that keeps generating new schemas.
 const VERSIONS_MAX: usize = 10_000;

@@ -6,13 +6,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use magnetar_broker_message::schemas::Strategy;
 use magnetar_common::clock::ManualClock;
 use magnetar_common::metadata::intercepting::{Interceptor, StoreFuture};
-use magnetar_common::metadata::{Expect, MemoryStore, SharedMetadata};
+use magnetar_common::metadata::{MemoryStore, SharedMetadata};
 use magnetar_common::metadata::{MetadataStore, Value};
 use magnetar_proto_pulsar::api;
 
 use super::SchemaRegistry;
-use crate::namespace::tests::{namespace, new_cluster, topic, write_topic};
-use crate::namespace::*;
+use crate::namespace::tests::topic;
 
 /// A metadata store that counts the records that are read.
 struct CountingStore(MemoryStore, AtomicUsize);

@@ -12,8 +12,7 @@ use magnetar_common::metadata::SharedMetadata;
 use parking_lot::Mutex;
 
 use crate::keyed_locks::KeyedLocks;
-use crate::namespace::SCHEMAS;
-use crate::namespace::StoreError;
+use crate::namespace::{SCHEMAS, StoreError};
 
 /// The schemas are measured again when they have grown by this many bytes and by an eighth.
 const GROWTH_BYTES_MIN: usize = 1 << 20;

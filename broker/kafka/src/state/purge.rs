@@ -6,8 +6,7 @@ use std::time::Duration;
 use futures::TryFutureExt;
 use futures::future::try_join_all;
 use magnetar_broker_core::calls::CallError;
-use magnetar_broker_core::namespace::LoadError;
-use magnetar_broker_core::namespace::StoreError;
+use magnetar_broker_core::namespace::{LoadError, StoreError};
 use magnetar_broker_core::protocol::PURGE_GROUPS;
 use magnetar_common::topic_name::{InvalidName, NamespaceName};
 use parking_lot::{Mutex, MutexGuard};
@@ -142,7 +141,7 @@ impl Kafka {
         let here = || self.purge_here(shard, purge.clone()).map_err(CallError::from);
         match self.service.call_owner(&topic, &call, here).await.required() {
             Ok(()) => Ok(()),
-            Err(CallError::Here(LoadError::Store(error))) => Err(error),
+            Err(CallError::Here(LoadError::Store(error @ StoreError::Unplaced(_)))) => Err(error),
             // During a rolling upgrade, deletions and the creation of namespaces must keep working.
             Err(error) if error.may_lack_route() => {
                 tracing::warn!(

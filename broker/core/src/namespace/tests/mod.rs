@@ -24,7 +24,7 @@ pub(crate) async fn new_cluster() -> (SharedMetadata, NamespaceStore) {
     (Arc::clone(&metadata), NamespaceStore::new(metadata))
 }
 
-pub(crate) async fn write_topic(metadata: &SharedMetadata, name: &str) {
+async fn write_topic(metadata: &SharedMetadata, name: &str) {
     let key = layout::managed_ledger(&topic(name).managed_ledger_name());
     metadata.put(&key, bytes::Bytes::new(), Expect::Any).await.expect("a put");
 }

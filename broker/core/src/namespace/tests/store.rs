@@ -6,6 +6,7 @@ use magnetar_common::metadata::Expect;
 use magnetar_proto_pulsar::api;
 
 use super::*;
+use crate::schemas::SchemaRegistry;
 
 const PARTITIONS_MAX: u32 = 100;
 
