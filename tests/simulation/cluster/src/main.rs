@@ -3,14 +3,18 @@
 //! The brokers, bookies and ledger client are the real ones. The clock, network, disks and metadata store are
 //! simulated. `docs/contribute/simulation.md` explains how to run the program and how to add a feature to it.
 
+mod access;
 mod clients;
 mod cluster;
 mod content;
+mod damage;
 mod dice;
 mod history;
+mod lifecycle;
 mod plan;
 mod progress;
 mod recovery;
+mod reload;
 mod run;
 mod scale;
 mod scenario;
@@ -25,6 +29,8 @@ use std::time::Duration;
 
 use clap::Parser;
 use tracing_subscriber::filter::Targets;
+
+use self::run::RouteScenario;
 
 /// Simulates a Magnetar cluster under random workloads and faults.
 #[derive(Parser)]
@@ -56,33 +62,18 @@ enum Command {
         /// List every failing seed, and shrink none.
         #[arg(long)]
         keep_going: bool,
-        /// The command that runs each seed.
-        #[arg(long, default_value = "run")]
-        scenario: search::Scenario,
+        /// The command that runs each seed. By default, the commands take turns.
+        #[arg(long)]
+        scenario: Option<search::Scenario>,
     },
     /// Removes steps from a failing seed's plan while it still fails, and prints the shortest run.
     Shrink { seed: u64 },
     /// Runs one seed with two clusters that replicate to each other.
-    Replicate {
-        seed: u64,
-        /// The log lines to print, for example `info`.
-        #[arg(long, default_value = "off")]
-        log: Targets,
-    },
+    Replicate(SeedOptions),
     /// Runs one seed with a cluster that mirrors a Kafka topic of another one.
-    Mirror {
-        seed: u64,
-        /// The log lines to print, for example `info`.
-        #[arg(long, default_value = "off")]
-        log: Targets,
-    },
+    Mirror(SeedOptions),
     /// Runs one seed with backups during faults, and restores each of them.
-    Recover {
-        seed: u64,
-        /// The log lines to print, for example `info`.
-        #[arg(long, default_value = "off")]
-        log: Targets,
-    },
+    Recover(SeedOptions),
     /// Runs one seed with a lasting fault of the network, and checks that clients are served meanwhile.
     Progress {
         seed: u64,
@@ -93,6 +84,14 @@ enum Command {
         #[arg(long, default_value = "off")]
         log: Targets,
     },
+    /// Runs one seed with damaged records, and checks that no confirmed message is lost.
+    Damage(SeedOptions),
+    /// Runs one seed in which topics are idle, grow and move, and checks that their readers keep their places.
+    Lifecycle(SeedOptions),
+    /// Runs one seed with users, and checks that a revocation holds during a fault of the metadata store.
+    Access(SeedOptions),
+    /// Runs one script with and without unloads and kills, and checks that all responses are the same.
+    Reload(SeedOptions),
     /// Runs a large cluster through a few events, and prints the load on the metadata store.
     Scale {
         /// The number of brokers and of namespaces. There are three times as many bookies.
@@ -107,6 +106,14 @@ enum Command {
     },
 }
 
+#[derive(clap::Args)]
+struct SeedOptions {
+    seed: u64,
+    /// The log lines to print, for example `info`.
+    #[arg(long, default_value = "off")]
+    log: Targets,
+}
+
 fn main() -> ExitCode {
     match Command::parse() {
         Command::Run { seed, without, log } => run::run(seed, &without.into_iter().collect(), log),
@@ -115,10 +122,16 @@ fn main() -> ExitCode {
             search::search(scenario, from..from.saturating_add(seeds), time_limit, jobs.get(), keep_going)
         }
         Command::Scale { brokers, topics, log } => run::run_large(brokers.into(), topics, log),
-        Command::Replicate { seed, log } => run::run_two_sites(seed, log, two_sites::replication::run),
-        Command::Mirror { seed, log } => run::run_two_sites(seed, log, two_sites::mirror::run),
-        Command::Recover { seed, log } => run::run_recovery(seed, log),
+        Command::Replicate(SeedOptions { seed, log }) => {
+            run::run_two_sites(seed, log, two_sites::replication::run)
+        }
+        Command::Mirror(SeedOptions { seed, log }) => run::run_two_sites(seed, log, two_sites::mirror::run),
+        Command::Recover(SeedOptions { seed, log }) => run::run_recovery(seed, log),
         Command::Progress { seed, fault, log } => run::run_progress(seed, fault, log),
+        Command::Damage(SeedOptions { seed, log }) => run::run_routes(seed, RouteScenario::Damage, log),
+        Command::Lifecycle(SeedOptions { seed, log }) => run::run_routes(seed, RouteScenario::Lifecycle, log),
+        Command::Access(SeedOptions { seed, log }) => run::run_routes(seed, RouteScenario::Access, log),
+        Command::Reload(SeedOptions { seed, log }) => run::run_routes(seed, RouteScenario::Reload, log),
         Command::Shrink { seed } => search::shrink(seed),
     }
 }

@@ -14,13 +14,14 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::clients::{Context, Phase};
+use crate::clients::{ClientSettings, Context, Phase};
 use crate::cluster::{Cluster, Site};
+use crate::dice::Dice;
 use crate::history::History;
-use crate::plan::{Action, Plan, StepId, StorePlan};
+use crate::plan::{Action, Plan, StepId};
 use crate::progress::{self, LastingFault};
-use crate::world::{self, Host, World, now, running_host};
-use crate::{scale, scenario, system_calls};
+use crate::world::{self, Host, World, now, running_host, sleep, within};
+use crate::{access, damage, lifecycle, reload, scale, scenario, system_calls};
 
 /// The first word of the last line of a run that passed, and of one that failed. The rule follows the latter.
 pub(crate) const PASSED: &str = "passed";
@@ -28,6 +29,9 @@ pub(crate) const FAILED: &str = "failed";
 
 /// Unoptimized futures are large, and the simulation polls all of them on one stack.
 const STACK_BYTES: usize = 64 << 20;
+/// The time in which the servers start.
+const START_TIME: Duration = Duration::from_secs(10);
+const SCENARIO_TIMEOUT: Duration = Duration::from_secs(1_800);
 /// The shortest step of time in a large cluster.
 const LARGE_STEP: Duration = Duration::from_millis(2);
 
@@ -83,6 +87,7 @@ pub(crate) fn run_two_sites<F: Future<Output = String> + Send + 'static>(
             history: Arc::clone(&home.history),
             phase: home.phase.clone(),
             resting_producers: Semaphore::new(0),
+            settings: ClientSettings::default(),
         };
         let figures = scenario([home, Arc::new(far)]).await;
         println!("{PASSED} seconds={} {figures}", now().as_secs());
@@ -93,14 +98,8 @@ pub(crate) fn run_two_sites<F: Future<Output = String> + Send + 'static>(
 /// Runs the scenario of backups and restores with the machines and the faults of a seed's plan, and prints its figures.
 pub(crate) fn run_recovery(seed: u64, log: Targets) -> ExitCode {
     let mut plan = Plan::generate(seed);
-    // The brokers serve AMQP only if the plan has a queue. The scenario creates none of the plan's topics.
-    plan.topics[0].is_queue = true;
-    let latency = Duration::from_millis(5);
-    plan.cluster.store.get_or_insert(StorePlan {
-        latency,
-        cache_bytes: 16 << 20,
-        upload_bytes_per_second: 0,
-    });
+    plan.cluster.has_all_protocols = true;
+    plan.cluster.store.get_or_insert_default();
     simulate(seed, &Arc::new(plan), log, Duration::ZERO, move |context| async move {
         let figures = crate::recovery::run(context).await;
         println!("{PASSED} seconds={} {figures}", now().as_secs());
@@ -116,6 +115,44 @@ pub(crate) fn run_progress(seed: u64, fault: Option<LastingFault>, log: Targets)
     simulate(seed, &plan, log, Duration::ZERO, move |context| async move {
         let figures = progress::run(&context, fault).await;
         println!("{PASSED} seconds={} faults=1 {figures}", now().as_secs());
+    });
+    ExitCode::SUCCESS
+}
+
+/// The scenarios that use only the machines of a seed's plan, and a route for each protocol.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RouteScenario {
+    Damage,
+    Lifecycle,
+    Access,
+    Reload,
+}
+
+/// Runs a scenario with routes, and prints its figures.
+pub(crate) fn run_routes(seed: u64, scenario: RouteScenario, log: Targets) -> ExitCode {
+    let mut plan = Plan::generate(seed);
+    plan.cluster.has_all_protocols = true;
+    if scenario == RouteScenario::Access {
+        plan.cluster.has_users = true;
+        // A new ledger needs the metadata store.
+        plan.cluster.ledger_entries_max = 50_000;
+        plan.cluster.ledger_age_max = Duration::from_secs(3_600);
+    }
+    println!("{:?}", plan.cluster);
+    simulate(seed, &Arc::new(plan), log, Duration::ZERO, move |context| async move {
+        let dice = &Dice::new(context.cluster.world.dice.seed());
+        sleep(START_TIME).await;
+        let run = async {
+            match scenario {
+                RouteScenario::Damage => damage::run(&context, dice).await,
+                RouteScenario::Lifecycle => lifecycle::run(&context, dice).await,
+                RouteScenario::Access => access::run(&context, dice).await,
+                RouteScenario::Reload => reload::run(&context, dice).await,
+            }
+        };
+        let figures =
+            within(SCENARIO_TIMEOUT, run).await.expect("a healthy cluster must finish the scenario");
+        println!("{PASSED} seconds={} {figures}", now().as_secs());
     });
     ExitCode::SUCCESS
 }
@@ -155,6 +192,7 @@ fn simulate<F: Future<Output = ()> + Send>(
                 history,
                 phase,
                 resting_producers: Semaphore::new(0),
+                settings: ClientSettings::default(),
             }))
             .await;
         }

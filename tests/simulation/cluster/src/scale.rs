@@ -42,6 +42,8 @@ pub(crate) fn plan(brokers: usize) -> Plan {
         lost_bookie_delay: Duration::from_secs(10),
         gc_interval: bookie.gc_interval,
         store: None,
+        has_all_protocols: false,
+        has_users: false,
     };
     Plan { cluster, topics: Vec::new(), duration: Duration::ZERO, steps: Vec::new() }
 }

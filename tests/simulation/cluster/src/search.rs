@@ -7,6 +7,7 @@ use std::process::{Command, ExitCode, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
+use clap::ValueEnum;
 use magnetar_common::clock::{Clock, SystemClock};
 use parking_lot::Mutex;
 
@@ -22,10 +23,27 @@ const IDLE_SPEED_MIN: u32 = 100;
 const FIGURES: [&str; 7] = ["seconds", "suspended", "messages", "commits", "operations", "events", "faults"];
 
 /// The commands of which many seeds can be searched.
-#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Scenario {
     Run,
     Progress,
+    Damage,
+    Lifecycle,
+    Access,
+    Reload,
+}
+
+impl Scenario {
+    /// The length of the rotation has no factor in common with the number of lasting faults, so each of those occurs.
+    fn of_seed(seed: u64) -> Self {
+        use Scenario::{Access, Damage, Lifecycle, Progress, Reload, Run};
+        let turns = [Run, Progress, Damage, Run, Lifecycle, Progress, Run, Access, Progress, Run, Reload];
+        turns[(seed % turns.len() as u64) as usize]
+    }
+
+    fn command(self) -> String {
+        self.to_possible_value().expect("no scenario is hidden").get_name().to_owned()
+    }
 }
 
 /// The output of one run.
@@ -93,7 +111,7 @@ struct Totals {
 
 /// Runs `seeds` until they or the time are used up. Without `keep_going`, stops at the first failure and shrinks it.
 pub(crate) fn search(
-    scenario: Scenario,
+    scenario: Option<Scenario>,
     seeds: Range<u64>,
     time_limit: Duration,
     jobs: usize,
@@ -106,19 +124,18 @@ pub(crate) fn search(
         let may_continue = clock.now() < time_limit && (keep_going || totals.lock().failed_seeds.is_empty());
         if may_continue { seeds.lock().next() } else { None }
     };
+    let scenario_of = |seed| scenario.unwrap_or_else(|| Scenario::of_seed(seed));
     let work = || {
         while let Some(seed) = next_seed() {
-            let report = match scenario {
-                Scenario::Run => Report::of(seed, &BTreeSet::new()),
-                Scenario::Progress => Report::of_command(seed, vec!["progress".into(), seed.to_string()]),
-            };
+            let command = scenario_of(seed).command();
+            let report = Report::of_command(seed, vec![command.clone(), seed.to_string()]);
             let mut totals = totals.lock();
             totals.runs += 1;
             for (sum, name) in totals.figures.iter_mut().zip(FIGURES) {
                 *sum += report.figure(name);
             }
             if report.violated_rule().is_some() {
-                println!("seed {seed} {}", report.last_line());
+                println!("{command} {seed} {}", report.last_line());
                 totals.failed_seeds.insert(seed);
             }
         }
@@ -142,7 +159,7 @@ pub(crate) fn search(
     );
     match failed_seeds.first() {
         None => ExitCode::SUCCESS,
-        Some(_) if keep_going || scenario != Scenario::Run => ExitCode::FAILURE,
+        Some(seed) if keep_going || scenario_of(*seed) != Scenario::Run => ExitCode::FAILURE,
         Some(seed) => shrink(*seed),
     }
 }

@@ -20,6 +20,13 @@ fn summary(arguments: &[&str]) -> String {
     simulate(arguments).lines().last().expect("a run prints a summary").to_owned()
 }
 
+fn search(scenario: &str, seeds: u64, full_seeds: u64) {
+    let seeds = if is_full_run() { full_seeds } else { seeds }.to_string();
+    let report =
+        simulate(&["search", "--scenario", scenario, "--seeds", &seeds, "--minutes", "600", "--jobs", "1"]);
+    assert!(report.starts_with(&format!("0 of {seeds} seeds failed")), "{report}");
+}
+
 #[test]
 fn a_seed_gives_the_same_trace_in_another_process_and_with_logging() {
     let mut summaries = Vec::new();
@@ -34,9 +41,27 @@ fn a_seed_gives_the_same_trace_in_another_process_and_with_logging() {
 
 #[test]
 fn no_guarantee_is_violated_under_fixed_seeds() {
-    let seeds = if is_full_run() { "1000" } else { "12" };
-    let report = simulate(&["search", "--seeds", seeds, "--minutes", "600", "--jobs", "1"]);
-    assert!(report.starts_with(&format!("0 of {seeds} seeds failed")), "{report}");
+    search("run", 12, 1_000);
+}
+
+#[test]
+fn a_damaged_record_loses_no_confirmed_message_and_spares_other_namespaces() {
+    search("damage", 3, 200);
+}
+
+#[test]
+fn readers_keep_their_places_while_topics_are_idle_grow_or_move() {
+    search("lifecycle", 2, 100);
+}
+
+#[test]
+fn a_reload_at_any_step_changes_no_response() {
+    search("reload", 2, 100);
+}
+
+#[test]
+fn a_revocation_holds_during_a_fault_of_the_metadata_store() {
+    search("access", 3, 100);
 }
 
 #[test]
@@ -48,10 +73,7 @@ fn a_larger_cluster_keeps_its_messages_and_rereplicates_them_after_it_loses_a_ra
 #[test]
 fn clients_are_served_during_every_kind_of_lasting_fault() {
     // Consecutive seeds have different kinds of faults.
-    let seeds = if is_full_run() { "1100" } else { "11" };
-    let report =
-        simulate(&["search", "--scenario", "progress", "--seeds", seeds, "--minutes", "600", "--jobs", "1"]);
-    assert!(report.starts_with(&format!("0 of {seeds} seeds failed")), "{report}");
+    search("progress", 12, 1_200);
 }
 
 fn run_scenario(scenario: &str, full_seeds: u64) {

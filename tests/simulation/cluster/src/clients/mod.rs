@@ -7,6 +7,7 @@ pub(crate) mod amqp;
 mod application;
 pub(crate) mod http_producer;
 pub(crate) mod kafka;
+pub(crate) mod protocols;
 pub(crate) mod pulsar;
 pub(crate) mod rocketmq;
 pub(crate) mod route;
@@ -29,6 +30,8 @@ use crate::world::{sleep, within};
 /// The time after which a client gives up on a request and reconnects.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
+pub(crate) const PASSWORD: &str = "a simulated passphrase";
+
 /// The phases of a run, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
@@ -50,9 +53,37 @@ pub(crate) struct Context {
     pub(crate) phase: watch::Sender<Phase>,
     /// Has a permit for each producer that waits for [`Phase::LastMessages`].
     pub(crate) resting_producers: Semaphore,
+    pub(crate) settings: ClientSettings,
+}
+
+/// The settings in which some clients of a scenario differ from the others.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct ClientSettings {
+    /// The user as whom Pulsar's, Kafka's and AMQP's clients log in, with [`PASSWORD`].
+    pub(crate) user: Option<&'static str>,
+    /// The only broker that the clients are given. By default, they pick one for each connection.
+    pub(crate) broker: Option<usize>,
 }
 
 impl Context {
+    /// Returns a context for further clients of the same cluster.
+    pub(crate) fn with(&self, settings: ClientSettings) -> Context {
+        Context {
+            plan: Arc::clone(&self.plan),
+            cluster: Arc::clone(&self.cluster),
+            history: Arc::clone(&self.history),
+            phase: self.phase.clone(),
+            resting_producers: Semaphore::new(0),
+            settings,
+        }
+    }
+
+    /// Returns the address of a port on a random broker, as a service name with several addresses would.
+    pub(crate) fn any_broker(&self, port: u16) -> String {
+        let random = || self.cluster.world.dice.index(self.plan.cluster.brokers);
+        self.cluster.broker_address(self.settings.broker.unwrap_or_else(random), port)
+    }
+
     pub(crate) async fn all_producers_rest(&self) {
         drop(self.resting_producers.acquire_many(self.plan.producers().count() as u32).await);
     }

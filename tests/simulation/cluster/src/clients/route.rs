@@ -8,7 +8,12 @@ use tokio::sync::watch;
 
 use super::Retry;
 use crate::dice::Dice;
-use crate::world::{now, sleep};
+use crate::world::{now, sleep, within};
+
+/// The name of the subscription or the group that reads a route.
+pub(crate) const SUBSCRIPTION: &str = "numbers";
+/// The time in which a healthy cluster accepts a message, or delivers a backlog.
+pub(crate) const SERVICE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The numbers that a consumer has received.
 pub(crate) type Received = watch::Sender<BTreeSet<u64>>;
@@ -48,7 +53,8 @@ impl<'a, R: Route> Sender<'a, R> {
         self.producer = None;
     }
 
-    async fn attempt(&mut self, number: u64) -> Result<(), Retry> {
+    /// Sends a message once.
+    pub(crate) async fn attempt(&mut self, number: u64) -> Result<(), Retry> {
         let mut producer = match self.producer.take() {
             Some(producer) => producer,
             None => self.route.connect().await?,
@@ -83,8 +89,51 @@ pub(crate) async fn keep_consuming(route: &impl Route, dice: &Dice, received: &R
     }
 }
 
+/// Consumes until `wanted` has arrived or [`SERVICE_TIMEOUT`] has passed, and returns all that has arrived.
+pub(crate) async fn receive(route: &impl Route, dice: &Dice, wanted: &BTreeSet<u64>) -> BTreeSet<u64> {
+    let received = Received::default();
+    let mut numbers = received.subscribe();
+    let complete = async {
+        drop(numbers.wait_for(|numbers| wanted.is_subset(numbers)).await);
+        // The last acknowledgements are still on their way.
+        sleep(Duration::from_secs(1)).await;
+    };
+    tokio::select! {
+        biased;
+        _ = within(SERVICE_TIMEOUT, complete) => {}
+        _ = keep_consuming(route, dice, &received) => {}
+    }
+    received.borrow().clone()
+}
+
+/// Requires that a consumer receives all these messages, and returns their number.
+pub(crate) async fn expect_all(
+    route: &impl Route,
+    dice: &Dice,
+    name: &str,
+    confirmed: impl IntoIterator<Item = u64>,
+) -> usize {
+    let wanted = BTreeSet::from_iter(confirmed);
+    let missing = &wanted - &receive(route, dice, &wanted).await;
+    assert!(missing.is_empty(), "{name} must deliver every confirmed message, but lacks {missing:?}");
+    wanted.len()
+}
+
+/// Repeats a request until it succeeds.
+pub(crate) async fn repeat<T, F: Future<Output = Result<T, Retry>>>(
+    dice: &Dice,
+    request: impl Fn() -> F,
+) -> T {
+    loop {
+        match request().await {
+            Ok(response) => return response,
+            Err(retry) => back_off(retry, dice).await,
+        }
+    }
+}
+
 /// Waits only briefly, because the next attempt goes to a random broker, where a real client would go to another one.
-pub(super) async fn back_off(Retry(reason): Retry, dice: &Dice) {
+pub(crate) async fn back_off(Retry(reason): Retry, dice: &Dice) {
     tracing::debug!("a client reconnects: {reason}");
     sleep(dice.millis(10..=200)).await;
 }

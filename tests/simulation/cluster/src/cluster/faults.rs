@@ -105,9 +105,13 @@ impl Cluster {
                 disk.set_free(DISK_BYTES);
             }
             Fault::StoreOutage { applies_writes, duration } => {
-                *self.objects.failing.lock() = Some(applies_writes);
+                *self.objects.store.failing.lock() = Some(applies_writes);
                 sleep(duration).await;
-                *self.objects.failing.lock() = None;
+                *self.objects.store.failing.lock() = None;
+            }
+            Fault::SilenceStore { duration } => {
+                *self.objects.silent_until.lock() = now() + duration;
+                sleep(duration).await;
             }
             Fault::FailSync { bookie } => {
                 let mut state = self.bookies[bookie].state.lock();

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use magnetar_broker_core::fitness::Stance;
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_log::offload::MemoryObjects;
 use magnetar_common::local_damage::LocalDamage;
 use magnetar_common::metadata::MetadataStore;
 use magnetar_common::storage::{MemoryStorage, Unsynced};
@@ -20,6 +19,7 @@ use magnetar_proto_bookkeeper::paths;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use self::objects::ObjectServer;
 use crate::plan::{Node, Plan};
 use crate::world::{Host, MetadataServer, Process, World, now, sleep, sleep_until};
 
@@ -49,7 +49,7 @@ pub(crate) struct Cluster {
     pub(crate) metadata: Arc<MetadataServer>,
     pub(crate) clients: Arc<Host>,
     plan: Arc<Plan>,
-    objects: MemoryObjects,
+    objects: ObjectServer,
     brokers: Vec<Arc<Server>>,
     bookies: Vec<Arc<Server>>,
     /// The lock that a loss of storage holds until it is repaired.
@@ -108,7 +108,7 @@ impl Cluster {
             ),
             clients: Arc::clone(clients),
             plan: Arc::clone(plan),
-            objects: MemoryObjects::default(),
+            objects: ObjectServer::default(),
             losing: Default::default(),
             brokers: (0..plan.cluster.brokers).map(|n| server(Node::Broker(n), "broker", 1, n)).collect(),
             bookies: (0..plan.cluster.bookies).map(|n| server(Node::Bookie(n), "bookie", 2, n)).collect(),
@@ -119,9 +119,8 @@ impl Cluster {
         cluster
     }
 
-    /// Returns the address of a port on a random broker, as a service name with several addresses would.
-    pub(crate) fn any_broker(&self, port: u16) -> String {
-        SocketAddr::new(self.world.dice.pick(&self.brokers).host.address, port).to_string()
+    pub(crate) fn broker_address(&self, broker: usize, port: u16) -> String {
+        SocketAddr::new(self.brokers[broker].host.address, port).to_string()
     }
 
     pub(crate) fn broker_hosts(&self) -> impl Iterator<Item = &Host> {
@@ -153,11 +152,18 @@ impl Cluster {
 
     /// Returns the names of the objects that belong to no backup.
     pub(crate) fn offloaded_objects(&self) -> Vec<String> {
-        self.objects.objects.lock().keys().filter(|name| !name.starts_with("backups/")).cloned().collect()
+        self.objects
+            .store
+            .objects
+            .lock()
+            .keys()
+            .filter(|name| !name.starts_with("backups/"))
+            .cloned()
+            .collect()
     }
 
     pub(crate) fn remove_first_object(&self, is_selected: impl Fn(&str) -> bool) {
-        let mut objects = self.objects.objects.lock();
+        let mut objects = self.objects.store.objects.lock();
         let name = objects.keys().find(|name| is_selected(name)).expect("an object is selected").clone();
         objects.remove(&name);
     }

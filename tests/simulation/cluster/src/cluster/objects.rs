@@ -11,10 +11,11 @@ use magnetar_broker_log::offload::{
     Attributes, MemoryObjects, ObjectError, ObjectStore, Store, StoreInfo, Tier, TierSettings, Upload,
 };
 use magnetar_common::Environment;
+use parking_lot::Mutex;
 
 use crate::dice::Dice;
 use crate::plan::StorePlan;
-use crate::world::sleep;
+use crate::world::{sleep, sleep_until};
 
 /// The time for which the objects of deleted ledgers are kept. It outlasts a paused broker's late upload.
 const DELETION_GRACE: Duration = Duration::from_secs(90);
@@ -24,16 +25,26 @@ const LATENCY_MAX: Duration = Duration::from_secs(1);
 
 type Request<'a, T> = BoxFuture<'a, Result<T, ObjectError>>;
 
+/// The state that all brokers' clients of the store share.
+#[derive(Clone, Default)]
+pub(super) struct ObjectServer {
+    pub(super) store: MemoryObjects,
+    /// The time before which no request is served.
+    pub(super) silent_until: Arc<Mutex<Duration>>,
+}
+
 struct SlowObjects {
     objects: MemoryObjects,
+    silent_until: Arc<Mutex<Duration>>,
     dice: Dice,
     latency: Duration,
 }
 
 /// Returns the object storage tier of a broker that is starting.
-pub(super) fn tier(objects: &MemoryObjects, plan: StorePlan, environment: &Environment) -> Arc<Tier> {
+pub(super) fn tier(server: ObjectServer, plan: StorePlan, environment: &Environment) -> Arc<Tier> {
     let dice = Dice::new(environment.random.next_u64());
-    let objects = SlowObjects { objects: objects.clone(), dice, latency: plan.latency };
+    let objects =
+        SlowObjects { objects: server.store, silent_until: server.silent_until, dice, latency: plan.latency };
     let info = StoreInfo {
         name: "store".into(),
         bucket: "store".into(),
@@ -56,6 +67,8 @@ impl SlowObjects {
     ) -> Request<'a, T> {
         let request = async move {
             sleep(self.dice.latency(self.latency).min(LATENCY_MAX)).await;
+            let silent_until = *self.silent_until.lock();
+            sleep_until(silent_until).await;
             let outcome = send().await;
             sleep(self.dice.latency(self.latency).min(LATENCY_MAX)).await;
             outcome

@@ -9,14 +9,15 @@ use std::time::Duration;
 use magnetar_bookie::JournalDevice;
 use magnetar_bookie::simulated::ThreadlessBookie;
 use magnetar_broker_core::config::{BrokerConfig, Membership};
-use magnetar_broker_log::offload::MemoryObjects;
 use magnetar_broker_server::{AmqpPorts, Broker, Protocols, RocketMqSettings, RocketMqTiming, Stores};
 use magnetar_broker_server::{KafkaConfig, KafkaPort};
 use magnetar_common::Environment;
+use magnetar_common::identity::{AuthConfig, Roles};
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_ledger::replication::{AutoRecovery, DamageReporter, Settings};
 use magnetar_ledger::{Client, ClientConfig};
 
+use super::objects::ObjectServer;
 use super::{AMQP_PORT, HTTP_PORT, KAFKA_PORT, PULSAR_PORT, ROCKETMQ_PORT, Server};
 use crate::dice::Dice;
 use crate::plan::{ClusterPlan, Node, Plan};
@@ -31,17 +32,14 @@ pub(super) async fn run(
     plan: Arc<Plan>,
     environment: Environment,
     metadata: SharedMetadata,
-    objects: MemoryObjects,
+    objects: ObjectServer,
 ) -> Exit {
     magnetar_common::cluster::initialize(&metadata, &*environment.random).await?;
     let ledgers = Client::new(Arc::clone(&metadata), environment.clone(), ClientConfig::default()).await?;
     if let Node::Broker(_) = server.node {
         let config = broker_config(&server, &plan.cluster)?;
-        let tier = plan.cluster.store.map(|store| super::objects::tier(&objects, store, &environment));
-        let amqp = AmqpPorts {
-            plain: plan.topics.iter().any(|topic| topic.is_queue).then_some(AMQP_PORT),
-            tls: None,
-        };
+        let tier = plan.cluster.store.map(|store| super::objects::tier(objects, store, &environment));
+        let amqp = AmqpPorts { plain: plan.has_amqp().then_some(AMQP_PORT), tls: None };
         let rocketmq = RocketMqSettings {
             port: plan.has_rocketmq().then_some(ROCKETMQ_PORT),
             timing: RocketMqTiming { check_interval: Duration::from_secs(6), ..Default::default() },
@@ -67,7 +65,11 @@ pub(super) async fn run(
 
 fn broker_config(server: &Server, plan: &ClusterPlan) -> Result<BrokerConfig, Box<dyn Error + Send + Sync>> {
     let [ensemble, write_quorum, ack_quorum] = plan.quorums;
+    // The operators and the servers send no credentials.
+    let operator = "operator".to_owned();
+    let roles = Roles { superusers: vec![operator.clone()], anonymous: Some(operator), ..Roles::default() };
     Ok(BrokerConfig {
+        auth: plan.has_users.then(|| AuthConfig { roles, ..AuthConfig::default() }),
         cluster: server.cluster.into(),
         membership: if plan.is_alone { Membership::Alone } else { Membership::Cluster { lease: plan.lease } },
         bind: server.host.address,

@@ -92,6 +92,10 @@ pub(crate) enum Fault {
         applies_writes: bool,
         duration: Duration,
     },
+    /// The object store holds back every request.
+    SilenceStore {
+        duration: Duration,
+    },
     /// An operator's rebalance moves ledgers between bookies. Its process is paused once, and is killed after `duration`.
     Rebalance {
         pause_at: Duration,

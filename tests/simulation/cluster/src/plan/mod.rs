@@ -55,6 +55,10 @@ pub(crate) struct ClusterPlan {
     pub(crate) lost_bookie_delay: Duration,
     pub(crate) gc_interval: Duration,
     pub(crate) store: Option<StorePlan>,
+    /// Whether the brokers serve the protocols that no step of the plan uses.
+    pub(crate) has_all_protocols: bool,
+    /// Whether the brokers check logins and permissions.
+    pub(crate) has_users: bool,
 }
 
 /// The brokers' object store.
@@ -63,6 +67,12 @@ pub(crate) struct StorePlan {
     pub(crate) latency: Duration,
     pub(crate) cache_bytes: usize,
     pub(crate) upload_bytes_per_second: u64,
+}
+
+impl Default for StorePlan {
+    fn default() -> Self {
+        StorePlan { latency: Duration::from_millis(5), cache_bytes: 16 << 20, upload_bytes_per_second: 0 }
+    }
 }
 
 /// The part of a run in which a step starts.
@@ -164,8 +174,15 @@ impl Plan {
         })
     }
 
+    pub(crate) fn has_amqp(&self) -> bool {
+        self.cluster.has_all_protocols || self.topics.iter().any(|topic| topic.is_queue)
+    }
+
     pub(crate) fn has_rocketmq(&self) -> bool {
-        self.producers().any(|(_, producer)| matches!(producer.client, ProducerClient::RocketMq { .. }))
+        self.cluster.has_all_protocols
+            || self
+                .producers()
+                .any(|(_, producer)| matches!(producer.client, ProducerClient::RocketMq { .. }))
             || self.subscriptions().any(|(_, subscription)| subscription.rocketmq.is_some())
     }
 

@@ -8,17 +8,15 @@ use serde_json::{Value, json};
 
 use crate::clients::Context;
 use crate::clients::amqp::route::AmqpRoute;
-use crate::clients::pulsar::route::{PulsarRoute, SUBSCRIPTION};
-use crate::clients::route::{Received, Route, Sender, keep_consuming};
+use crate::clients::pulsar::route::PulsarRoute;
+use crate::clients::route::{Route, SUBSCRIPTION, Sender, receive};
 use crate::dice::Dice;
-use crate::world::{now, sleep_until, within};
+use crate::world::{now, sleep_until};
 
 const EXPIRING_NAMESPACE: &str = "public/expiring";
 const TTL: Duration = Duration::from_secs(5);
 /// The number of topics with a TTL, and of publishers. Some of them are almost certainly at the faulty broker.
 const CLIENTS: u64 = 5;
-/// The time in which a healthy cluster delivers a backlog.
-const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The times of a run. The change follows the start of the fault closely.
 #[derive(Clone, Copy)]
@@ -95,13 +93,5 @@ pub(super) async fn bind_queue(context: &Context, dice: &Dice, schedule: Schedul
 /// Returns the messages that were sent after `since`, and that a consumer does not receive.
 async fn missing(route: &impl Route, dice: &Dice, sent: &[(Duration, u64)], since: Duration) -> Vec<u64> {
     let wanted = BTreeSet::from_iter(sent.iter().filter(|(at, _)| *at > since).map(|(_, number)| *number));
-    let received = Received::default();
-    let mut numbers = received.subscribe();
-    let complete = async { numbers.wait_for(|numbers| wanted.is_subset(numbers)).await.is_ok() };
-    tokio::select! {
-        biased;
-        _ = within(READ_TIMEOUT, complete) => {}
-        _ = keep_consuming(route, dice, &received) => {}
-    }
-    wanted.difference(&received.borrow()).copied().collect()
+    wanted.difference(&receive(route, dice, &wanted).await).copied().collect()
 }

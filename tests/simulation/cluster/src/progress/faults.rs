@@ -27,6 +27,8 @@ pub(crate) enum LastingFault {
     FlappingBookies,
     MetadataOfAll,
     BookiesOfAll,
+    /// The object store responds to no broker.
+    ObjectStoreOfAll,
 }
 
 impl LastingFault {
@@ -37,7 +39,12 @@ impl LastingFault {
 
     /// Returns whether the fault hits all brokers, so that none can take over.
     pub(super) fn is_common(self) -> bool {
-        matches!(self, Self::MetadataOfAll | Self::BookiesOfAll)
+        matches!(self, Self::MetadataOfAll | Self::BookiesOfAll | Self::ObjectStoreOfAll)
+    }
+
+    /// Returns whether the fault hits only a store that publishing on an open ledger does not need.
+    pub(super) fn spares_publishing(self) -> bool {
+        matches!(self, Self::MetadataOfAll | Self::ObjectStoreOfAll)
     }
 
     pub(super) fn duration(self) -> Duration {
@@ -73,6 +80,7 @@ impl LastingFault {
             Self::BookiesOfAll => {
                 brokers.iter().map(|broker| cut(*broker, bookies.clone(), duration)).collect()
             }
+            Self::ObjectStoreOfAll => vec![Fault::SilenceStore { duration }],
             Self::FlappingBookies => {
                 let end = now() + duration;
                 while now() < end {

@@ -2,8 +2,8 @@
 //!
 //! - While one broker is cut off and the others are healthy, every message must reach its consumer within the lease plus
 //!   [`GRACE`] from its first attempt.
-//! - While all brokers lack the metadata store, the same holds for clients that were at work before. Pulsar's messages
-//!   take at most [`UNDISTURBED`], although their topics get requests that need the store.
+//! - While all brokers lack the metadata store or the object store, the same holds for clients that were at work before.
+//!   Pulsar's messages take at most [`UNDISTURBED`], although their topics get requests that need that store.
 //! - While all brokers have the same fault, and after it, none may step aside.
 
 mod changes;
@@ -20,14 +20,15 @@ use magnetar_common::metadata::MetadataStore;
 use serde_json::{Value, json};
 
 pub(crate) use self::faults::LastingFault;
-use crate::clients::Context;
 use crate::clients::amqp::route::AmqpRoute;
 use crate::clients::kafka::plain::Partition;
 use crate::clients::kafka::route::KafkaRoute;
-use crate::clients::pulsar::route::{PulsarRoute, SUBSCRIPTION};
-use crate::clients::route::{Received, Route, Sender, keep_consuming};
+use crate::clients::protocols::{AnyRoute, Protocol};
+use crate::clients::pulsar::route::PulsarRoute;
+use crate::clients::route::{Received, Route, SUBSCRIPTION, Sender, keep_consuming};
+use crate::clients::{ClientSettings, Context};
 use crate::dice::Dice;
-use crate::plan::Plan;
+use crate::plan::{Plan, StorePlan};
 use crate::world::{now, sleep, sleep_until, within};
 
 const NAMESPACE: &str = "public/default";
@@ -37,6 +38,8 @@ const GRACE: Duration = Duration::from_secs(15);
 const UNDISTURBED: Duration = Duration::from_secs(2);
 const TOPICS_PER_PROTOCOL: usize = 3;
 const START_TIME: Duration = Duration::from_secs(10);
+/// The time in which a closed ledger is uploaded, verified and deleted from the bookies.
+const OFFLOAD_TIME: Duration = Duration::from_secs(75);
 const WARM_UP_TIME: Duration = Duration::from_secs(10);
 /// The time after the fault in which the rules still hold, because its end can do harm too.
 const RECOVERY_TIME: Duration = Duration::from_secs(15);
@@ -44,10 +47,11 @@ const RECOVERY_TIME: Duration = Duration::from_secs(15);
 /// Returns the plan of a seed, with the machines that the fault needs.
 pub(crate) fn plan(seed: u64, fault: LastingFault) -> Plan {
     let mut plan = Plan::generate(seed);
-    // The brokers serve AMQP only if the plan has a queue. The scenario creates none of the plan's topics.
-    plan.topics[0].is_queue = true;
     let cluster = &mut plan.cluster;
+    cluster.has_all_protocols = true;
     cluster.is_alone = false;
+    // The slowest sync of a slower disk takes many seconds, which would be a second fault.
+    cluster.sync_latency = cluster.sync_latency.min(Duration::from_millis(2));
     // Two brokers that lose each other have the same fault, and neither can tell that it should step aside.
     let needs_three = matches!(fault, LastingFault::Brokers | LastingFault::TwoBrokers);
     cluster.brokers = cluster.brokers.max(if needs_three { 3 } else { 2 });
@@ -55,6 +59,16 @@ pub(crate) fn plan(seed: u64, fault: LastingFault) -> Plan {
         // The other side must have enough bookies.
         cluster.quorums = [3, 3, 2];
         cluster.bookies = cluster.bookies.max(4);
+    }
+    if fault.spares_publishing() {
+        // Even the slowest sync and the slowest packet stay far below `UNDISTURBED`.
+        cluster.sync_latency = Duration::from_micros(200);
+        cluster.latency = cluster.latency.min(Duration::from_millis(1));
+    }
+    if fault == LastingFault::ObjectStoreOfAll {
+        cluster.store = Some(StorePlan { cache_bytes: 0, ..StorePlan::default() });
+        cluster.ledger_entries_max = 3;
+        cluster.tail_cache_bytes = 1 << 20;
     }
     if fault == LastingFault::MetadataOfAll {
         // A new ledger needs the metadata store.
@@ -72,15 +86,15 @@ struct Trips<'a> {
     timeout: Duration,
     /// The start and the end of the time in which messages may take only [`UNDISTURBED`].
     undisturbed: Option<(Duration, Duration)>,
-    /// Whether producers may connect anew for each message. An old owner then makes no write that could fail.
-    may_reconnect: bool,
+    /// The share of the producers that connect anew for each message. An old owner then makes no write that could fail.
+    reconnect_percent: u64,
 }
 
 impl Trips<'_> {
     /// Returns the time that each message has taken.
     async fn through(self, name: String, route: impl Route) -> Vec<Duration> {
         let received = Received::default();
-        let reconnects = self.may_reconnect && self.dice.percent(50);
+        let reconnects = self.dice.percent(self.reconnect_percent);
         let send = async {
             let mut sender = Sender::new(&route, self.dice);
             let mut numbers = received.subscribe();
@@ -124,6 +138,15 @@ pub(crate) async fn run(context: &Context, fault: LastingFault) -> String {
     sleep(START_TIME).await;
     let kafka_topics = Vec::from_iter((0..TOPICS_PER_PROTOCOL).map(|number| format!("kafka-{number}")));
     set_up(context, &kafka_topics).await;
+    let rocketmq = AnyRoute::new(context, Protocol::RocketMq, NAMESPACE, 0);
+    rocketmq.set_up().await;
+    let broker = Some(dice.index(context.plan.cluster.brokers));
+    let one_broker = context.with(ClientSettings { user: None, broker });
+    let familiar_queue = AnyRoute::new(&one_broker, Protocol::Amqp, NAMESPACE, TOPICS_PER_PROTOCOL);
+    familiar_queue.set_up().await;
+    if fault == LastingFault::ObjectStoreOfAll {
+        offload_first_messages(context, dice).await;
+    }
 
     let fault_at = now() + WARM_UP_TIME + dice.millis(0..=2_000);
     let end = fault_at + fault.duration() + RECOVERY_TIME;
@@ -131,8 +154,9 @@ pub(crate) async fn run(context: &Context, fault: LastingFault) -> String {
     if fault == LastingFault::BookiesOfAll {
         timeout += fault.duration();
     }
-    let trips = Trips { dice, end, timeout, undisturbed: None, may_reconnect: !fault.is_common() };
-    let outage = (fault == LastingFault::MetadataOfAll).then(|| (fault_at, fault_at + fault.duration()));
+    let reconnect_percent = if fault.is_common() { 0 } else { 50 };
+    let trips = Trips { dice, end, timeout, undisturbed: None, reconnect_percent };
+    let outage = fault.spares_publishing().then(|| (fault_at, fault_at + fault.duration()));
     let mut routes = Vec::new();
     for (number, topic) in kafka_topics.iter().enumerate() {
         let group = (number > 0 || fault.is_common()).then_some(number);
@@ -146,6 +170,12 @@ pub(crate) async fn run(context: &Context, fault: LastingFault) -> String {
         );
         let queue = queue(context, number);
         routes.push(trips.through(queue.name.clone(), queue).boxed());
+    }
+    routes.push(trips.through(rocketmq.name.clone(), rocketmq).boxed());
+    if fault.is_common() {
+        // A new connection reaches a queue that its broker has used.
+        let trips = Trips { reconnect_percent: 100, ..trips };
+        routes.push(trips.through(familiar_queue.name.clone(), familiar_queue).boxed());
     }
     let inject = async {
         sleep_until(fault_at).await;
@@ -192,6 +222,27 @@ async fn set_up(context: &Context, kafka_topics: &[String]) {
         queue.declare().await;
         queue.bind().await;
     }
+}
+
+/// Gives each of Pulsar's topics some messages that only the object store has.
+async fn offload_first_messages(context: &Context, dice: &Dice) {
+    let retention = json!({ "retentionTimeInMinutes": -1, "retentionSizeInMB": -1 });
+    context.demand("POST", &format!("namespaces/{NAMESPACE}/retention"), &retention).await;
+    let policies =
+        json!({ "managedLedgerOffloadThresholdInBytes": 0, "managedLedgerOffloadDeletionLagInMillis": 0 });
+    context.demand("POST", &format!("namespaces/{NAMESPACE}/offloadPolicies"), &policies).await;
+    for number in 0..TOPICS_PER_PROTOCOL {
+        let route = PulsarRoute { context, topic: format!("persistent://{NAMESPACE}/pulsar-{number}") };
+        Sender::new(&route, dice).send(u32::MAX.into()).await;
+        context.demand("PUT", &format!("persistent/{NAMESPACE}/pulsar-{number}/unload"), &Value::Null).await;
+        Sender::new(&route, dice).send(u32::MAX.into()).await;
+    }
+    sleep(OFFLOAD_TIME).await;
+    let objects = context.cluster.offloaded_objects();
+    assert!(
+        objects.len() >= TOPICS_PER_PROTOCOL,
+        "closed ledgers must be offloaded, but there are {objects:?}"
+    );
 }
 
 /// Returns how often a bundle has got another owner between the two times, be it by load balancing.

@@ -63,7 +63,7 @@ async fn set_up(site: &Context, other: &Context, other_number: usize) {
     let brokers =
         Vec::from_iter(other.cluster.broker_hosts().map(|host| format!("{}:{PULSAR_PORT}", host.address)));
     let record = json!({
-        "serviceUrl": format!("http://{}", other.cluster.any_broker(HTTP_PORT)),
+        "serviceUrl": format!("http://{}", other.any_broker(HTTP_PORT)),
         "brokerServiceUrl": format!("pulsar://{}", brokers.join(",")),
     });
     let policies = json!({

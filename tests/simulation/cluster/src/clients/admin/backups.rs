@@ -57,7 +57,7 @@ impl Context {
     /// Runs a job, and returns the result or the error in the last line of the response. The command line has no timeout
     /// for a job, and a user would give it far more time than a request.
     pub(crate) async fn job(&self, path: &str) -> Result<Value, String> {
-        let broker = self.cluster.any_broker(HTTP_PORT);
+        let broker = self.any_broker(HTTP_PORT);
         let response = within(JOB_TIMEOUT, self.exchange(&broker, "POST", path, NO_BODY)).await;
         let mut last = match response.ok_or("the job timed out")?.map_err(|Retry(reason)| reason)?.body {
             Value::String(lines) => {

@@ -91,7 +91,7 @@ impl Context {
 
     /// Sends a request once, to any broker. A path without a leading slash is below `/admin/v2`.
     pub(crate) async fn attempt(&self, method: &str, path: &str, body: &Value) -> Result<Response, Retry> {
-        in_time(self.exchange(&self.cluster.any_broker(HTTP_PORT), method, path, body)).await
+        in_time(self.exchange(&self.any_broker(HTTP_PORT), method, path, body)).await
     }
 
     async fn exchange(

@@ -12,7 +12,7 @@ use bytes::BufMut;
 use magnetar_proto_amqp::frame::{self, Frame, PROTOCOL_HEADER};
 use magnetar_proto_amqp::{Method, Table, Value, channel, connection, exchange, queue, table};
 
-use super::{Context, Retry, Socket, in_time};
+use super::{Context, PASSWORD, Retry, Socket, in_time};
 use crate::cluster::AMQP_PORT;
 use crate::plan::TopicId;
 
@@ -36,7 +36,7 @@ impl Connection {
 
     async fn open_in(context: &Context, namespace: &str) -> Result<Self, Retry> {
         use connection::AMQPMethod::{Open, StartOk, TuneOk};
-        let socket = Socket::connect(context, &context.cluster.any_broker(AMQP_PORT)).await?;
+        let socket = Socket::connect(context, &context.any_broker(AMQP_PORT)).await?;
         let mut connection = Self { socket };
         connection.socket.output.put_slice(&PROTOCOL_HEADER[..]);
         in_time(connection.next_frame()).await?;
@@ -45,10 +45,14 @@ impl Connection {
         capabilities.insert("consumer_cancel_notify".into(), Value::Boolean(true));
         let mut client_properties = Table::default();
         client_properties.insert("capabilities".into(), Value::FieldTable(capabilities));
+        let response = match context.settings.user {
+            Some(user) => format!("\0{user}\0{PASSWORD}"),
+            None => "\0guest\0guest".into(),
+        };
         let login = connection::StartOk {
             client_properties,
             mechanism: "PLAIN".into(),
-            response: "\0guest\0guest".into(),
+            response: response.as_str().into(),
             ..Default::default()
         };
         connection.call(Method::Connection(StartOk(login))).await?;

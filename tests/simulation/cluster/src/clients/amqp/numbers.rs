@@ -114,6 +114,12 @@ impl Queues<'_> {
         }
     }
 
+    /// Takes the first message of a queue.
+    pub(crate) async fn take(self, name: &str) -> Result<Option<u8>, Retry> {
+        let mut connection = Connection::open_in(self.context, self.namespace).await?;
+        Ok(connection.get_number(name, true).await?.map(|(_, number)| number))
+    }
+
     /// Takes all messages of the queues. The cluster must be healthy.
     pub(crate) async fn drain(self, names: &[&str]) -> Vec<u8> {
         let drain = async {

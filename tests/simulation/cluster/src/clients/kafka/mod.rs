@@ -8,6 +8,7 @@ pub(crate) mod plain;
 pub(crate) mod producer;
 mod records;
 pub(crate) mod route;
+pub(crate) mod share;
 pub(crate) mod transactor;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -21,10 +22,14 @@ use kacrab_protocol::generated::offset_commit_request::{
 use kacrab_protocol::generated::offset_commit_response::OffsetCommitResponseData;
 use kacrab_protocol::generated::offset_fetch_request::{OffsetFetchRequestData, OffsetFetchRequestTopic};
 use kacrab_protocol::generated::offset_fetch_response::OffsetFetchResponseData;
+use kacrab_protocol::generated::sasl_authenticate_request::SaslAuthenticateRequestData;
+use kacrab_protocol::generated::sasl_authenticate_response::SaslAuthenticateResponseData;
+use kacrab_protocol::generated::sasl_handshake_request::SaslHandshakeRequestData;
+use kacrab_protocol::generated::sasl_handshake_response::SaslHandshakeResponseData;
 use kacrab_protocol::version::response_header_version;
 use magnetar_proto_kafka::{Api, ProtocolError, Text, text};
 
-use super::{Context, Retry, Socket, in_time};
+use super::{Context, PASSWORD, Retry, Socket, in_time};
 use crate::cluster::KAFKA_PORT;
 use crate::plan::{StepId, TopicId};
 
@@ -72,11 +77,27 @@ struct Connection(Socket);
 
 impl Connection {
     async fn open(context: &Context, address: &str) -> Result<Self, Retry> {
-        Socket::connect(context, address).await.map(Self)
+        let mut connection = Self(Socket::connect(context, address).await?);
+        if let Some(user) = context.settings.user {
+            connection.log_in(user).await?;
+        }
+        Ok(connection)
+    }
+
+    async fn log_in(&mut self, user: &str) -> Result<(), Retry> {
+        let handshake = SaslHandshakeRequestData { mechanism: text("PLAIN"), ..Default::default() };
+        let write = SaslHandshakeRequestData::write;
+        let read = SaslHandshakeResponseData::read;
+        succeeded(self.request(Api::SaslHandshake, &handshake, write, read).await?.error_code)?;
+        let auth_bytes = format!("\0{user}\0{PASSWORD}").into();
+        let login = SaslAuthenticateRequestData { auth_bytes, ..Default::default() };
+        let write = SaslAuthenticateRequestData::write;
+        let read = SaslAuthenticateResponseData::read;
+        succeeded(self.request(Api::SaslAuthenticate, &login, write, read).await?.error_code)
     }
 
     async fn to_any_broker(context: &Context) -> Result<Self, Retry> {
-        Self::open(context, &context.cluster.any_broker(KAFKA_PORT)).await
+        Self::open(context, &context.any_broker(KAFKA_PORT)).await
     }
 
     async fn to_leader(context: &Context, topic: TopicId, partition: u32) -> Result<Self, Retry> {

@@ -11,9 +11,9 @@ use kacrab_protocol::generated::init_producer_id_response::InitProducerIdRespons
 use kacrab_protocol::generated::produce_request::{
     PartitionProduceData, ProduceRequestData, TopicProduceData,
 };
-use kacrab_protocol::generated::produce_response::ProduceResponseData;
+use kacrab_protocol::generated::produce_response::{PartitionProduceResponse, ProduceResponseData};
 use magnetar_proto_kafka::batch::Sequence;
-use magnetar_proto_kafka::{Api, Text, text};
+use magnetar_proto_kafka::{Api, Code, Text, text};
 use magnetar_test_history::Message;
 
 use super::{Connection, Kind, TRANSACTION_KEY, only, records, succeeded};
@@ -128,6 +128,35 @@ impl Partition<'_> {
         transactional_id: Option<Text>,
         batch: Bytes,
     ) -> Result<i64, Retry> {
+        let receipt = self.produce(leader, kind, transactional_id, batch).await?;
+        succeeded(receipt.error_code)?;
+        Ok(receipt.base_offset)
+    }
+
+    /// Stores a batch of one record. Returns its offset, or `None` if its sequence number is out of order.
+    pub(crate) async fn append_idempotently(
+        self,
+        producer_id: i64,
+        first: i32,
+    ) -> Result<Option<i64>, Retry> {
+        let content = Content { message: Message { producer: 0, number: 0 }, key: "key".into(), size: 10 };
+        let sequence = Sequence { producer_id, epoch: 0, first };
+        let batch =
+            records::build(&[content], self.context.cluster.clients.unix_ms() as i64, false, Some(sequence));
+        let receipt = self.produce(&mut self.to_leader().await?, Api::Produce.into(), None, batch).await?;
+        if receipt.error_code == Code::OutOfOrderSequenceNumber.code() {
+            return Ok(None);
+        }
+        succeeded(receipt.error_code).map(|()| Some(receipt.base_offset))
+    }
+
+    async fn produce(
+        self,
+        leader: &mut Connection,
+        kind: Kind,
+        transactional_id: Option<Text>,
+        batch: Bytes,
+    ) -> Result<PartitionProduceResponse, Retry> {
         let partition =
             PartitionProduceData { index: self.number as i32, records: Some(batch), ..Default::default() };
         let topic = TopicProduceData {
@@ -144,9 +173,7 @@ impl Partition<'_> {
         };
         let response =
             leader.request(kind, &request, ProduceRequestData::write, ProduceResponseData::read).await?;
-        let receipt = only(only(response.responses)?.partition_responses)?;
-        succeeded(receipt.error_code)?;
-        Ok(receipt.base_offset)
+        only(only(response.responses)?.partition_responses)
     }
 
     pub(crate) async fn group_offset(self) -> Option<i64> {

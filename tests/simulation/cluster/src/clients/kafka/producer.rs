@@ -18,7 +18,7 @@ use crate::clients::{Context, REQUEST_TIMEOUT, Retry};
 use crate::content::Content;
 use crate::dice::Dice;
 use crate::plan::{ProducerPlan, StepId};
-use crate::world::{now, sleep_until};
+use crate::world::{now, sleep, sleep_until};
 
 /// Kafka's default for `max.in.flight.requests.per.connection`.
 const IN_FLIGHT_MAX: usize = 5;
@@ -39,6 +39,7 @@ pub(crate) async fn produce(
         application: Application::new(context, dice, step, plan),
         is_idempotent,
         is_compressed,
+        keeps_connection: is_idempotent && dice.percent(50),
         identity: None,
         pending: VecDeque::new(),
     };
@@ -59,6 +60,9 @@ struct Producer<'a> {
     application: Application<'a>,
     is_idempotent: bool,
     is_compressed: bool,
+    /// Whether the producer retries as librdkafka does. It then stays connected after an error, sends five batches from
+    /// the start, and takes a failed batch for delivered if a later one is stored.
+    keeps_connection: bool,
     identity: Option<Identity>,
     pending: VecDeque<Batch>,
 }
@@ -83,24 +87,35 @@ impl Producer<'_> {
         if self.is_idempotent && self.identity.is_none() {
             self.identity = Some(self.init_producer_id(&mut connection).await?);
         }
-        // A partition accepts any first sequence, so later batches must not overtake the first one.
-        let mut window = 1;
+        // Java's client sends a first batch alone, because a partition accepts any first sequence.
+        let mut window = if self.keeps_connection { IN_FLIGHT_MAX } else { 1 };
         let mut in_flight = 0;
+        // The batches that have failed since the last resend are the oldest pending ones.
+        let mut failed = 0;
         let mut last_progress = now();
         while !(self.application.is_finished() && self.pending.is_empty()) {
             if in_flight == 0 {
                 last_progress = now();
             }
-            while in_flight < self.pending.len().min(window) {
+            while failed == 0 && in_flight < self.pending.len().min(window) {
                 let request = self.request(&topic, &self.pending[in_flight]);
                 connection.send(Api::Produce, &request, ProduceRequestData::write);
                 in_flight += 1;
             }
             tokio::select! {
                 response = connection.receive(Api::Produce, ProduceResponseData::read) => {
-                    self.handle_response(response?)?;
-                    window = IN_FLIGHT_MAX;
+                    let response = response?;
                     in_flight -= 1;
+                    match self.handle_response(response, failed) {
+                        Ok(()) => failed = 0,
+                        Err(_) if self.keeps_connection && self.identity.is_some() => failed += 1,
+                        Err(retry) => return Err(retry),
+                    }
+                    if failed > 0 && in_flight == 0 {
+                        self.check_leader(&connection.0.stream.peer).await?;
+                        failed = 0;
+                    }
+                    window = IN_FLIGHT_MAX;
                     last_progress = now();
                 }
                 turn = self.application.next_turn() => match turn {
@@ -111,6 +126,16 @@ impl Producer<'_> {
                     return Err(Retry("no response arrived".into()));
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Waits before a retry, and fails if the partition has another leader by then.
+    async fn check_leader(&self, address: &str) -> Result<(), Retry> {
+        sleep(self.dice.millis(10..=500)).await;
+        let leader = Connection::to_leader(self.context, self.plan.topic, self.plan.partition).await?;
+        if leader.0.stream.peer != address {
+            return Err(Retry("the partition has moved".into()));
         }
         Ok(())
     }
@@ -156,7 +181,8 @@ impl Producer<'_> {
         }
     }
 
-    fn handle_response(&mut self, response: ProduceResponseData) -> Result<(), Retry> {
+    /// Handles the response to the batch that follows the `failed` oldest ones.
+    fn handle_response(&mut self, response: ProduceResponseData, failed: usize) -> Result<(), Retry> {
         let partition = only(only(response.responses)?.partition_responses)?;
         // Java's client also continues with a new identity. The checks report any loss or duplicate that follows.
         if [Code::OutOfOrderSequenceNumber, Code::UnknownProducerId]
@@ -168,6 +194,13 @@ impl Producer<'_> {
             self.identity = None;
         }
         succeeded(partition.error_code)?;
+        for Content { message, .. } in self.pending.drain(..failed).flat_map(|batch| batch.contents) {
+            self.context.history.record(Event::Stored {
+                message,
+                partition: self.plan.partition,
+                position: None,
+            });
+        }
         let batch = self.pending.pop_front().ok_or_else(|| Retry("a response has no request".into()))?;
         for (Content { message, .. }, offset) in batch.contents.into_iter().zip(partition.base_offset..) {
             let position = Some(Position::Offset(offset));

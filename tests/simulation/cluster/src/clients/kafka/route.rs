@@ -25,6 +25,13 @@ pub(crate) struct Producer(Connection);
 const FIRST_NEW_GROUP: StepId = 100;
 
 impl KafkaRoute<'_> {
+    /// Makes the route's group a reader of the partition.
+    pub(crate) async fn commit_start(&self) {
+        while let Err(retry) = self.commit(&mut None, self.group.unwrap_or(FIRST_NEW_GROUP), 0).await {
+            back_off(retry, &self.partition.context.cluster.world.dice).await;
+        }
+    }
+
     /// Commits an offset and reads it back. The second request writes nothing by itself.
     async fn commit(&self, kept: &mut Option<Connection>, group: StepId, offset: i64) -> Result<(), Retry> {
         let Partition { context, topic, number } = self.partition;

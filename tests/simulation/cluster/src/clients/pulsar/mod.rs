@@ -18,7 +18,7 @@ use magnetar_proto_pulsar::frame::{self, Decoder, Frame, MAX_FRAME_SIZE};
 use magnetar_proto_pulsar::{Command, api};
 use magnetar_test_history::Rule;
 
-use super::{Context, Retry, Socket, in_time};
+use super::{Context, PASSWORD, Retry, Socket, in_time};
 use crate::cluster::PULSAR_PORT;
 use crate::plan::TopicPlan;
 
@@ -55,6 +55,8 @@ impl Connection {
         let connect = api::CommandConnect {
             client_version: version.into(),
             protocol_version: Some(PROTOCOL_VERSION),
+            auth_method_name: context.settings.user.map(|_| "basic".into()),
+            auth_data: context.settings.user.map(|user| format!("{user}:{PASSWORD}").into()),
             ..Default::default()
         };
         match connection.request(connect).await? {
@@ -69,7 +71,7 @@ impl Connection {
     }
 
     async fn to_owner_as(context: &Context, topic: &str, version: &str) -> Result<Self, Retry> {
-        let mut connection = Self::open(context, &context.cluster.any_broker(PULSAR_PORT)).await?;
+        let mut connection = Self::open(context, &context.any_broker(PULSAR_PORT)).await?;
         let mut authoritative = None;
         for _ in 0..REDIRECTS_MAX {
             let lookup = api::CommandLookupTopic { topic: topic.into(), authoritative, ..Default::default() };

@@ -71,7 +71,48 @@ pub(crate) async fn try_to_subscribe(context: &Context, topic: &str, name: &str)
     subscribe(context, topic, name, false).await.map(drop)
 }
 
-pub(super) async fn subscribe(
+/// A consumer that stays connected, so that its later requests need no lookup.
+pub(crate) struct ConnectedConsumer(Connection);
+
+impl ConnectedConsumer {
+    pub(crate) async fn open(context: &Context, topic: &str, name: &str) -> Result<Self, Retry> {
+        subscribe(context, topic, name, false).await.map(Self)
+    }
+
+    pub(crate) async fn receive(&mut self) -> Result<api::MessageIdData, Retry> {
+        receive(&mut self.0).await?.map(|(id, _)| id).ok_or_else(|| Retry("no message has arrived".into()))
+    }
+
+    pub(crate) async fn receive_backlog(&mut self) -> Result<Vec<(api::MessageIdData, String)>, Retry> {
+        let mut messages = Vec::new();
+        while let Some(message) = receive(&mut self.0).await? {
+            messages.push(message);
+        }
+        Ok(messages)
+    }
+
+    /// Acknowledges messages one by one, and stays connected for `time`.
+    pub(crate) async fn acknowledge(&mut self, message_id: Vec<api::MessageIdData>, time: Duration) {
+        self.0.send(api::CommandAck {
+            ack_type: AckType::Individual as i32,
+            message_id,
+            ..Default::default()
+        });
+        within(time, async { while self.0.receive().await.is_ok() {} }).await;
+    }
+
+    /// Asks to unsubscribe or to go back to the start, and reads until the connection ends.
+    pub(crate) async fn change_subscription(mut self, unsubscribes: bool) {
+        if unsubscribes {
+            self.0.send(api::CommandUnsubscribe::default());
+        } else {
+            self.0.send(api::CommandSeek { message_publish_time: Some(1), ..Default::default() });
+        }
+        while self.0.receive().await.is_ok() {}
+    }
+}
+
+async fn subscribe(
     context: &Context,
     topic: &str,
     name: &str,

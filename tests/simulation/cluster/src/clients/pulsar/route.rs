@@ -5,12 +5,9 @@ use std::convert::Infallible;
 use magnetar_proto_pulsar::api::command_ack::AckType;
 use magnetar_proto_pulsar::{Command, api, entry};
 
-use super::plain::subscribe;
 use super::{Connection, unexpected};
-use crate::clients::route::{Received, Route};
+use crate::clients::route::{Received, Route, SUBSCRIPTION};
 use crate::clients::{Context, Retry, in_time};
-
-pub(crate) const SUBSCRIPTION: &str = "numbers";
 
 pub(crate) struct PulsarRoute<'a> {
     pub(crate) context: &'a Context,
@@ -47,7 +44,13 @@ impl Route for PulsarRoute<'_> {
     }
 
     async fn consume(&self, received: &Received) -> Result<Infallible, Retry> {
-        let mut connection = subscribe(self.context, &self.topic, SUBSCRIPTION, false).await?;
+        let mut connection = Connection::to_owner(self.context, &self.topic).await?;
+        // If the subscription has been lost, a new one starts at the latest message, as it does by default.
+        let topic = self.topic.clone();
+        let subscribe =
+            api::CommandSubscribe { topic, subscription: SUBSCRIPTION.into(), ..Default::default() };
+        connection.subscribe(subscribe).await?;
+        connection.send(api::CommandFlow { consumer_id: 0, message_permits: 1_000_000 });
         loop {
             let frame = connection.receive().await?;
             let Command::Message(command) = frame.command else { return Err(unexpected(&frame.command)) };

@@ -29,7 +29,7 @@ impl LayoutSession {
     pub(super) async fn open(context: &Context, topic: &TopicPlan) -> Result<Self, Retry> {
         let scheme = if topic.kind == TopicKind::Migrating { "persistent" } else { "topic" };
         let name = format!("{scheme}://{}", topic.path());
-        let mut connection = Connection::open(context, &context.cluster.any_broker(PULSAR_PORT)).await?;
+        let mut connection = Connection::open(context, &context.any_broker(PULSAR_PORT)).await?;
         connection.send(api::CommandScalableTopicLookup { topic: name.clone(), ..Default::default() });
         let mut session = Self { connection, name, path: topic.path(), layout: ScalableTopicDag::default() };
         in_time(session.next()).await?;
@@ -60,7 +60,7 @@ impl LayoutSession {
     fn controller(&self, context: &Context) -> String {
         match &self.layout.controller_broker_url {
             Some(url) => url.trim_start_matches("pulsar://").into(),
-            None => context.cluster.any_broker(PULSAR_PORT),
+            None => context.any_broker(PULSAR_PORT),
         }
     }
 

@@ -38,7 +38,7 @@ impl<'a> Coordinator<'a> {
     }
 
     async fn connect(&mut self) -> Result<Connection, Retry> {
-        let mut any = Connection::open(self.context, &self.context.cluster.any_broker(PULSAR_PORT)).await?;
+        let mut any = Connection::open(self.context, &self.context.any_broker(PULSAR_PORT)).await?;
         any.request(api::CommandPartitionedTopicMetadata { topic: STATE_TOPIC.into(), ..Default::default() })
             .await?;
         Connection::to_owner(self.context, &format!("{STATE_TOPIC}-partition-{}", self.number)).await

@@ -18,7 +18,7 @@ use crate::plan::{ConsumeMode, StepId, SubscriptionPlan};
 use crate::world::{now, sleep};
 
 /// The flags of a pull that carries its filter, may wait, and commits an offset.
-const PULL_FLAGS: u32 = 7;
+pub(super) const PULL_FLAGS: u32 = 7;
 const WAIT_MS: u32 = 15_000;
 const INVISIBLE_TIME: Duration = Duration::from_secs(20);
 /// A broker rounds its wall clock down to milliseconds.

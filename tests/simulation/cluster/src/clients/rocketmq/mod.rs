@@ -2,6 +2,7 @@
 
 pub(crate) mod consumer;
 pub(crate) mod producer;
+pub(crate) mod route;
 
 use magnetar_proto_rocketmq::codes::response;
 use magnetar_proto_rocketmq::frame::Command;
@@ -28,14 +29,12 @@ struct Connection {
 impl Connection {
     /// Connects to any broker, for requests about one queue.
     async fn open(context: &Context, topic: TopicId, queue: u32) -> Result<Self, Retry> {
-        let socket = Socket::connect(context, &context.cluster.any_broker(ROCKETMQ_PORT)).await?;
-        Ok(Self {
-            socket,
-            namespace: context.plan.topics[topic].namespace.clone(),
-            topic: TOPIC.into(),
-            queue,
-            requests: Vec::new(),
-        })
+        Self::open_in(context, &context.plan.topics[topic].namespace, TOPIC, queue).await
+    }
+
+    async fn open_in(context: &Context, namespace: &str, topic: &str, queue: u32) -> Result<Self, Retry> {
+        let socket = Socket::connect(context, &context.any_broker(ROCKETMQ_PORT)).await?;
+        Ok(Self { socket, namespace: namespace.into(), topic: topic.into(), queue, requests: Vec::new() })
     }
 
     /// Returns the response, and fails if that is an error.

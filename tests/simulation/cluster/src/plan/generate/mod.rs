@@ -110,6 +110,8 @@ fn cluster(dice: &Dice) -> ClusterPlan {
         lost_bookie_delay: Duration::from_secs(dice.pick(&[1, 300])),
         gc_interval: Duration::from_secs(20),
         store: None,
+        has_all_protocols: false,
+        has_users: false,
     }
 }
 

@@ -40,7 +40,11 @@ impl Generator {
         }
         for _ in 0..self.dice.pick(&[0, 1, 3]) {
             let duration = self.dice.millis(0..=self.dice.pick(&[500, 25_000]));
-            let fault = Fault::StoreOutage { applies_writes: self.dice.percent(50), duration };
+            let fault = if self.dice.percent(30) {
+                Fault::SilenceStore { duration }
+            } else {
+                Fault::StoreOutage { applies_writes: self.dice.percent(50), duration }
+            };
             self.add(Stage::Turbulence, self.any_time(), Action::Inject(fault));
         }
         if self.dice.percent(40) && self.plan.topics.iter().all(|topic| !topic.expires_subscriptions) {

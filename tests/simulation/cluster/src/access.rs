@@ -1,0 +1,113 @@
+//! Revokes a user's permissions around a fault of the metadata store. A violated rule panics, which fails the run.
+//!
+//! - From [`REVOCATION_TIME`] after the confirmation, no message of that user is stored, on old or on new connections.
+//! - The producers of another user go on during the fault.
+
+use std::time::Duration;
+
+use futures::future::{join, join_all, join3};
+use serde_json::{Value, json};
+
+use crate::clients::protocols::{AnyRoute, DEFAULT_NAMESPACE, Protocol};
+use crate::clients::route::{SERVICE_TIMEOUT, Sender, receive};
+use crate::clients::{ClientSettings, Context, PASSWORD};
+use crate::dice::Dice;
+use crate::plan::{Fault, Node};
+use crate::world::{now, sleep, within};
+
+const KEPT: &str = "kept";
+const REVOKED: &str = "revoked";
+/// The time in which a broker closes the connections that have lost a permission.
+const REVOCATION_TIME: Duration = Duration::from_secs(3);
+const FAULT_TIME: Duration = Duration::from_secs(25);
+/// The number of the first message that is sent without permission.
+const FIRST_FORBIDDEN: u64 = 1_000_000;
+
+/// Returns the number of delivered messages, as text.
+pub(crate) async fn run(context: &Context, dice: &Dice) -> String {
+    let protocols = [Protocol::Pulsar, Protocol::Kafka, Protocol::Amqp];
+    let routes = protocols.map(|protocol| AnyRoute::new(context, protocol, DEFAULT_NAMESPACE, 0));
+    for route in &routes {
+        route.set_up().await;
+    }
+    let kept = create_user(context, KEPT).await;
+    let revoked = create_user(context, REVOKED).await;
+    let kept_routes = routes.each_ref().map(|route| route.for_clients_of(&kept));
+    let revoked_routes = routes.each_ref().map(|route| route.for_clients_of(&revoked));
+    let mut kept_senders = kept_routes.each_ref().map(|route| Sender::new(route, dice));
+    let mut revoked_senders = revoked_routes.each_ref().map(|route| Sender::new(route, dice));
+    for sender in kept_senders.iter_mut().chain(&mut revoked_senders) {
+        sender.send(0).await;
+    }
+
+    let brokers = Vec::from_iter((0..context.plan.cluster.brokers).map(Node::Broker));
+    let misses_change = dice.percent(30);
+    let revoke = async {
+        context.demand("DELETE", &grant_path(REVOKED), &Value::Null).await;
+        sleep(REVOCATION_TIME).await;
+    };
+    let silence = async {
+        if misses_change {
+            let fault = Fault::SilenceWatches { node: dice.pick(&brokers), duration: FAULT_TIME };
+            context.cluster.inject(&fault).await.expect("no storage is lost");
+        }
+    };
+    let rest = async {
+        revoke.await;
+        let end = now() + FAULT_TIME;
+        let outage = async {
+            if !misses_change {
+                let from = brokers.clone();
+                let fault =
+                    Fault::Partition { node: Node::Metadata, from, one_way: false, duration: FAULT_TIME };
+                context.cluster.inject(&fault).await.expect("no storage is lost");
+            }
+        };
+        let allowed = kept_senders.into_iter().zip(&routes).map(|(sender, route)| async move {
+            let sent =
+                within(FAULT_TIME + SERVICE_TIMEOUT, sender.send_until(end, 1..)).await.unwrap_or_default();
+            let is_served = sent.iter().any(|(began, _)| *began + FAULT_TIME / 2 > end);
+            assert!(is_served, "a permitted producer of {} must go on, but has sent {sent:?}", route.name);
+            sent
+        });
+        let forbidden = revoked_senders.into_iter().map(|sender| attempt_until(sender, dice, end));
+        join3(outage, join_all(allowed), join_all(forbidden)).await.1
+    };
+    let ((), sent) = join(silence, rest).await;
+
+    let checks = routes.iter().zip(sent).map(|(route, sent)| async move {
+        let last = FIRST_FORBIDDEN - 1;
+        Sender::new(route, dice).send(last).await;
+        let wanted = sent.iter().map(|(_, number)| *number).chain([last]).collect();
+        let received = receive(route, dice, &wanted).await;
+        assert!(wanted.is_subset(&received), "{} must deliver {wanted:?}, but has {received:?}", route.name);
+        let forbidden = Vec::from_iter(received.range(FIRST_FORBIDDEN..));
+        assert!(
+            forbidden.is_empty(),
+            "{} has stored {forbidden:?} after their permission was revoked",
+            route.name
+        );
+        received.len()
+    });
+    format!("messages={} faults=1", join_all(checks).await.iter().sum::<usize>())
+}
+
+fn grant_path(user: &str) -> String {
+    format!("namespaces/{DEFAULT_NAMESPACE}/permissions/{user}")
+}
+
+/// Returns the context of the user's clients.
+async fn create_user(context: &Context, user: &'static str) -> Context {
+    context
+        .demand("PUT", &format!("users/{user}"), &json!({ "password": PASSWORD, "home": DEFAULT_NAMESPACE }))
+        .await;
+    context.demand("POST", &grant_path(user), &json!(["produce"])).await;
+    context.with(ClientSettings { user: Some(user), broker: None })
+}
+
+async fn attempt_until(mut sender: Sender<'_, AnyRoute<'_>>, dice: &Dice, end: Duration) {
+    for number in (FIRST_FORBIDDEN..).take_while(|_| now() < end) {
+        sleep(dice.millis(0..=6_000)).await;
+        within(FAULT_TIME, sender.attempt(number)).await;
+    }
+}
