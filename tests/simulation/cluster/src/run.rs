@@ -132,6 +132,9 @@ pub(crate) enum RouteScenario {
 pub(crate) fn run_routes(seed: u64, scenario: RouteScenario, log: Targets) -> ExitCode {
     let mut plan = Plan::generate(seed);
     plan.cluster.has_all_protocols = true;
+    if matches!(scenario, RouteScenario::Access | RouteScenario::Reload) {
+        plan.cluster.exclude_stalling_disks();
+    }
     if scenario == RouteScenario::Access {
         plan.cluster.has_users = true;
         // A new ledger needs the metadata store.

@@ -69,6 +69,14 @@ pub(crate) struct StorePlan {
     pub(crate) upload_bytes_per_second: u64,
 }
 
+impl ClusterPlan {
+    /// Keeps every sync below a second, for a scenario whose rules assume healthy disks. The slowest sync of the slowest
+    /// disks outlasts the timeout of a bookie.
+    pub(crate) fn exclude_stalling_disks(&mut self) {
+        self.sync_latency = self.sync_latency.min(Duration::from_millis(2));
+    }
+}
+
 impl Default for StorePlan {
     fn default() -> Self {
         StorePlan { latency: Duration::from_millis(5), cache_bytes: 16 << 20, upload_bytes_per_second: 0 }

@@ -50,8 +50,7 @@ pub(crate) fn plan(seed: u64, fault: LastingFault) -> Plan {
     let cluster = &mut plan.cluster;
     cluster.has_all_protocols = true;
     cluster.is_alone = false;
-    // The slowest sync of a slower disk takes many seconds, which would be a second fault.
-    cluster.sync_latency = cluster.sync_latency.min(Duration::from_millis(2));
+    cluster.exclude_stalling_disks();
     // Two brokers that lose each other have the same fault, and neither can tell that it should step aside.
     let needs_three = matches!(fault, LastingFault::Brokers | LastingFault::TwoBrokers);
     cluster.brokers = cluster.brokers.max(if needs_three { 3 } else { 2 });
