@@ -218,6 +218,19 @@ impl Plan {
         self.has_operation(topic, |operation| matches!(operation, Operation::Recreate(_)))
     }
 
+    /// Returns whether the topic may refuse a message with an error after which librdkafka gives that message up.
+    pub(crate) fn refuses_for_good(&self, topic: TopicId) -> bool {
+        self.has_operation(topic, |operation| {
+            matches!(
+                operation,
+                Operation::Restrict(
+                    Restriction::Policy("maxMessageSize", _)
+                        | Restriction::Quota { action: "producer_exception", .. }
+                )
+            )
+        })
+    }
+
     /// Returns the time by which the plan's suspensions move the clocks.
     pub(crate) fn suspended_time(&self) -> Duration {
         let time = |step: &Step| if let Action::Suspend(time) = step.action { time } else { Duration::ZERO };

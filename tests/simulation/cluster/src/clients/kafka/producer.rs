@@ -39,7 +39,7 @@ pub(crate) async fn produce(
         application: Application::new(context, dice, step, plan),
         is_idempotent,
         is_compressed,
-        keeps_connection: is_idempotent && dice.percent(50),
+        keeps_connection: is_idempotent && dice.percent(50) && !context.plan.refuses_for_good(plan.topic),
         identity: None,
         pending: VecDeque::new(),
     };
@@ -61,7 +61,7 @@ struct Producer<'a> {
     is_idempotent: bool,
     is_compressed: bool,
     /// Whether the producer retries as librdkafka does. It then stays connected after an error, sends five batches from
-    /// the start, and takes a failed batch for delivered if a later one is stored.
+    /// the start, and takes a failed batch for delivered if a later one is stored. It treats every error as retriable.
     keeps_connection: bool,
     identity: Option<Identity>,
     pending: VecDeque<Batch>,
