@@ -1,5 +1,6 @@
 //! Implements the operations that start and end a topic's compaction.
 
+use magnetar_broker_log::cursor::Cursor;
 use magnetar_proto_base::ids::Position;
 
 use super::job;
@@ -18,7 +19,7 @@ impl Operation {
             Ok(topic.compaction.is_none().then_some(earliest))
         });
         let Some(mark) = plan.await? else { return Ok(()) };
-        let added = self.add_cursor(CURSOR, mark, Default::default()).await?;
+        let added = self.add_cursor(CURSOR, &Cursor::new(mark), Default::default()).await?;
         self.step(|topic| {
             let (store, cursor, _) = added.cursor.restore(topic.base.log.ledgers());
             topic.recover_compaction(store, cursor);

@@ -241,7 +241,8 @@ impl Operation {
             Ok(None)
         });
         let Some(recovery) = begin.await? else { return Ok(()) };
-        let added = self.add_cursor(CURSOR, recovery.log.list.latest(), Default::default()).await?;
+        let added =
+            self.add_cursor(CURSOR, &Cursor::new(recovery.log.list.latest()), Default::default()).await?;
         let (store, cursor, _) = added.cursor.restore(&recovery.log.list);
         let table = if added.is_new {
             Some(recovery.table(Sequences::default(), store, cursor, 0))

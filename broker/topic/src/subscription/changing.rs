@@ -6,11 +6,11 @@ use magnetar_broker_log::cursor::{AddedCursor, Cursor, CursorError};
 use magnetar_broker_log::managed_ledger::MarkDelete;
 use magnetar_proto_base::ids::LedgerId;
 
-use super::Subscriptions;
 use super::durability::{Durability, PendingWrite, RecordChange};
 use super::filter::Wish;
 use super::selecting::KnownFilters;
 use super::subscribing::cursor_after;
+use super::{Subscriptions, saved};
 use crate::actor::Topic;
 use crate::base::Base;
 use crate::error::TopicError;
@@ -27,12 +27,12 @@ impl Operation {
     pub(crate) async fn add_cursor(
         &self,
         name: &str,
-        mark: MarkDelete,
+        cursor: &Cursor,
         properties: Properties,
     ) -> Result<AddedCursor, TopicError> {
         let begin = self.step(|topic| Ok((topic.base.owner()?, topic.base.env.config.clone())));
         let (mut owner, config) = begin.await?;
-        match owner.add_cursor(&config, name, Cursor::new(mark).snapshot(), properties).await {
+        match owner.add_cursor(&config, name, cursor.snapshot(), properties).await {
             Ok(added) => Ok(added),
             Err(error @ CursorError::Fenced(_)) => {
                 self.step(move |topic| {
@@ -61,10 +61,13 @@ impl Operation {
             if is_limited {
                 subscriptions.check_subscription_limit(0, base)?;
             }
-            subscriptions.check_hard_limit()
+            subscriptions.check_hard_limit()?;
+            Ok(base.now_ms())
         });
-        check.await?;
-        let added = self.add_cursor(&name, mark, properties).await?;
+        let state = saved::first_record(check.await?);
+        let mut first = Cursor::new(mark);
+        first.set_attachment(state.clone());
+        let added = self.add_cursor(&name, &first, properties).await?;
         self.step(move |topic| {
             let starts_compacted = mark == MarkDelete::before(LedgerId(0)) && topic.compacted().is_some();
             let Topic { subscriptions, base, .. } = topic;
@@ -74,6 +77,7 @@ impl Operation {
             let stored_mark = if added.is_new { mark } else { cursor.mark_delete() };
             if added.is_new {
                 cursor = if starts_compacted { Cursor::new(mark) } else { cursor_after(base, mark) };
+                cursor.set_attachment(state);
             } else if !kind.is_single() {
                 cursor.wait_before_all(false, base.log.ledgers());
             }

@@ -117,6 +117,11 @@ impl Run {
     }
 }
 
+/// Returns the record of a subscription that is created at this time.
+pub(super) fn first_record(now_ms: u64) -> Bytes {
+    Stored { version: VERSION, set_at_ms: now_ms, ..Stored::default() }.encode_to_vec().into()
+}
+
 impl Subscriptions {
     pub(crate) fn protocol_state(&self, name: &str) -> Bytes {
         self.by_name.get(name).map(|subscription| subscription.protocol_state.clone()).unwrap_or_default()

@@ -105,6 +105,27 @@ async fn messages_get_a_full_ttl_after_a_seek() {
 }
 
 #[tokio::test]
+async fn a_new_subscription_keeps_its_full_ttl_after_a_crash() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let retention = Retention { time: Some(MINUTE * 100), size_bytes: None };
+    let policies = TopicPolicies { message_ttl: Some(MINUTE), retention, ..Default::default() };
+    topic.set_policies(policies.clone());
+    let mut producer = Peer::producing(&topic).await;
+    send_now(&world, &mut producer, &["a", "b"]).await;
+    world.clock.advance(MINUTE * 2);
+    topic.create_subscription("s", StartPosition::Earliest, Default::default()).await.unwrap();
+    // The next owner fences the first one, which never closes.
+    let topic = world.topic().await;
+    topic.set_policies(policies);
+    world.clock.advance(MINUTE / 2);
+    let mut consumer = Peer::consuming(&topic, SubscriptionType::Shared).await;
+    assert_eq!(consumer.texts(2).await, ["a", "b"]);
+    world.clock.advance(MINUTE);
+    until("the messages expire", || async { backlog(&topic, "s").await == 0 }).await;
+}
+
+#[tokio::test]
 async fn consumed_ledgers_are_deleted_after_their_retention_even_without_traffic() {
     let world = with_small_ledgers().await;
     let topic = world.topic().await;

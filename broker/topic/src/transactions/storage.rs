@@ -289,7 +289,7 @@ impl Operation {
             base.first_transactions_mark().map(Some)
         });
         let Some(mark) = note.await? else { return Ok(()) };
-        let added = self.add_cursor(CURSOR, mark, Default::default()).await?;
+        let added = self.add_cursor(CURSOR, &Cursor::new(mark), Default::default()).await?;
         self.step(|Topic { base, .. }| {
             let (store, cursor, _) = added.cursor.restore(base.log.ledgers());
             base.attach_storage(store, cursor, base.log.last_confirmed());
