@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use magnetar_broker_topic::accounts::{Account, Charge, Purpose};
-use magnetar_common::budget::{ByteBudget, Ticket};
 use magnetar_common::topic_name::NamespaceName;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -19,7 +18,7 @@ use crate::message::Message;
 /// The name from which a requester consumes, and which it gives as the `reply-to` of its requests.
 pub(crate) const PSEUDO_QUEUE: &str = "amq.rabbitmq.reply-to";
 
-/// Maximum size of the replies that wait for one connection.
+/// Size of the replies that wait for one connection from which further ones are dropped.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 /// Size of the waiting replies from which further ones are dropped while the tenant's memory for responses is exhausted.
 const SCARCE_WAITING_BYTES_MAX: usize = 64 << 10;
@@ -28,22 +27,41 @@ const SCARCE_WAITING_BYTES_MAX: usize = 64 << 10;
 pub(crate) struct DirectReply {
     pub(crate) channel: u16,
     pub(crate) message: Arc<Message>,
-    _ticket: Ticket,
-    _charge: Charge,
+    waiting: Arc<Mutex<Charge>>,
+}
+
+impl Drop for DirectReply {
+    fn drop(&mut self) {
+        self.waiting.lock().subtract(self.message.cost());
+    }
 }
 
 /// A connection's mailbox for replies.
 #[derive(Clone)]
 pub(crate) struct Mailbox {
     sender: mpsc::UnboundedSender<DirectReply>,
-    budget: ByteBudget,
-    account: Account,
+    /// The memory of the replies in the mailbox.
+    waiting: Arc<Mutex<Charge>>,
 }
 
 impl Mailbox {
-    pub(crate) fn new(account: Account) -> (Mailbox, mpsc::UnboundedReceiver<DirectReply>) {
+    pub(crate) fn new(account: &Account) -> (Mailbox, mpsc::UnboundedReceiver<DirectReply>) {
         let (sender, receiver) = mpsc::unbounded_channel();
-        (Mailbox { sender, budget: ByteBudget::new(WAITING_BYTES_MAX), account }, receiver)
+        let waiting = Arc::new(Mutex::new(account.charge(Purpose::Responses, 0)));
+        (Mailbox { sender, waiting }, receiver)
+    }
+
+    /// Drops the reply if too many wait.
+    fn put(&self, channel: u16, message: Arc<Message>) {
+        let mut waiting = self.waiting.lock();
+        let bytes_max = if waiting.is_exhausted() { SCARCE_WAITING_BYTES_MAX } else { WAITING_BYTES_MAX };
+        if waiting.bytes() >= bytes_max {
+            return;
+        }
+        waiting.add(message.cost());
+        // A closed mailbox drops the reply, which takes the lock.
+        drop(waiting);
+        let _ = self.sender.send(DirectReply { channel, message, waiting: Arc::clone(&self.waiting) });
     }
 }
 
@@ -116,17 +134,8 @@ impl Amqp {
         let requesters = self.state.replies.0.lock();
         if let Some((_, channel, mailbox)) =
             requesters.get(&message.routing_key).filter(|(own, ..)| own == namespace)
-            && (mailbox.budget.used() < SCARCE_WAITING_BYTES_MAX
-                || !mailbox.account.is_exhausted(Purpose::Responses))
-            && let Some(ticket) = mailbox.budget.try_acquire(message.cost())
         {
-            let charge = mailbox.account.charge(Purpose::Responses, message.cost());
-            let _ = mailbox.sender.send(DirectReply {
-                channel: *channel,
-                message,
-                _ticket: ticket,
-                _charge: charge,
-            });
+            mailbox.put(*channel, message);
         }
     }
 }

@@ -145,7 +145,7 @@ fn log_end(amqp: &Amqp, link: &Link, failure: &Failure) {
 
 impl Connection {
     fn new(session: Session, host: Host, opened: Opened, output: Output, closer: Closer) -> Box<Self> {
-        let (mailbox, replies) = Mailbox::new(host.amqp.account_of(&host.namespace));
+        let (mailbox, replies) = Mailbox::new(&host.amqp.account_of(&host.namespace));
         let aborted = closer.aborted.clone();
         Box::new(Connection {
             unsent: session.unsent(move || aborted.give()),
