@@ -97,8 +97,11 @@ impl Rest {
     }
 
     pub(crate) fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
-        let response = serde_json::from_str(&self.text(path)?);
-        response.with_context(|| {
+        self.decode(&self.text(path)?)
+    }
+
+    pub(crate) fn decode<T: DeserializeOwned>(&self, response: &str) -> Result<T> {
+        serde_json::from_str(response).with_context(|| {
             format!("the response from {} does not come from a Magnetar broker; check --admin-url", self.base)
         })
     }

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use magnetar_broker_admin::survey::Summary;
 use magnetar_broker_core::access::Refusal;
 use magnetar_broker_core::calls::Gathered;
 use magnetar_broker_core::service::clients::ConnectionView;
@@ -10,9 +11,10 @@ use serde::de::IgnoredAny;
 
 use super::output::aligned;
 
-/// Returns whether a response is a gathered list that lacks the items of a broker.
+/// Returns whether a response is a gathered list or a summary that lacks the part of a broker.
 pub(super) fn is_partial(response: &str) -> bool {
     serde_json::from_str::<Gathered<IgnoredAny>>(response).is_ok_and(|all| !all.unreachable.is_empty())
+        || serde_json::from_str::<Summary>(response).is_ok_and(|summary| summary.is_partial())
 }
 
 fn time(unix_ms: u64) -> String {

@@ -8,7 +8,7 @@ use magnetar_broker_admin::survey::Overview;
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_common::text::printable;
 
-use super::{Output, Rest, summary};
+use super::{Output, Reply, Rest, summary};
 use crate::output;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
@@ -27,23 +27,29 @@ pub(crate) struct Args {
     once: bool,
 }
 
-pub(crate) async fn run(args: Args, rest: Rest, output: Output) -> Result<()> {
+/// Returns the reply to print if the view is not refreshed.
+pub(crate) async fn run(args: Args, rest: Rest, output: Output) -> Result<Reply> {
     let path = format!("/admin/v2/broker-stats/overview?sort={}&limit={}", args.sort, args.limit);
     let draw = || {
-        tokio::task::block_in_place(|| match output {
-            Output::Json => rest.text(&path).map(|response| output.text(&response)),
-            Output::Table => rest.get(&path).map(screen),
-        })
+        let response = tokio::task::block_in_place(|| rest.text(&path))?;
+        let overview: Overview = rest.decode(&response)?;
+        let is_partial = overview.summary.is_partial();
+        let text = match output {
+            Output::Json => output.text(&response),
+            Output::Table => screen(overview),
+        };
+        anyhow::Ok(Reply { text, is_partial })
     };
-    let mut text = draw()?;
+    let first = draw()?;
     if args.once || !std::io::stdout().is_terminal() {
-        return output::print(&text);
+        return Ok(first);
     }
+    let mut text = first.text;
     loop {
         output::print_screen(&text)?;
         SystemClock::default().sleep(REFRESH_INTERVAL).await;
         // An error is displayed instead of ending the command, so that the view survives a broker restart.
-        text = draw().unwrap_or_else(|error| format!("{error:#}"));
+        text = draw().map_or_else(|error| format!("{error:#}"), |reply| reply.text);
     }
 }
 

@@ -22,7 +22,7 @@ const PASSWORD_CHARS: usize = 24;
 pub(super) async fn create(broker: &Broker, file: &Path) -> Result<String> {
     let service = broker.service();
     let mut is_created = false;
-    let is_missing = match service.has_first_user(NAME).await {
+    let is_missing = match service.access.has_first_user(NAME).await {
         Ok(exists) => !exists,
         // Stored data must never keep a broker from serving its other clients.
         Err(error) => {
@@ -38,12 +38,13 @@ pub(super) async fn create(broker: &Broker, file: &Path) -> Result<String> {
             return Ok(String::new());
         }
         service
+            .access
             .check_format_allows("a stored user")
             .await
             .context("start without --auth-admin-password until then")?;
         let password = read_or_generate(file, &service.random)
             .with_context(|| format!("cannot use {}", file.display()))?;
-        is_created = service.create_first_user(NAME, &password).await?;
+        is_created = service.access.create_first_user(NAME, &password).await?;
     }
     if !is_created {
         tracing::info!("the user {NAME} exists, so --auth-admin-password leaves its password unchanged");

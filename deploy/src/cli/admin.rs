@@ -50,11 +50,10 @@ enum AdminCommand {
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let rest = args.at.rest(&args.login)?;
     let output = args.output;
-    let request = match args.what {
-        AdminCommand::Request(request) => request,
-        AdminCommand::Top(top) => return top::run(top, rest, output).await.map(|()| ExitCode::SUCCESS),
+    let reply = match args.what {
+        AdminCommand::Request(request) => output::waiting(move || request.run(&rest, output)).await?,
+        AdminCommand::Top(top) => top::run(top, rest, output).await?,
     };
-    let reply = output::waiting(move || request.run(&rest, output)).await?;
     if !reply.text.is_empty() {
         output::print(&reply.text)?;
     }

@@ -37,7 +37,7 @@ class SteppingAside(unittest.TestCase):
         alert = f"Broker {sick.id} {words}"
         wait_for(lambda: alert in self.cluster.alerts(healthy), lambda: self.cluster.alerts(healthy))
         self.assertIn(alert, self.cluster.attempt(f"doctor --admin-url http://{healthy.id}").stdout)
-        self.assertIn(alert, self.cluster.run(f"admin top --admin-url http://{healthy.id}"))
+        self.assertIn(alert, self.cluster.attempt(f"admin top --admin-url http://{healthy.id}").stdout)
 
     def test_consumers_leave_a_broker_without_etcd_which_confirms_nothing_by_old_bindings(self):
         sick, healthy, _ = self.cluster.brokers

@@ -308,4 +308,7 @@ class Cluster(unittest.TestCase):
         for line in ("admin topics why t", "admin topics why t s", "admin top"):
             self.assertIn("needs 3 writable bookies and there are 2", self.on.run(line))
         self.other.kill()
-        wait_for(lambda: "its topics are not included" in self.on.run("admin topics list --sort size"))
+        for line in ("admin topics list --sort size", "admin top"):
+            done = self.on.attempt(line)
+            self.assertEqual(done.returncode, 3, done)
+            self.assertIn("its topics are not included", done.stdout)

@@ -202,6 +202,11 @@ pub(crate) fn largest(census: &Census, sort: Sort, most: usize, now_ms: u64) -> 
 }
 
 impl Summary {
+    /// Returns whether the topics of a broker are missing.
+    pub fn is_partial(&self) -> bool {
+        self.brokers.iter().any(|broker| broker.error.is_some())
+    }
+
     /// Summarizes one broker's census. The caller fills in `brokers`.
     pub(crate) fn of(census: &Census, query: &SummaryQuery, now_ms: u64) -> Summary {
         let usage = |at: usize| Usage::of(&census.topics[at].1, now_ms);
