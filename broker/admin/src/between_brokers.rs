@@ -7,10 +7,12 @@ use axum::Json;
 use axum::http::Method;
 use magnetar_broker_backup as backup;
 use magnetar_broker_controller as controller;
+use magnetar_broker_core::access::Refusal;
 use magnetar_broker_core::calls::Endpoint;
+use magnetar_broker_core::calls::Route;
 use magnetar_broker_core::protocol::{GROUP_USAGE, Groups, PURGE_GROUPS};
 use magnetar_broker_core::service::{BrokerService, clients, group_lag, group_offsets, indexing};
-use magnetar_broker_core::{access, transactions};
+use magnetar_broker_core::transactions;
 use magnetar_broker_topic::ConsumerUsage;
 use magnetar_common::topic_name::TopicName;
 use serde::Serialize;
@@ -22,11 +24,14 @@ use super::routes::for_brokers;
 use super::survey::object_stores;
 use super::{Routes, Service, kafka_groups, readers, targets};
 
+/// The route at which a broker lists its own refusals.
+pub(crate) const REFUSALS: Endpoint<(), Vec<Refusal>> = Endpoint::new(Route::Refusals);
+
 type Broker = Arc<BrokerService>;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
-        .serve(access::REFUSALS, async |service: Broker, ()| Ok(service.access.refusals()))
+        .serve(REFUSALS, async |service: Broker, ()| Ok(service.access.refusals()))
         .serve(
             backup::STEP,
             async |service: Broker, request| Ok(backup::serve_peer(&service, request).await?),

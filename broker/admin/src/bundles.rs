@@ -7,7 +7,8 @@ use axum::Json;
 use axum::extract::{OriginalUri, Query};
 use axum::http::{Method, Uri};
 use axum::response::{NoContent, Response};
-use magnetar_broker_core::calls::{Answer, routes};
+use magnetar_broker_core::calls::routes;
+use magnetar_broker_core::calls::{Failure, Verdict};
 use magnetar_broker_core::namespace::{Policies, StoreError};
 use magnetar_broker_core::ownership::{BundleError, Cluster, HandOver, SplitAt};
 use magnetar_broker_core::service::BrokerService;
@@ -93,9 +94,11 @@ async fn unload_all(service: Service, Namespace(name): Namespace) -> AdminResult
                 Err(error) => return Err(error.into()),
             },
             Some(owner) => {
-                // A refusal means that the bundle was split in the meantime, which already closed its topics.
-                if let Answer::Unknown(error) =
-                    service.call(&owner, &routes::unload_bundle(format!("{name}/{range}"))).await
+                let call = routes::unload_bundle(format!("{name}/{range}"));
+                // A bundle that was moved or split in the meantime has closed its topics already.
+                if let Err(error) = service.calls.call(&owner, &call).await.required()
+                    && (error.verdict() == Verdict::Unknown
+                        || cluster.owner_of(&name, range).await? == Some(owner))
                 {
                     return Err(error.into());
                 }

@@ -89,7 +89,7 @@ pub(super) async fn to_partitions(
         async move {
             let located = service.ownership.locate(&partition, LookupOptions::default()).await?;
             let (Located::Serves(owner) | Located::Ask { broker: owner, .. }) = located;
-            service.call(&owner, &call).await.required().map_err(AdminError::from)
+            service.calls.call(&owner, &call).await.required().map_err(AdminError::from)
         }
     };
     let mut responses: Vec<PeerAnswer> = stream::iter(targets::expand(service, topic).await?)

@@ -79,8 +79,8 @@ pub(super) async fn forward(
     };
     let kept = head.clone();
     let response = next.run(Request::from_parts(head, Body::from(body.clone()))).await;
-    let to = response.extensions().get::<Redirect>().map(|to| service.peers.url(&to.broker, &to.path));
-    match to.filter(|url| service.may_follow(url)) {
+    let to = response.extensions().get::<Redirect>().map(|to| service.calls.peers.url(&to.broker, &to.path));
+    match to.filter(|url| service.calls.may_follow(url)) {
         Some(url) => follow(&service, kept, body, url).await.into_response(),
         None => keep_tls(response, is_encrypted),
     }
@@ -134,7 +134,7 @@ async fn follow(service: &BrokerService, head: Parts, body: Bytes, first: String
             let reason = format!("cannot reach the responsible broker {broker}: {error}; retry the request");
             AdminError::new(StatusCode::BAD_GATEWAY, reason)
         })?;
-        match redirected(&response).filter(|next| service.may_follow(next)) {
+        match redirected(&response).filter(|next| service.calls.may_follow(next)) {
             Some(next) => to = next,
             None => return Ok(response),
         }
@@ -150,7 +150,7 @@ async fn call(service: &BrokerService, head: &Parts, body: Bytes, to: &str) -> i
         *headers = end_to_end(&head.headers);
     }
     let request = request.body(body).map_err(io::Error::other)?;
-    let (mut head, body) = service.peers.send(to, head.extensions.get(), request).await?.into_parts();
+    let (mut head, body) = service.calls.peers.send(to, head.extensions.get(), request).await?.into_parts();
     head.headers = end_to_end(&head.headers);
     Ok(Response::from_parts(head, Body::new(body)))
 }

@@ -62,7 +62,7 @@ async fn points(service: &BrokerService, topic: Option<&TopicName>, path: &str, 
     let mut all = service.history.points(topic);
     let mut unknown_brokers = 0;
     let call = routes::own_part::<Vec<Point>>(path, None).within(PEER_TIMEOUT);
-    let mut answers = service.call_each(other_brokers(service, params), &call);
+    let mut answers = service.calls.call_each(other_brokers(service, params), &call);
     while let Some((_, answer)) = answers.next().await {
         match answer.required() {
             Ok(points) => all = sum(all.into_iter().chain(points)),

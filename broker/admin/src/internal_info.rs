@@ -28,8 +28,11 @@ pub(super) async fn read(service: Service, Topic(topic): Topic) -> AdminResult<J
             continue;
         }
         let call = routes::read_topic(&partition, TopicRead::InternalInfo);
-        let info =
-            service.call_owner(&partition, &call, || topic_info(&service, &partition)).await.required()?;
+        let info = service
+            .calls
+            .call_owner(&partition, &call, || topic_info(&service, &partition))
+            .await
+            .required()?;
         partitions.insert(partition.to_string(), info);
     }
     Ok(JsonOf::new(json!({ "version": 0, "partitions": partitions })))

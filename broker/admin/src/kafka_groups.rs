@@ -10,8 +10,9 @@ use axum::{Extension, Json};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::calls::routes::{self, TopicRead};
+use magnetar_broker_core::catalog::Durability;
 use magnetar_broker_core::protocol::{Group, GroupsError, TopicGroups};
-use magnetar_broker_core::service::{BrokerService, Durability};
+use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::{IndexStats, Why};
 use magnetar_common::topic_name::TopicName;
 use schemars::JsonSchema;
@@ -39,7 +40,7 @@ const NO_OFFSET: i64 = -1;
 
 async fn durability(service: Service, Topic(topic): Topic) -> AdminResult<Json<Durability>> {
     targets::expand(&service, &topic).await?;
-    Ok(Json(service.durability(&topic).await?))
+    Ok(Json(service.catalog.durability(&topic, &service.config).await?))
 }
 
 /// Returns the first offset of a partition that this broker owns, and the offset after its last message.
@@ -60,13 +61,15 @@ pub(super) async fn offsets_at_owner(
     topic: &TopicName,
 ) -> AdminResult<(u64, u64)> {
     let call = routes::read_topic(topic, TopicRead::KafkaOffsets).for_caller(caller);
-    let error = match service.call_owner(topic, &call, || own_offsets(service, topic)).await.required() {
+    let error = match service.calls.call_owner(topic, &call, || own_offsets(service, topic)).await.required()
+    {
         Ok(offsets) => return Ok(offsets),
         Err(error) => error,
     };
     // An owner of an earlier release has only its statistics, in which markers count as messages.
     let call = routes::read_topic(topic, TopicRead::Stats).for_caller(caller).once();
-    let stats: Value = service.call_owner(topic, &call, || async { Err(error.clone()) }).await.required()?;
+    let stats: Value =
+        service.calls.call_owner(topic, &call, || async { Err(error.clone()) }).await.required()?;
     let stats = IndexStats::deserialize(&stats["kafka"]).unwrap_or_default();
     Ok((stats.start_offset, stats.end_offset))
 }
@@ -131,7 +134,7 @@ pub(super) async fn groups(
         return Ok(groups);
     }
     for owner in other_brokers {
-        let answer = service.call::<Vec<KafkaGroup>>(&owner, &routes::kafka_groups(topic)).await;
+        let answer = service.calls.call::<Vec<KafkaGroup>>(&owner, &routes::kafka_groups(topic)).await;
         // The other broker's status says nothing about the topic.
         groups.extend(
             answer.required().map_err(|error| AdminError::new(StatusCode::BAD_GATEWAY, error.to_string()))?,

@@ -69,7 +69,7 @@ pub(super) async fn listed(
             .expect("a list of strings always serializes to JSON")
     };
     let body = if domains.contains(&Domain::Persistent) {
-        service.list_topics(name, encode).await?
+        service.listings.list_topics(name, encode).await?
     } else {
         encode(&[]).into()
     };
@@ -149,7 +149,7 @@ async fn remove_in(
         None => {
             let call = routes::read_topic(&topic, TopicRead::Subscriptions);
             let here = || async { AdminResult::Ok(load().await?.subscriptions().await?) };
-            service.call_owner(&topic, &call, here).await.optional()?.unwrap_or_default()
+            service.calls.call_owner(&topic, &call, here).await.optional()?.unwrap_or_default()
         }
     };
     for name in &names {
@@ -165,7 +165,7 @@ async fn remove_in(
             }
             AdminResult::Ok(())
         };
-        service.call_owner(&topic, &call, here).await.optional()?;
+        service.calls.call_owner(&topic, &call, here).await.optional()?;
     }
     Ok(())
 }

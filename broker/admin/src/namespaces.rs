@@ -67,10 +67,10 @@ async fn remove(
 ) -> AdminResult<NoContent> {
     let is_forced = params.flag("force");
     if !is_forced {
-        service.check_has_no_users(&name).await?;
+        service.access.check_has_no_users(&name).await?;
     }
     let target = Target::Namespace(name);
-    service.check_may_delete_homes(&caller, &target).await?;
+    service.access.check_may_delete_homes(&caller, &target).await?;
     service.delete(&target, is_forced).await?;
     Ok(NoContent)
 }

@@ -143,6 +143,7 @@ async fn summary(
 ) -> AdminResult<Json<Summary>> {
     let call = routes::own_summary(of, uri.query()).within(PEER_TIMEOUT);
     let others = service
+        .calls
         .call_each(other_brokers(service, params), &call)
         .map(|(broker, answer)| summary_of(broker, answer));
     let others = others.fold(Summary::default(), |all, one| ready(all.merge(one, &query)));

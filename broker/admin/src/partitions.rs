@@ -204,7 +204,7 @@ async fn terminate(
                 targets::load(&service, &name).await?.terminate().await?,
             ))
         };
-        let position = service.call_owner(&name, &routes::terminate(&name), here).await.required()?;
+        let position = service.calls.call_owner(&name, &routes::terminate(&name), here).await.required()?;
         last.insert(partition.to_string(), position);
     }
     Ok(Json(last))
@@ -236,7 +236,8 @@ async fn query_partitions<T: Serialize, F: Future<Output = Result<T, TopicError>
             let response = ask(targets::load(service, &name).await?).await?;
             serde_json::to_value(response).map_err(AdminError::internal)
         };
-        let response = service.call_owner(&name, &routes::read_topic(&name, read), here).await.required()?;
+        let response =
+            service.calls.call_owner(&name, &routes::read_topic(&name, read), here).await.required()?;
         Ok(Some((name.to_string(), response)))
     };
     let names = (0..record.partitions).map(|partition| topic.with_partition(partition));

@@ -309,7 +309,7 @@ async fn schema(
     if !ENCODABLE_TYPES.contains(&schema.r#type()) {
         return Err(unsupported_type(schema.r#type()));
     }
-    service.check_producer_schema(caller, topic, &schema).await?;
+    service.access.check_producer_schema(&service.schemas, caller, topic, &schema).await?;
     Ok((Some(service.register_schema(topic, &schema).await?), schema.r#type()))
 }
 

@@ -103,7 +103,7 @@ async fn replay(
             let _claim = active.claim(&topic, &name)?;
             Replay::begin(&browser, &topic, &name).await?.run(change.clone()).await
         };
-        let done = match browser.service.call_owner(&topic, &call, here).await.required() {
+        let done = match browser.service.calls.call_owner(&topic, &call, here).await.required() {
             Ok(done) => done,
             // A partition has the subscription only after it has received a dead letter.
             Err(error) if error.is_not_found() && is_all && subscribed > 1 => {

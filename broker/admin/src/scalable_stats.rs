@@ -52,7 +52,7 @@ pub(super) async fn topic_stats(
     let names = layout.names(&topic);
     let parts: Vec<Value> = order_all(&service, names.clone(), &Order::Stats).await?;
     let mut whole = json!({
-        "controllerBroker": service.serving(&topic).await.map(|broker| broker.broker_url),
+        "controllerBroker": service.calls.serving(&topic).await.map(|broker| broker.broker_url),
         "layout": { "epoch": layout.epoch, "segments": {} },
         "producers": [],
         "subscriptions": {},

@@ -84,7 +84,7 @@ async fn hint(service: &BrokerService, head: &mut Parts) -> Option<String> {
             )
             .into()
         };
-        return String::from_utf8(service.list_topics(&namespace, compare).await.ok()?.into()).ok();
+        return String::from_utf8(service.listings.list_topics(&namespace, compare).await.ok()?.into()).ok();
     }
     let Subscription(name) = head.extract().await.ok()?;
     let handle = service.topics.get(&topic).or_else(|| service.topics.get(&topic.with_partition(0)))?;

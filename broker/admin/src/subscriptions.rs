@@ -170,7 +170,7 @@ async fn is_replicated(
         here().await?
     } else {
         let call = routes::read_topic(first, TopicRead::ReplicationStatus(&name));
-        service.call_owner(first, &call, here).await.required()?
+        service.calls.call_owner(first, &call, here).await.required()?
     };
     let is_replicated = statuses.into_values().any(|status| status);
     Ok(Json(topics.iter().map(|topic| (topic.to_string(), is_replicated)).collect()))

@@ -99,5 +99,5 @@ pub(super) async fn unload(service: &BrokerService, topics: Vec<TopicName>) -> A
 
 /// Returns the brokers that contribute to a list or a sum. A request from another broker asks for this one's part alone.
 pub(super) fn other_brokers(service: &BrokerService, params: &Params) -> Vec<BrokerRecord> {
-    if params.flag(THIS_BROKER) { Vec::new() } else { service.other_brokers() }
+    if params.flag(THIS_BROKER) { Vec::new() } else { service.calls.other_brokers() }
 }

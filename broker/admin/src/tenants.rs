@@ -57,7 +57,7 @@ async fn remove(
     params: Params,
 ) -> AdminResult<NoContent> {
     let target = Target::Tenant(name);
-    service.check_may_delete_homes(&caller, &target).await?;
+    service.access.check_may_delete_homes(&caller, &target).await?;
     service.delete(&target, params.flag("force")).await?;
     Ok(NoContent)
 }

@@ -44,7 +44,7 @@ async fn top(service: Service, params: Params) -> Json<Vec<Row>> {
         });
     }
     let call = routes::own_busy_topics::<Vec<Row>>();
-    let mut answers = service.call_each(other_brokers(&service, &params), &call);
+    let mut answers = service.calls.call_each(other_brokers(&service, &params), &call);
     while let Some((broker, answer)) = answers.next().await {
         match answer.required() {
             Ok(theirs) => rows.extend(theirs),

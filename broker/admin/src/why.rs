@@ -101,8 +101,10 @@ async fn why(
     }
     let ask = |topic: TopicName| async move {
         let call = routes::read_topic(&topic, TopicRead::Why(subscription)).for_caller(caller).once();
-        let answer =
-            service.call_owner(&topic, &call, || diagnose_partition(service, &topic, subscription)).await;
+        let answer = service
+            .calls
+            .call_owner(&topic, &call, || diagnose_partition(service, &topic, subscription))
+            .await;
         (topic.local().to_owned(), answer.required())
     };
     let mut responses: Vec<_> =

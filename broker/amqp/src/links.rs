@@ -15,6 +15,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use magnetar_broker_core::calls::{FOLLOW_BACKOFF, RemoteLink};
+use magnetar_broker_core::client::ClientError;
 use magnetar_broker_topic::transactions::Claim;
 use magnetar_common::backoff::Backoff;
 use tokio::sync::mpsc;
@@ -475,9 +476,11 @@ async fn attach(
         }
         // Only a first attempt trusts the last known owner, because a retry may follow that broker's refusal.
         Home::Topic | Home::AdoptedTopic if delay.is_zero() => {
-            amqp.service.likely_relay_target(&queue.topic).await?
+            amqp.service.calls.likely_owner_of(&queue.topic).await.map_err(ClientError::from)?
         }
-        Home::Topic | Home::AdoptedTopic => amqp.service.relay_target(&queue.topic).await?,
+        Home::Topic | Home::AdoptedTopic => {
+            amqp.service.calls.owner_of(&queue.topic).await.map_err(ClientError::from)?
+        }
     };
     let Some(broker) = broker else {
         return Ok(Attachment::Local(amqp.attach_here(&queue, sink, resumption)));

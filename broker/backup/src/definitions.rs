@@ -344,7 +344,7 @@ impl Definitions {
             // The user that runs the restore must keep its password, and an older user would hide a newer one.
             if is_user_key(key)
                 && let Some(name) = value["name"].as_str()
-                && service.has_user(name).await?
+                && service.access.has_user(name).await?
             {
                 imported.count(false);
                 continue;

@@ -35,7 +35,8 @@ pub(super) async fn call_owner<T: DeserializeOwned>(
     topic: &TopicName,
     request: PeerRequest,
 ) -> Result<T, BackupError> {
-    let owner = service.serving(topic).await.ok_or_else(|| BackupError::failed("no broker serves it"))?;
+    let owner =
+        service.calls.serving(topic).await.ok_or_else(|| BackupError::failed("no broker serves it"))?;
     call_broker(service, &owner, request).await
 }
 
@@ -47,7 +48,7 @@ pub(super) async fn call_broker<T: DeserializeOwned>(
     if *owner == service.advertised {
         return serde_json::from_value(serve_peer(service, request).await?).map_err(BackupError::failed);
     }
-    match service.call(owner, &STEP.call(&request)).await.required() {
+    match service.calls.call(owner, &STEP.call(&request)).await.required() {
         Ok(reply) => serde_json::from_value(reply).map_err(BackupError::failed),
         Err(error) if error.may_lack_route() => {
             Err(BackupError::Refused(format!("broker {} is too old for backups; upgrade it", owner.http_url)))

@@ -90,7 +90,7 @@ pub async fn order<T: DeserializeOwned>(
 ) -> Result<T, CallError> {
     let call = ORDER.call(&(segment.to_string(), order.clone()));
     let answer =
-        service.call_owner(segment, &call, || carry_out(service, segment, order)).await.required()?;
+        service.calls.call_owner(segment, &call, || carry_out(service, segment, order)).await.required()?;
     Ok(serde_json::from_value(answer)?)
 }
 

@@ -29,7 +29,7 @@ impl Places<'_> {
     async fn of(&mut self, segment: &TopicName) -> Option<Place> {
         let bundle = self.bundles.of_hash(segment.bundle_hash());
         if !self.owners.contains_key(&bundle) {
-            let owner = self.service.serving(segment).await;
+            let owner = self.service.calls.serving(segment).await;
             self.owners.insert(bundle, owner.map(|owner| owner.http_url));
         }
         Some((self.owners[&bundle].clone()?, bundle))

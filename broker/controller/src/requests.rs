@@ -61,7 +61,7 @@ pub async fn request(
 ) -> Result<(), CallError> {
     let topic = topic.scalable();
     let call = REQUEST.call(&(topic.to_string(), request.clone()));
-    service.call_owner(&topic, &call, || serve(service, &topic, request.clone())).await.required()
+    service.calls.call_owner(&topic, &call, || serve(service, &topic, request.clone())).await.required()
 }
 
 /// Handles a request for a topic that this broker controls.

@@ -34,7 +34,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Cache<K, V> {
         Cache { entries: Mutex::default(), entries_max }
     }
 
-    /// Returns a value that was read after the last change of policies. Unlike [`BrokerService::read_through`], this never
+    /// Returns a value that was read after the last change of policies. Unlike [`Reads::read_through`](crate::outages::Reads::read_through), this never
     /// falls back on an older one.
     pub(crate) async fn current(
         &self,
@@ -62,11 +62,11 @@ impl<K: Clone + Eq + Hash, V: Clone> Cache<K, V> {
         self.entries.lock().get(key).cloned()
     }
 
-    /// Stores a value, unless a read that began later has finished first.
     pub(crate) fn remove(&self, key: &K) {
         self.entries.lock().remove(key);
     }
 
+    /// Stores a value, unless a read that began later has finished first.
     pub(crate) fn insert(&self, key: &K, entry: Entry<V>) {
         let mut entries = self.entries.lock();
         match entries.get(key) {

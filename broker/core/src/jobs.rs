@@ -6,11 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_common::runtime::chained;
 use magnetar_common::shutdown::Signal;
 
+pub use crate::cancellation::{spawn_until, within};
 use crate::service::BrokerService;
-pub use crate::timeout::within;
 
 /// The brokers that run a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,19 +58,6 @@ pub fn spawn<J: Job>(service: &Arc<BrokerService>, stop: &Signal, mut job: J) {
             }
         }
     });
-}
-
-/// Runs `work` in a task of its own, until it ends or `stop` is given.
-pub fn spawn_until(stop: &Signal, work: impl Future<Output = ()> + Send + 'static) {
-    let stop = stop.clone();
-    let work = Box::pin(work);
-    tokio::spawn(chained(async move {
-        tokio::select! {
-            biased;
-            () = work => {}
-            () = stop.given() => {}
-        }
-    }));
 }
 
 impl BrokerService {

@@ -2,8 +2,8 @@
 
 use magnetar_broker_core::calls::{CallError, Failure, Verdict};
 use magnetar_broker_core::client::ClientError;
+use magnetar_broker_core::listings::ListError;
 use magnetar_broker_core::namespace::{LoadError, StoreError};
-use magnetar_broker_core::service::ListError;
 use magnetar_broker_topic::{SequenceError, TopicError};
 use magnetar_proto_kafka::batch::BatchError;
 use magnetar_proto_kafka::{Code, Text, text};

@@ -190,13 +190,13 @@ impl Authentication {
                 self.login(login).await.map(|()| String::new())
             }
             (Mechanism::Scram(hash), None) => {
-                let exchange = Exchange::begin(&service, hash, message, &self.link).await?;
+                let exchange = Exchange::begin(&service.access, hash, message, &self.link).await?;
                 let challenge = exchange.challenge.clone();
                 self.handshake = Some(Handshake { exchange: Some(Box::new(exchange)), ..handshake });
                 Ok(challenge)
             }
             (Mechanism::Scram(_), Some(exchange)) => {
-                let (known, reply) = exchange.finish(&service, message, &self.link).await?;
+                let (known, reply) = exchange.finish(&service.access, message, &self.link).await?;
                 match &self.context {
                     Some(context) if user_of(context.session.caller()) == Some(&known.user.name) => {}
                     Some(_) => {

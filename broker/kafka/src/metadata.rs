@@ -181,7 +181,7 @@ impl Context {
             let topics = all.iter().filter(|topic| topic.partition().unwrap_or(0) == 0);
             Vec::from_iter(topics.map(|topic| topic.without_partition().to_string())).join("\n").into_bytes()
         };
-        let names = self.service.list_topics(&self.namespace, names).await?;
+        let names = self.service.listings.list_topics(&self.namespace, names).await?;
         let names = Vec::from_iter(
             String::from_utf8_lossy(&names).lines().filter_map(|name| name.parse::<TopicName>().ok()),
         );

@@ -152,7 +152,7 @@ impl Context {
             async move {
                 // The lookup runs in its own task, so that the timeout does not cancel the acquisition of a
                 // bundle.
-                let serving = tokio::spawn(async move { service.serving(&topic).await });
+                let serving = tokio::spawn(async move { service.calls.serving(&topic).await });
                 let owner =
                     tokio::time::timeout(LOOKUP_TIMEOUT, serving).await.ok().and_then(Result::ok).flatten();
                 (bundle, owner.map(|owner| Arc::from(owner.http_url)))

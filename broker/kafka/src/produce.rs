@@ -251,7 +251,8 @@ impl ProduceState {
                  sessions",
         );
         if context.recheck(&mut session.opened, Operation::Write).await? {
-            let settings = context.service.unless_silent(context.produce_settings(&session.opened.topic));
+            let settings =
+                context.service.reads.unless_silent(context.produce_settings(&session.opened.topic));
             match Box::pin(settings).await {
                 Ok(Ok(settings)) => session.settings = settings,
                 // The next batch tries again.

@@ -59,7 +59,7 @@ pub(super) fn describe_quorum(version: i16) -> DescribeQuorumResponseData {
 impl Context {
     /// Logs a warning if a topic is less durable than its Kafka settings say.
     pub(super) async fn warn_of_durability(&self, topic: &TopicName) {
-        if let Ok(durability) = self.service.durability(topic).await
+        if let Ok(durability) = self.service.catalog.durability(topic, &self.service.config).await
             && let Some(reason) = durability.warning
         {
             tracing::warn!(%topic, reason, "a topic has fewer copies than requested");

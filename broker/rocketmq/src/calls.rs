@@ -213,7 +213,7 @@ impl Rocket {
                 Box::pin(self.call_broker(&owner, call, payload.clone())).await
             }
         };
-        self.service.at_owner(partition, FOLLOW_TIME, has_moved, attempt).await
+        self.service.calls.at_owner(partition, FOLLOW_TIME, has_moved, attempt).await
     }
 
     pub(crate) async fn ask(&self, partition: &TopicName, work: Work) -> Outcome<Reply> {

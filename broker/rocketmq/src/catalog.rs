@@ -63,7 +63,8 @@ impl Rocket {
         if names::is_implicit(topic) {
             return Ok(Described { topic: topic.clone(), partitions: 0, incarnation: None });
         }
-        let described = self.service.describe(topic, age_max).await?.ok_or_else(|| no_topic(topic))?;
+        let described =
+            self.service.catalog.describe(topic, age_max).await?.ok_or_else(|| no_topic(topic))?;
         Ok(Described {
             topic: topic.clone(),
             partitions: described.partitions,

@@ -288,7 +288,7 @@ impl Rocket {
         call: ClientCall,
         payload: Bytes,
     ) -> Vec<impl Future<Output = Outcome<Reply>> + Send + '_> {
-        let others = self.service.other_brokers_with(Calls::ANNOUNCEMENT);
+        let others = self.service.calls.other_brokers_with(Calls::ANNOUNCEMENT);
         let to = |broker: Option<_>| {
             let call = call.clone();
             let payload = payload.clone();

@@ -66,7 +66,7 @@ impl Host for Rocket {
             release.may_be_repeated = true;
             self.release_at(owner, target, this_attempt)
         };
-        self.service.at_owner(target, FOLLOW_TIME, has_moved, attempt).await
+        self.service.calls.at_owner(target, FOLLOW_TIME, has_moved, attempt).await
     }
 
     async fn check_back(&self, schedule: &Schedule, half: &HeldMessage, checks: u32) -> Outcome<CheckBack> {

@@ -85,7 +85,7 @@ impl calls::Message for Carried<Outcome<Answer>> {
 impl Rocket {
     pub(crate) async fn call_broker(&self, broker: &Owner, call: Call, payload: Bytes) -> Outcome<Reply> {
         let is_append = matches!(call, Call::Partition(_, Work::Append));
-        let tunnel = self.state.tunnels.to(&self.service, &self.state.stopped, broker);
+        let tunnel = self.state.tunnels.to(&self.service.calls, &self.state.stopped, broker);
         match tunnel.call(Carried(call, payload)).await {
             Ok(Carried(outcome, payload)) => outcome.map(|answer| Reply { answer, payload }),
             // Only the message's producer may decide to send it again.
@@ -99,7 +99,7 @@ impl Rocket {
 
     /// Returns whether a broker is known to understand [`Work::Release`], which release 6abd530 does not.
     pub(crate) fn takes_releases(&self, broker: &Owner) -> bool {
-        self.service.announced_by(broker, Calls::ANNOUNCEMENT).is_some_and(|layout| layout != "1")
+        self.service.calls.announced_by(broker, Calls::ANNOUNCEMENT).is_some_and(|layout| layout != "1")
     }
 
     /// Serves the calls of another broker until the tunnel breaks.

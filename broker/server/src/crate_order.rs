@@ -21,8 +21,9 @@ const SHARED: [&str; 10] = [
 ];
 
 /// The modules of `core` below its `BrokerService`, in dependency order: each may import only those before it.
-const LOWER_MODULES: [&str; 12] = [
-    "timeout",
+const LOWER_MODULES: [&str; 19] = [
+    "cancellation",
+    "socket",
     "keyed_locks",
     "config",
     "balance",
@@ -34,6 +35,12 @@ const LOWER_MODULES: [&str; 12] = [
     "lookup",
     "loading",
     "ownership",
+    "records",
+    "outages",
+    "catalog",
+    "listings",
+    "access",
+    "calls",
 ];
 
 fn workspace() -> PathBuf {

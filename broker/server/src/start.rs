@@ -280,7 +280,7 @@ impl Broker {
         if let Some(cluster) = &service.cluster {
             fitness::start(&service, cluster, &ledgers, stop).await;
             // Once this broker is registered, other brokers redirect clients to it.
-            let peers = Arc::new(service.peers.clone());
+            let peers = Arc::new(service.calls.peers.clone());
             let registered = cluster.register(&service.topics, peers).await;
             registered.map_err(|error| StartError::Join { cluster: name, source: error.into() })?;
             jobs::spawn(&service, stop, balancing::BalanceBundles::of(Arc::clone(cluster)));

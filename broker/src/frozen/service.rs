@@ -12,12 +12,13 @@ use magnetar_broker_core::balance::Parts;
 use magnetar_broker_core::calls::CallError;
 use magnetar_broker_core::calls::http::{PeerAnswer, PeerClient, Unreachable};
 use magnetar_broker_core::client::{Admitted, ClientError};
+use magnetar_broker_core::listings::ListError;
 use magnetar_broker_core::lookup::{Located, LookupOptions, Owner};
 use magnetar_broker_core::namespace::Target;
 use magnetar_broker_core::protocol::{Deleted, Groups, Protocol};
 use magnetar_broker_core::service::Lookup;
 use magnetar_broker_core::service::Searches;
-use magnetar_broker_core::service::{Census, Connections, ListError};
+use magnetar_broker_core::service::{Census, Connections};
 use magnetar_broker_core::session::{Payer, RequestMemory};
 use magnetar_broker_core::unloaded::Unloaded;
 use magnetar_broker_replication::GeoReplication;
@@ -118,7 +119,7 @@ impl BrokerService {
             ownership: adapt(service.ownership.clone()),
             cluster: service.cluster.clone().map(|value| Arc::new(value.into())),
             access: Access(Part::of(&assembly, |assembly| &assembly.get().access)),
-            peers: service.peers.clone(),
+            peers: service.calls.peers.clone(),
             environment: service.environment.clone(),
             advertised: service.advertised.clone(),
             connections: service.connections.clone(),
@@ -185,12 +186,12 @@ impl BrokerService {
 
     /// Makes the next `Self::relay_target` look the topic up again.
     pub fn forget_relay_target(&self, topic: &TopicName) {
-        self.inner().forget_relay_target(topic)
+        self.inner().calls.forget_owner(topic)
     }
 
     /// Returns the broker that serves the topic, or `None` if it is this one. A bundle without an owner is assigned first.
     pub async fn relay_target(&self, topic: &TopicName) -> Result<Option<Owner>, ClientError> {
-        self.inner().relay_target(topic).await
+        self.inner().calls.owner_of(topic).await.map_err(Into::into)
     }
 
     /// Prepares the creation of a namespace by deleting the data that an earlier namespace of the same name
@@ -313,7 +314,7 @@ impl BrokerService {
         namespace: &NamespaceName,
         encode: impl FnOnce(&[TopicName]) -> Vec<u8> + Send + 'static,
     ) -> Result<Bytes, ListError> {
-        self.inner().list_topics(namespace, encode).await
+        self.inner().listings.list_topics(namespace, encode).await
     }
 
     /// Reserves a slot for a lookup. Returns `None` if the limit on concurrent lookups is reached.
@@ -329,7 +330,7 @@ impl BrokerService {
     /// Returns the broker that serves a topic, and has its bundle assigned first if necessary. Returns `None`
     /// if no broker can serve the topic now.
     pub async fn serving(&self, topic: &TopicName) -> Option<Owner> {
-        self.inner().serving(topic).await
+        self.inner().calls.serving(topic).await
     }
 
     /// Returns the namespace's non-persistent topics that are in use on any broker, sorted. Fails if a live
@@ -356,13 +357,13 @@ impl BrokerService {
 
     /// Returns the broker that serves the topic, or `None` if it is this broker.
     pub async fn remote_owner(&self, topic: &TopicName) -> Result<Option<Owner>, StoreError> {
-        self.inner().remote_owner(topic).await.map_err(Into::into)
+        self.inner().calls.remote_owner(topic).await.map_err(Into::into)
     }
 
     /// Returns whether a redirect may be followed. With authentication enabled, only brokers of this cluster
     /// qualify, so that this broker's credentials are never sent to another cluster.
     pub fn may_follow(&self, url: &str) -> bool {
-        self.inner().may_follow(url)
+        self.inner().calls.may_follow(url)
     }
 
     /// Calls another broker with this broker's permissions, and follows redirects.
@@ -386,7 +387,11 @@ impl BrokerService {
         body: Bytes,
     ) -> Result<PeerAnswer, Unreachable> {
         let service = self.inner();
-        service.peers.call_following(caller, broker, method, path, body, &|url| service.may_follow(url)).await
+        service
+            .calls
+            .peers
+            .call_following(caller, broker, method, path, body, &|url| service.calls.may_follow(url))
+            .await
     }
 
     /// Returns the publish quota for a namespace's writes to a state topic. Fails only if the policies cannot
@@ -397,13 +402,13 @@ impl BrokerService {
 
     /// Returns the other brokers whose records announce this protocol.
     pub fn other_brokers_with(&self, announcement: &str) -> Vec<Owner> {
-        self.inner().other_brokers_with(announcement)
+        self.inner().calls.other_brokers_with(announcement)
     }
 
     /// Opens a tunnel to the protocol with this name. The caller must apply its own timeout.
     #[magnetar_common::boxed]
     pub async fn open_tunnel(&self, broker: &Owner, protocol: &'static str) -> std::io::Result<Stream> {
-        self.inner().open_tunnel(broker, protocol).await
+        self.inner().calls.open_tunnel(broker, protocol).await
     }
 
     /// Creates the service with the given topic loader. Without a `cluster`, the broker is standalone and

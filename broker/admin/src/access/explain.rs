@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::between_brokers::REFUSALS;
 use crate::error::{AdminError, AdminResult};
 use crate::extract::{Namespace, Params};
 use crate::permissions::{NAMESPACE_GRANTS, SUBSCRIPTION_GRANTS, TOPIC_GRANTS};
@@ -51,7 +52,7 @@ pub(crate) struct Decision {
 async fn role_in(service: &BrokerService, caller: &Caller, params: &Params) -> AdminResult<Option<String>> {
     match (params.get("user"), params.get("role")) {
         (Some(_), Some(_)) => Err(AdminError::bad_request("name either a user or a role")),
-        (Some(user), None) => Ok(Some(service.user_for(caller, user).await?.user.role.clone())),
+        (Some(user), None) => Ok(Some(service.access.user_for(caller, user).await?.user.role.clone())),
         (None, role) => Ok(role.map(str::to_owned)),
     }
 }
@@ -67,7 +68,7 @@ async fn entitlements(
     params: Params,
 ) -> AdminResult<Json<Vec<Entitlement>>> {
     let role = required_role(&service, &caller, &params).await?;
-    let mut administered = service.administered_by(&caller);
+    let mut administered = service.access.administered_by(&caller);
     let mut found = Vec::new();
     let as_superuser = service.access.explain(&role, Vec::new(), None, &Permission::Superuser).await?;
     if as_superuser.is_allowed() && administered.includes(None).await? {
@@ -108,7 +109,7 @@ async fn in_namespace(
             found.extend(grants_of(grants, name).into_iter().map(|what| ("grant", what)));
         }
     }
-    for grant in service.pattern_grants(namespace).await? {
+    for grant in service.access.pattern_grants(namespace).await? {
         if names.contains(&grant.principal.as_str()) {
             found.push((
                 "rabbitmq",
@@ -116,7 +117,7 @@ async fn in_namespace(
             ));
         }
     }
-    for rule in service.rules(namespace).await? {
+    for rule in service.access.rules(namespace).await? {
         if rule.principal == WILDCARD || names.contains(&rule.principal.as_str()) {
             found.push(("rule", rule.to_string()));
         }
@@ -208,7 +209,8 @@ async fn refusals(
     params: Params,
 ) -> AdminResult<Json<Gathered<Refusal>>> {
     let role = role_in(&service, &caller, &params).await?;
-    let mut refusals = service.refusals_for(&caller).await?;
+    let mut refusals = service.calls.gather(service.access.refusals(), REFUSALS.call(&())).await;
+    refusals.items = service.access.visible_refusals(&caller, refusals.items).await?;
     if let Some(role) = role {
         refusals.items.retain(|refusal| refusal.role == role);
     }

@@ -61,7 +61,7 @@ async fn list(
     targets::policies(&service, &namespace).await?;
     let limit = params.get("limit").map_or(Ok(usize::MAX), str::parse);
     let limit = limit.map_err(|_| AdminError::bad_request("limit must be a whole number"))?;
-    let mut rules = service.rules(&namespace).await?;
+    let mut rules = service.access.rules(&namespace).await?;
     if let Some(principal) = params.get("principal") {
         rules.retain(|rule| rule.principal == principal);
     }
@@ -76,7 +76,7 @@ async fn add(
     let NewRule { principal, host, resource, name, matching, operation, effect, .. } = body.json()?;
     let host = host.map(|host| host.to_canonical());
     let rule = Rule { principal, host, resource, name, matching, operation, effect };
-    service.add_rule(&namespace, &rule).await?;
+    service.access.add_rule(&namespace, &rule).await?;
     Ok(Json(ListedRule::of(rule)))
 }
 
@@ -85,7 +85,7 @@ async fn remove(
     Namespace(namespace): Namespace,
     Last(id): Last<String>,
 ) -> AdminResult<NoContent> {
-    if !service.remove_rule(&namespace, &id).await? {
+    if !service.access.remove_rule(&namespace, &id).await? {
         return Err(AdminError::not_found(format!("rule {id:?} of namespace {namespace}")));
     }
     Ok(NoContent)

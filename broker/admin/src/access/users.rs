@@ -74,7 +74,7 @@ impl UserView {
 }
 
 async fn list(service: Service, Extension(caller): Extension<Caller>) -> AdminResult<Json<Vec<UserView>>> {
-    let users = service.users_for(&caller).await?;
+    let users = service.access.users_for(&caller).await?;
     Ok(Json(users.iter().map(|known| UserView::of(known)).collect()))
 }
 
@@ -83,7 +83,7 @@ async fn read(
     Extension(caller): Extension<Caller>,
     InPath(name): InPath<String>,
 ) -> AdminResult<Json<UserView>> {
-    Ok(Json(UserView::of(&*service.user_for(&caller, &name).await?)))
+    Ok(Json(UserView::of(&*service.access.user_for(&caller, &name).await?)))
 }
 
 async fn create(
@@ -125,11 +125,11 @@ async fn apply(
     // The password is hashed only for a caller that may use it, because that takes milliseconds.
     match &new_home {
         Some(home) => service.access.check(caller, &Permission::Administer(home.tenant().into())).await?,
-        None => drop(service.user_for(caller, name).await?),
+        None => drop(service.access.user_for(caller, name).await?),
     }
     let mut password = None;
     if let Some(text) = &changes.password {
-        password = Some(service.password_for(caller, name, text).await?);
+        password = Some(service.access.password_for(caller, name, text).await?);
     }
     let edit = |user: &mut User, is_new: bool| {
         if new_home.is_some() && !is_new {
@@ -148,7 +148,7 @@ async fn apply(
         }
         Ok(())
     };
-    service.change_user(caller, name, new_home.as_ref(), &edit).await?;
+    service.access.change_user(caller, name, new_home.as_ref(), &edit).await?;
     Ok(NoContent)
 }
 
@@ -157,7 +157,7 @@ async fn remove(
     Extension(caller): Extension<Caller>,
     InPath(name): InPath<String>,
 ) -> AdminResult<NoContent> {
-    service.delete_user(&caller, &name).await?;
+    service.access.delete_user(&caller, &name).await?;
     Ok(NoContent)
 }
 
@@ -172,7 +172,7 @@ async fn set_key(
         user.credentials.access_keys.insert(key.clone(), secret.clone());
         Ok(())
     };
-    service.change_user(&caller, &name, None, &edit).await?;
+    service.access.change_user(&caller, &name, None, &edit).await?;
     Ok(NoContent)
 }
 
@@ -185,6 +185,6 @@ async fn remove_key(
         Some(_) => Ok(()),
         None => Err(StoreError::NotFound(format!("the access key {key:?} of user {name:?}"))),
     };
-    service.change_user(&caller, &name, None, &edit).await?;
+    service.access.change_user(&caller, &name, None, &edit).await?;
     Ok(NoContent)
 }

@@ -48,7 +48,7 @@ pub(super) async fn copy(
             id: Id { partition: topic.partition(), ..position.parse().map_err(AdminError::internal)? },
         })
     };
-    service.call_owner(topic, &call, here).await.required().map(Json)
+    service.calls.call_owner(topic, &call, here).await.required().map(Json)
 }
 
 /// Returns the partition that `id` names, or the topic itself if it is not partitioned.

@@ -36,7 +36,7 @@ impl Browser {
     /// Returns one page of a topic or partition, from this broker or from the one that owns it.
     pub(super) async fn page(&self, topic: &TopicName, query: &Query) -> AdminResult<Page> {
         let call = routes::read_topic(topic, TopicRead::Page(&query.to_string())).for_caller(&self.caller);
-        self.service.call_owner(topic, &call, || self.page_here(topic, query)).await.required()
+        self.service.calls.call_owner(topic, &call, || self.page_here(topic, query)).await.required()
     }
 
     async fn page_here(&self, topic: &TopicName, query: &Query) -> AdminResult<Page> {

@@ -74,7 +74,7 @@ pub(crate) async fn at_owner<T: DeserializeOwned>(
 ) -> AdminResult<T> {
     let call = WORK.call(&Request { topic: topic.to_string(), work: work.clone() });
     let reply =
-        service.call_owner(topic, &call, || perform(service, topic, work.clone())).await.required()?;
+        service.calls.call_owner(topic, &call, || perform(service, topic, work.clone())).await.required()?;
     serde_json::from_value(reply).map_err(AdminError::internal)
 }
 

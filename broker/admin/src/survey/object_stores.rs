@@ -32,7 +32,7 @@ pub(crate) async fn reports(service: &BrokerService, others: Vec<BrokerRecord>) 
         broker: broker.broker_id,
         failing: answer.required().map_err(|error| error.to_string()),
     };
-    let mut reports: Vec<Report> = service.call_each(others, &call).map(report).collect().await;
+    let mut reports: Vec<Report> = service.calls.call_each(others, &call).map(report).collect().await;
     reports.push(Report { broker: crate::brokers::id(service).into(), failing: Ok(failing(service)) });
     reports.sort_by(|a, b| a.broker.cmp(&b.broker));
     reports

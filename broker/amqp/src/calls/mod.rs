@@ -125,7 +125,7 @@ impl calls::Message for Answer {
 impl Amqp {
     /// Returns the other brokers that serve AMQP.
     pub(crate) fn other_brokers(&self) -> Vec<Owner> {
-        self.service.other_brokers_with(Calls::ANNOUNCEMENT)
+        self.service.calls.other_brokers_with(Calls::ANNOUNCEMENT)
     }
 
     pub(crate) fn broker_at(&self, http_url: &str) -> Option<Owner> {
@@ -133,7 +133,7 @@ impl Amqp {
     }
 
     pub(crate) fn tunnel_to(&self, broker: &Owner) -> Tunnel<Calls> {
-        self.state.tunnels.to(&self.service, &self.state.stopped, broker)
+        self.state.tunnels.to(&self.service.calls, &self.state.stopped, broker)
     }
 
     /// Serves a tunnel until it breaks. Its links then leave their queues.

@@ -28,7 +28,7 @@ impl Host {
             self.check_target(alternate).await?;
         }
         if wanted.kind == ExchangeKind::ConsistentHash {
-            self.amqp.service.check_format_allows("an exchange of the type x-consistent-hash").await?;
+            self.amqp.service.access.check_format_allows("an exchange of the type x-consistent-hash").await?;
         }
         let create = |record: &mut Option<ExchangeRecord>| {
             self.check_same_exchange(received, record.get_or_insert_with(|| received.clone()))

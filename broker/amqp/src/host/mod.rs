@@ -54,7 +54,7 @@ impl Host {
             count = changes.count();
             let read = async { Ok(service.store.namespace(&self.namespace).await?.map(drop)) };
             let live_hosts = self.amqp.state.live_hosts.lock().await;
-            let found = service.read_through(&live_hosts, &self.namespace, Duration::MAX, read);
+            let found = service.reads.read_through(&live_hosts, &self.namespace, Duration::MAX, read);
             if matches!(Box::pin(found).await, Ok(None)) {
                 return;
             }
@@ -117,7 +117,7 @@ impl Amqp {
         if self.state.topology.read(namespace, |host| host.queues.is_empty()) {
             return Ok(read.await?.is_some());
         }
-        match self.service.unless_silent(read).await {
+        match self.service.reads.unless_silent(read).await {
             Err(_) | Ok(Err(StoreError::Metadata(_))) => Ok(true),
             Ok(found) => Ok(found?.is_some()),
         }

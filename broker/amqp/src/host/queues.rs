@@ -57,6 +57,7 @@ impl Host {
         if let Some(name) = Settings::new_argument(&planned.record.arguments) {
             self.amqp
                 .service
+                .access
                 .check_format_allows(&format!("this value of the queue argument {name:?}"))
                 .await?;
         }

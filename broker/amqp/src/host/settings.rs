@@ -23,7 +23,7 @@ impl Host {
             self.amqp.state.topology.read(&self.namespace, |host| host.policies.of_kind(kind).to_vec());
         if let Some(record) = &wanted {
             Policy::new(kind, record.clone()).map_err(|reason| Code::PreconditionFailed.because(reason))?;
-            self.amqp.service.check_may_store(&self.namespace, "a policy").await?;
+            self.amqp.service.access.check_may_store(&self.namespace, "a policy").await?;
             if known.len() >= POLICIES_MAX && known.iter().all(|policy| policy.record.name != name) {
                 return Err(Code::PreconditionFailed
                     .because(format_args!("a vhost can have at most {POLICIES_MAX} policies")));
@@ -58,7 +58,7 @@ impl Host {
     /// Sets or removes one limit. The caller has checked the permission.
     pub(crate) async fn set_limit(&self, name: &str, max: Option<u64>) -> Result<(), Exception> {
         if max.is_some() {
-            self.amqp.service.check_may_store(&self.namespace, "a limit of a vhost").await?;
+            self.amqp.service.access.check_may_store(&self.namespace, "a limit of a vhost").await?;
         }
         let change = |record: &mut Option<HostLimits>| {
             let mut limits = record.unwrap_or_default();

@@ -79,7 +79,7 @@ impl Call {
             }
             ("DELETE", ["users", name]) => {
                 self.check_administrator().await?;
-                self.amqp.service.delete_user(&self.caller, name).await?;
+                self.amqp.service.access.delete_user(&self.caller, name).await?;
                 Ok(Answer::Done { is_created: false })
             }
             ("PUT", ["permissions", host, user]) => {
@@ -116,7 +116,7 @@ impl Call {
     }
 
     pub(super) async fn administers(&self, tenant: &str) -> Result<bool, StoreError> {
-        self.amqp.service.administered_by(&self.caller).includes(Some(tenant)).await
+        self.amqp.service.access.administered_by(&self.caller).includes(Some(tenant)).await
     }
 
     pub(super) async fn administered(&self, name: &str) -> Result<Host, Exception> {
@@ -132,7 +132,7 @@ impl Call {
             return Ok(vec![self.administered(name).await?]);
         }
         self.amqp.state.topology.loaded.given().await;
-        let mut administered = self.amqp.service.administered_by(&self.caller);
+        let mut administered = self.amqp.service.access.administered_by(&self.caller);
         let mut hosts = Vec::new();
         for namespace in self.amqp.service.store.all_namespaces().await? {
             if namespace.tenant() != SYSTEM_TENANT && administered.includes(Some(namespace.tenant())).await? {
@@ -146,7 +146,7 @@ impl Call {
     async fn delete_virtual_host(&self, name: &str) -> Answered {
         let service = &self.amqp.service;
         let host = self.administered(name).await?;
-        service.check_has_no_users(&host.namespace).await?;
+        service.access.check_has_no_users(&host.namespace).await?;
         match service.delete(&Target::Namespace(host.namespace), true).await {
             Ok(()) => Ok(Answer::Done { is_created: false }),
             Err(error) if error.is_not_found() => Err(missing("vhost", name)),

@@ -70,7 +70,7 @@ impl Call {
     pub(super) async fn plan_settings(&self, only_host: Option<&str>) -> Result<Plan, Exception> {
         let listed: Listed = self.json()?;
         let host_name = |named: Option<&str>| only_host.or(named).unwrap_or("/").to_owned();
-        let has_format = match self.amqp.service.check_format_allows("a policy").await {
+        let has_format = match self.amqp.service.access.check_format_allows("a policy").await {
             Err(StoreError::Invalid(_)) => false,
             checked => checked.map(|()| true)?,
         };
@@ -93,7 +93,8 @@ impl Call {
                         user.name
                     )));
                 }
-                if self.role_of(&user.name).await?.is_none() && self.amqp.service.has_user(&user.name).await?
+                if self.role_of(&user.name).await?.is_none()
+                    && self.amqp.service.access.has_user(&user.name).await?
                 {
                     return Err(invalid(format_args!(
                         "another tenant has a user '{}'; rename it, or add ?skip-users=true",

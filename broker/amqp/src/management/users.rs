@@ -115,7 +115,7 @@ impl Call {
 
     /// Lists the users, with `shown_hash` in place of each password's hash.
     pub(super) async fn push_users(&self, listing: &mut Listing, shown_hash: &str) -> Result<(), Exception> {
-        for known in self.amqp.service.users_for(&self.caller).await? {
+        for known in self.amqp.service.access.users_for(&self.caller).await? {
             listing.push(&user_view(&known.user, shown_hash)).await?;
         }
         Ok(())
@@ -131,7 +131,7 @@ impl Call {
     pub(super) async fn show_user(&self, name: &str) -> Answered {
         self.check_administrator().await?;
         Ok(Answer::Json(user_view(
-            &self.amqp.service.user_for(&self.caller, name).await?.user,
+            &self.amqp.service.access.user_for(&self.caller, name).await?.user,
             REDACTED_HASH,
         )))
     }
@@ -142,7 +142,7 @@ impl Call {
         let service = &self.amqp.service;
         let mut password = None;
         if let Some(text) = described.password.as_str().filter(|text| !text.is_empty()) {
-            password = Some(service.password_for(&self.caller, name, text).await?);
+            password = Some(service.access.password_for(&self.caller, name, text).await?);
         }
         let hash = described.new_hash();
         let edit = |user: &mut User, _| {
@@ -157,12 +157,12 @@ impl Call {
             }
             Ok(())
         };
-        Ok(service.change_user(&self.caller, name, Some(&self.home), &edit).await?)
+        Ok(service.access.change_user(&self.caller, name, Some(&self.home), &edit).await?)
     }
 
     /// Returns the role of a user, or `None` if the caller knows no such user.
     pub(super) async fn role_of(&self, user: &str) -> Result<Option<String>, Exception> {
-        match self.amqp.service.user_for(&self.caller, user).await {
+        match self.amqp.service.access.user_for(&self.caller, user).await {
             Err(StoreError::NotFound(_)) => Ok(None),
             known => Ok(Some(known?.user.role.clone())),
         }
@@ -175,13 +175,13 @@ impl Call {
         hosts: &[Host],
         only: Option<&str>,
     ) -> Result<(), Exception> {
-        let users = self.amqp.service.users_for(&self.caller).await?;
+        let users = self.amqp.service.access.users_for(&self.caller).await?;
         let mut by_role = BTreeMap::<&str, Vec<&str>>::new();
         for known in &users {
             by_role.entry(&known.user.role).or_default().push(&known.user.name);
         }
         for host in hosts {
-            for grant in self.amqp.service.pattern_grants(&host.namespace).await? {
+            for grant in self.amqp.service.access.pattern_grants(&host.namespace).await? {
                 let role = grant.principal.as_str();
                 for name in by_role.get(role).cloned().unwrap_or_else(|| vec![role]) {
                     if only.is_none_or(|only| only == name) {
@@ -207,7 +207,7 @@ impl Call {
     pub(super) async fn show_permission(&self, host: &str, user: &str) -> Answered {
         let host = self.administered(host).await?;
         let role = self.role_of(user).await?.unwrap_or_else(|| user.into());
-        let grants = self.amqp.service.pattern_grants(&host.namespace).await?;
+        let grants = self.amqp.service.access.pattern_grants(&host.namespace).await?;
         let grant = grants
             .iter()
             .find(|grant| grant.principal == role)
@@ -224,12 +224,16 @@ impl Call {
     ) -> Result<bool, Exception> {
         let role = self.role_of(user).await?;
         let role = role.ok_or_else(|| Code::PreconditionFailed.because(format_args!("no user '{user}'")))?;
-        Ok(self.amqp.service.set_pattern_grant(&host.namespace, &described.grant_to(&role)).await?)
+        Ok(self.amqp.service.access.set_pattern_grant(&host.namespace, &described.grant_to(&role)).await?)
     }
 
     pub(super) async fn delete_permission(&self, host: &str, user: &str) -> Answered {
         let host = self.administered(host).await?;
         let role = self.role_of(user).await?.unwrap_or_else(|| user.into());
-        deleted(self.amqp.service.remove_pattern_grant(&host.namespace, &role).await?, "permissions of", user)
+        deleted(
+            self.amqp.service.access.remove_pattern_grant(&host.namespace, &role).await?,
+            "permissions of",
+            user,
+        )
     }
 }

@@ -135,7 +135,7 @@ impl Job for WakeQueues {
         };
         for queue in state.topology.queues_where(is_asleep) {
             // A restore writes a queue's record before its topic, which must not be created in between.
-            if matches!(service.relay_target(&queue.topic).await, Ok(None))
+            if matches!(service.calls.owner_of(&queue.topic).await, Ok(None))
                 && matches!(service.store.topic_exists(&queue.topic).await, Ok(true))
             {
                 self.0.attach_here(&queue, Sink::new(drop), Resumption::default());

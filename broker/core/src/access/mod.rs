@@ -19,11 +19,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use magnetar_broker_topic::policies::Grants;
+use magnetar_common::Environment;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_common::identity::Authenticator;
 use magnetar_common::metadata::MetadataError;
-use magnetar_common::shutdown::Signal;
+use magnetar_common::random::SharedRandom;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_pulsar::api;
 
@@ -34,15 +35,15 @@ use self::decision::Judge;
 pub use self::decision::{Reason, Verdict};
 pub use self::login::Login;
 pub use self::permission::{Object, Otherwise, Permission, REPLICATION, Scope, Subscriptions};
-pub use self::refusals::{REFUSALS, Refusal};
+pub use self::refusals::Refusal;
 use self::rules::{Operation, RuleIndex};
 use self::users::{Directory, is_tenant_role, short_name};
+use crate::cancellation::within;
 use crate::config::BrokerConfig;
-use crate::jobs::within;
 use crate::namespace::StoreError;
 use crate::policies::PolicyCache;
-use crate::records::{Record, RecordType, kind_of};
-use crate::service::BrokerService;
+use crate::records::{Record, RecordStore, RecordType, kind_of};
+use crate::schemas::SchemaRegistry;
 
 /// Time for which a login or a check waits while a starting broker reads the users and the rules.
 const LOADING_TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,7 +57,7 @@ pub enum Denied {
     Unknown(#[from] StoreError),
 }
 
-/// The broker's authenticator and permission checker.
+/// The broker's authenticator and permission checker, with the stored users and rules.
 pub struct Access {
     authenticator: Option<Authenticator>,
     tls_required: bool,
@@ -64,13 +65,13 @@ pub struct Access {
     /// The claim of a verified token that lists further roles.
     groups_claim: Option<String>,
     policies: PolicyCache,
+    records: Arc<RecordStore>,
     clock: SharedClock,
+    random: SharedRandom,
     users: Arc<Directory>,
     rules: Arc<RuleIndex>,
     /// Whether anything copies the users and the rules. A service that a program has assembled itself has none.
     has_copies: AtomicBool,
-    /// Given once the copies are complete.
-    loaded: Signal,
     throttle: throttle::Throttle,
     refusals: refusals::Recent,
 }
@@ -80,8 +81,8 @@ impl Access {
         authenticator: Option<Authenticator>,
         config: &BrokerConfig,
         policies: PolicyCache,
-        clock: SharedClock,
-        loaded: Signal,
+        records: Arc<RecordStore>,
+        environment: &Environment,
     ) -> Self {
         let verifies_tokens = config.auth.as_ref().is_some_and(|auth| auth.tokens.is_some());
         Self {
@@ -90,11 +91,12 @@ impl Access {
             has_password_file: config.auth.as_ref().is_none_or(|auth| auth.passwords.is_some()),
             groups_claim: config.groups_claim.clone().filter(|_| verifies_tokens),
             policies,
-            clock,
+            records,
+            clock: Arc::clone(&environment.clock),
+            random: Arc::clone(&environment.random),
             users: Arc::default(),
             rules: Arc::default(),
             has_copies: AtomicBool::new(false),
-            loaded,
             throttle: Default::default(),
             refusals: Default::default(),
         }
@@ -110,10 +112,10 @@ impl Access {
     }
 
     async fn wait_for_copies(&self) -> Result<(), StoreError> {
-        if self.loaded.is_given() || !self.has_copies.load(Ordering::Relaxed) {
+        if self.records.loaded.is_given() || !self.has_copies.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let loaded = Box::pin(within(&self.clock, LOADING_TIMEOUT, self.loaded.given())).await;
+        let loaded = Box::pin(within(&self.clock, LOADING_TIMEOUT, self.records.loaded.given())).await;
         loaded.ok_or_else(|| StoreError::Metadata("the broker has not read the users and rules yet".into()))
     }
 
@@ -255,12 +257,12 @@ impl Access {
             })
         })
     }
-}
 
-impl BrokerService {
     /// Fails with `Invalid` while the cluster may still have a broker that would not enforce `feature`.
     pub async fn check_format_allows(&self, feature: &str) -> Result<(), StoreError> {
-        match format_version::require(&self.metadata, FormatVersion::ACCESS_RULES, feature).await {
+        match format_version::require(self.policies.store().metadata(), FormatVersion::ACCESS_RULES, feature)
+            .await
+        {
             Err(MetadataError::Refused(reason)) => Err(StoreError::Invalid(reason)),
             required => Ok(required?),
         }
@@ -270,16 +272,16 @@ impl BrokerService {
     #[magnetar_common::boxed]
     pub async fn check_producer_schema(
         &self,
+        schemas: &SchemaRegistry,
         caller: &Caller,
         topic: &TopicName,
         schema: &api::Schema,
     ) -> Result<(), Denied> {
         let permission = Object::Schema(topic.clone()).needs(Operation::Write, Otherwise::Allow);
-        if self.access.allows(caller, &permission).await? || self.schemas.find(topic, schema).await?.is_some()
-        {
+        if self.allows(caller, &permission).await? || schemas.find(topic, schema).await?.is_some() {
             return Ok(());
         }
-        self.access.check(caller, &permission).await
+        self.check(caller, &permission).await
     }
 }
 

@@ -8,12 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::caller::Party;
 use super::{Access, Caller, Permission, Verdict};
-use crate::calls::{Endpoint, Gathered, Route};
 use crate::namespace::StoreError;
-use crate::service::BrokerService;
-
-/// The path at which a broker lists its own refusals for the other brokers.
-pub const REFUSALS: Endpoint<(), Vec<Refusal>> = Endpoint::new(Route::Refusals);
 
 const REFUSALS_MAX: usize = 256;
 /// Maximum number of refusals of one role, so that one client cannot push out those of all others.
@@ -69,21 +64,21 @@ impl Access {
     pub fn refusals(&self) -> Vec<Refusal> {
         self.refusals.0.lock().iter().cloned().collect()
     }
-}
 
-impl BrokerService {
-    /// Returns the latest refusals of all brokers in the tenants that the caller administers, newest first.
-    pub async fn refusals_for(&self, caller: &Caller) -> Result<Gathered<Refusal>, StoreError> {
-        let mut all = self.gather(self.access.refusals(), REFUSALS.call(&())).await;
+    /// Returns the refusals in the tenants that the caller administers, newest first.
+    pub async fn visible_refusals(
+        &self,
+        caller: &Caller,
+        all: Vec<Refusal>,
+    ) -> Result<Vec<Refusal>, StoreError> {
         let mut administered = self.administered_by(caller);
         let mut visible = Vec::new();
-        for refusal in all.items {
+        for refusal in all {
             if administered.includes(refusal.tenant.as_deref()).await? {
                 visible.push(refusal);
             }
         }
         visible.sort_by_key(|refusal| std::cmp::Reverse(refusal.last_time_ms));
-        all.items = visible;
-        Ok(all)
+        Ok(visible)
     }
 }

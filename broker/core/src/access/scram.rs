@@ -16,7 +16,7 @@ use subtle::ConstantTimeEq;
 
 use super::login::INVALID_LOGIN;
 use super::users::KnownUser;
-use crate::service::BrokerService;
+use crate::access::Access;
 
 /// The iteration counts that Kafka permits.
 pub const ITERATIONS: RangeInclusive<u32> = 4_096..=16_384;
@@ -136,12 +136,11 @@ pub struct Exchange {
 impl Exchange {
     /// Answers a client's first message. An unknown user gets a challenge too, and fails only with its proof.
     pub async fn begin(
-        service: &BrokerService,
+        access: &Access,
         hash: Hash,
         message: &[u8],
         link: &Link,
     ) -> Result<Exchange, Rejected> {
-        let access = &service.access;
         access.check_transport(link)?;
         let message = str::from_utf8(message).map_err(|_| MALFORMED)?;
         let (greeting, name, client_nonce) = parse_greeting(message).ok_or(MALFORMED)?;
@@ -152,12 +151,12 @@ impl Exchange {
             None => Verifier {
                 iterations: DEFAULT_ITERATIONS,
                 salt: BASE64_STANDARD
-                    .encode(&hash.sign(access.users.decoy_key(&service.random), &name)[..SALT_BYTES]),
+                    .encode(&hash.sign(access.users.decoy_key(&access.random), &name)[..SALT_BYTES]),
                 stored_key: String::new(),
                 server_key: String::new(),
             },
         };
-        let nonce = format!("{client_nonce}{}", service.random.alphanumeric(NONCE_CHARS));
+        let nonce = format!("{client_nonce}{}", access.random.alphanumeric(NONCE_CHARS));
         Ok(Exchange {
             challenge: format!("r={nonce},s={},i={}", verifier.salt, verifier.iterations),
             binding: BASE64_STANDARD.encode(&message[..message.len() - greeting.len()]),
@@ -173,13 +172,13 @@ impl Exchange {
     /// Checks the client's proof. Returns the user, and the last message for the client.
     pub async fn finish(
         self,
-        service: &BrokerService,
+        access: &Access,
         message: &[u8],
         link: &Link,
     ) -> Result<(Arc<KnownUser>, String), Rejected> {
         let signature = self.check_proof(str::from_utf8(message).map_err(|_| MALFORMED)?);
         let outcome = self.user.zip(signature);
-        service.access.throttle_login(&self.name, link, outcome.is_none()).await?;
+        access.throttle_login(&self.name, link, outcome.is_none()).await?;
         let (user, signature) = outcome.ok_or(INVALID_LOGIN)?;
         Ok((user, format!("v={}", BASE64_STANDARD.encode(signature))))
     }

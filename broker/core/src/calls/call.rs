@@ -9,15 +9,13 @@ use magnetar_common::topic_name::TopicName;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::Following;
 use super::answer::{Answer, CallError, Failure, Verdict};
 use super::http::{PeerAnswer, PeerClient, Unreachable};
 use super::routes::Route;
+use super::{Calls, Following};
 use crate::access::Caller;
-use crate::jobs::within;
-use crate::lookup::{Located, LookupOptions, Owner};
-use crate::namespace::StoreError;
-use crate::service::BrokerService;
+use crate::cancellation::within;
+use crate::lookup::Owner;
 
 /// The default timeout of a lookup together with the attempt at another broker.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -154,7 +152,7 @@ impl PeerClient {
     }
 }
 
-impl BrokerService {
+impl Calls {
     /// Sends a call to one broker, once.
     pub async fn call<R>(&self, broker: &Owner, call: &Call<R>) -> Answer<R> {
         let may_follow = |url: &str| self.may_follow(url);
@@ -207,24 +205,5 @@ impl BrokerService {
             outcome = attempts => outcome.into(),
             () = expiry => Answer::Unknown(timed_out().into()),
         }
-    }
-
-    /// Returns the broker to which a call for the topic goes, or `None` if that is this one.
-    #[magnetar_common::boxed]
-    async fn locate_for_call(
-        &self,
-        topic: &TopicName,
-        is_redirected: bool,
-    ) -> Result<Option<Owner>, StoreError> {
-        if self.ownership.is_owned(topic) || !self.ownership.is_shared() {
-            return Ok(None);
-        }
-        let unassigned = || StoreError::Unplaced(format!("no broker serves topic {topic} yet; retry later"));
-        let owner = match self.ownership.locate(topic, LookupOptions::default()).await? {
-            Located::Serves(owner) => owner,
-            Located::Ask { broker, .. } if is_redirected => broker,
-            Located::Ask { .. } => self.serving(topic).await.ok_or_else(unassigned)?,
-        };
-        Ok((owner.http_url != self.advertised.http_url).then_some(owner))
     }
 }

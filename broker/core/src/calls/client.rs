@@ -16,9 +16,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::wire::Wire;
 use super::{Contract, Encoding, Packet};
-use crate::jobs::{spawn_until, within};
+use crate::calls::Calls;
+use crate::cancellation::{spawn_until, within};
 use crate::lookup::Owner;
-use crate::service::BrokerService;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum size of the notifications that wait for one tunnel. Further ones are dropped.
@@ -77,21 +77,21 @@ impl<C: Contract> Default for Tunnels<C> {
 
 impl<C: Contract> Tunnels<C> {
     /// Returns the tunnel to a broker. A new one connects in the background, and ends when `stop` is given.
-    pub fn to(&self, service: &Arc<BrokerService>, stop: &Signal, broker: &Owner) -> Tunnel<C> {
+    pub fn to(&self, calls: &Arc<Calls>, stop: &Signal, broker: &Owner) -> Tunnel<C> {
         let mut tunnels = self.0.lock();
         if let Some(tunnel) = tunnels.get(&broker.http_url).filter(|tunnel| tunnel.is_open()) {
             return tunnel.clone();
         }
         tunnels.retain(|_, tunnel| tunnel.is_open());
-        let layout = service.announced_by(broker, C::ANNOUNCEMENT);
+        let layout = calls.announced_by(broker, C::ANNOUNCEMENT);
         let encoding = if layout == Some(C::LAYOUT.to_string()) { Encoding::Binary } else { Encoding::Json };
         let connect = {
-            let service = Arc::clone(service);
+            let calls = Arc::clone(calls);
             let broker = broker.clone();
-            async move { service.open_tunnel(&broker, C::NAME).await }
+            async move { calls.open_tunnel(&broker, C::NAME).await }
         };
         let (tunnel, task) =
-            Tunnel::new(broker.http_url.clone(), encoding, Arc::clone(&service.clock), connect);
+            Tunnel::new(broker.http_url.clone(), encoding, Arc::clone(&calls.clock), connect);
         spawn_until(stop, task);
         tunnels.insert(broker.http_url.clone(), tunnel.clone());
         tunnel

@@ -6,9 +6,8 @@ use futures::stream::{self, BoxStream, StreamExt};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Answer, Call};
+use super::{Answer, Call, Calls};
 use crate::balance::BrokerRecord;
-use crate::service::BrokerService;
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 const BROKERS_AT_A_TIME: usize = 64;
@@ -21,7 +20,7 @@ pub struct Gathered<T> {
     pub unreachable: Vec<String>,
 }
 
-impl BrokerService {
+impl Calls {
     pub fn other_brokers(&self) -> Vec<BrokerRecord> {
         let Some(cluster) = &self.cluster else { return Vec::new() };
         Vec::from_iter(
@@ -43,7 +42,7 @@ impl BrokerService {
     }
 
     /// Adds the lists of the other brokers to this broker's own.
-    pub(crate) async fn gather<T: Send>(&self, own: Vec<T>, call: Call<Vec<T>>) -> Gathered<T> {
+    pub async fn gather<T: Send>(&self, own: Vec<T>, call: Call<Vec<T>>) -> Gathered<T> {
         let call = call.within(LIST_TIMEOUT);
         let mut answers: Vec<_> = self.call_each(self.other_brokers(), &call).collect().await;
         answers.sort_by(|(one, _), (other, _)| one.broker_id.cmp(&other.broker_id));

@@ -24,17 +24,15 @@ use magnetar_common::identity::{Credentials, CredentialsFrom};
 use magnetar_common::net::Stream;
 use magnetar_common::net::quic::Dialled;
 use magnetar_common::net::tls::TlsClient;
-use magnetar_common::topic_name::{NamespaceName, TopicName};
+use magnetar_common::topic_name::NamespaceName;
 use serde::de::DeserializeOwned;
 
 use self::connector::Connector;
-use super::routes;
+use super::{Calls, routes};
 use crate::access::{Caller, ORIGINAL_DETAILS, original_details};
 use crate::balance::BrokerRecord;
-use crate::lookup::{Located, LookupOptions, Owner};
-use crate::namespace::StoreError;
+use crate::lookup::Owner;
 use crate::ownership::{HandOver, Peers};
-use crate::service::BrokerService;
 
 /// The timeout of one call. Unloading a bundle takes seconds when its bookies are slow.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -314,23 +312,12 @@ pub fn redirected<B>(answer: &Response<B>) -> Option<String> {
     location.to_str().ok().filter(|url| url.starts_with("http")).map(str::to_owned)
 }
 
-impl BrokerService {
-    /// Returns the broker that serves the topic, or `None` if it is this broker.
-    #[magnetar_common::boxed]
-    pub async fn remote_owner(&self, topic: &TopicName) -> Result<Option<Owner>, StoreError> {
-        if !self.ownership.is_shared() {
-            return Ok(None);
-        }
-        let located = self.ownership.locate(topic, LookupOptions::default()).await?;
-        let (Located::Serves(owner) | Located::Ask { broker: owner, .. }) = located;
-        Ok((owner != self.advertised).then_some(owner))
-    }
-
+impl Calls {
     /// Returns whether a redirect may be followed. With authentication enabled, only brokers of this cluster
     /// qualify, so that this broker's credentials are never sent to another cluster.
     pub fn may_follow(&self, url: &str) -> bool {
         let is_of = |broker: &BrokerRecord| url.starts_with(&self.peers.url(&broker.addresses(), "/"));
-        !self.access.is_on()
+        !self.has_authentication
             || self.cluster.as_ref().is_some_and(|cluster| cluster.directory().now().values().any(is_of))
     }
 }

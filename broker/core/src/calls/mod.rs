@@ -12,6 +12,7 @@ mod call;
 mod client;
 mod gather;
 pub mod http;
+mod owners;
 mod packet;
 pub mod routes;
 mod server;
@@ -20,10 +21,12 @@ mod tests;
 pub mod upgrade;
 mod wire;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use magnetar_common::backoff::Backoff;
+use magnetar_common::clock::SharedClock;
 use magnetar_common::topic_name::TopicName;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -32,12 +35,16 @@ pub use self::answer::{Answer, CallError, Failure, Verdict};
 pub use self::call::{Call, Endpoint};
 pub use self::client::{Broken, RemoteLink, Tunnel, Tunnels};
 pub use self::gather::Gathered;
+use self::http::PeerClient;
+use self::owners::KnownOwners;
 pub use self::packet::{Encoding, Packet};
 pub use self::routes::Route;
 pub use self::server::{EventSender, Served, serve};
-use crate::client::ClientError;
-use crate::lookup::Owner;
-use crate::service::BrokerService;
+use crate::loading::TopicRegistry;
+use crate::lookup::{Owner, Ownership};
+use crate::namespace::StoreError;
+use crate::outages::Reads;
+use crate::ownership::Cluster;
 
 /// The backoff before a topic that has moved is looked up again. A planned move takes a few times the first delay.
 pub const FOLLOW_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(320));
@@ -78,10 +85,37 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
 /// The command of a contract that has no links.
 impl Message for () {}
 
-impl BrokerService {
+/// One broker's means of finding and calling the others.
+pub struct Calls {
+    pub peers: PeerClient,
+    ownership: Arc<dyn Ownership>,
+    cluster: Option<Arc<Cluster>>,
+    advertised: Owner,
+    topics: Arc<TopicRegistry>,
+    reads: Reads,
+    has_authentication: bool,
+    clock: SharedClock,
+    owners: KnownOwners,
+}
+
+impl Calls {
+    pub(crate) fn new(
+        peers: PeerClient,
+        ownership: Arc<dyn Ownership>,
+        cluster: Option<Arc<Cluster>>,
+        advertised: Owner,
+        topics: Arc<TopicRegistry>,
+        reads: Reads,
+        has_authentication: bool,
+    ) -> Self {
+        let clock = Arc::clone(&peers.environment.clock);
+        let owners = KnownOwners::default();
+        Calls { peers, ownership, cluster, advertised, topics, reads, has_authentication, clock, owners }
+    }
+
     /// Calls `attempt` with the topic's owner, which is `None` for this broker. While `has_moved` is true for the error, the
     /// topic is looked up again, until the delays add up to `timeout`.
-    pub async fn at_owner<T, E: From<ClientError>, F: Future<Output = Result<T, E>>>(
+    pub async fn at_owner<T, E: From<StoreError>, F: Future<Output = Result<T, E>>>(
         &self,
         topic: &TopicName,
         timeout: Duration,
@@ -89,7 +123,7 @@ impl BrokerService {
         mut attempt: impl FnMut(Option<Owner>) -> F,
     ) -> Result<T, E> {
         let mut following = Following::for_at_most(timeout);
-        let mut owner = self.likely_relay_target(topic).await;
+        let mut owner = self.likely_owner_of(topic).await;
         loop {
             let outcome = match owner {
                 Ok(owner) => attempt(owner).await,
@@ -100,7 +134,7 @@ impl BrokerService {
                 done => return done,
             }
             following.wait(self, topic).await;
-            owner = self.relay_target(topic).await;
+            owner = self.owner_of(topic).await;
         }
     }
 }
@@ -120,10 +154,10 @@ impl Following {
         self.left.is_zero()
     }
 
-    async fn wait(&mut self, service: &BrokerService, topic: &TopicName) {
-        service.forget_relay_target(topic);
+    async fn wait(&mut self, calls: &Calls, topic: &TopicName) {
+        calls.forget_owner(topic);
         let delay = self.backoff.after_failure();
         self.left = self.left.saturating_sub(delay);
-        service.clock.sleep(delay).await;
+        calls.clock.sleep(delay).await;
     }
 }

@@ -11,9 +11,9 @@ use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use magnetar_common::net::Stream;
 
+use super::Calls;
 use super::routes::TUNNEL_PATH;
 use crate::lookup::Owner;
-use crate::service::BrokerService;
 
 /// Returns either end of an upgraded connection as a stream.
 pub fn stream(connection: Upgraded, peer: String) -> Stream {
@@ -21,7 +21,7 @@ pub fn stream(connection: Upgraded, peer: String) -> Stream {
     Stream { reader: Box::new(reader), writer: Box::new(writer), peer }
 }
 
-impl BrokerService {
+impl Calls {
     /// Returns the other brokers whose records announce this protocol.
     pub fn other_brokers_with(&self, announcement: &str) -> Vec<Owner> {
         let Some(cluster) = &self.cluster else { return Vec::new() };

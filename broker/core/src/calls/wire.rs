@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::net::Stream;
 
-use crate::session::Socket;
+use crate::socket::Socket;
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of intervals without a byte after which the other broker counts as gone.

@@ -71,7 +71,7 @@ impl Attachment {
         incarnation: Incarnation,
         events: Events,
     ) -> Result<Self, ClientError> {
-        let Some(owner) = service.relay_target(name).await? else {
+        let Some(owner) = service.calls.owner_of(name).await? else {
             let topic = service.load_for_producer(name).await?;
             return Self::here(service, name, topic, options, incarnation, events).await;
         };
@@ -79,7 +79,7 @@ impl Attachment {
         let answered = Arc::clone(&receipts);
         let listener = Arc::new(move |event| answered.lock().on_event(event));
         let opened = RemoteProducer::open(service, &owner, name, options, incarnation, listener).await;
-        let (remote, name) = opened.inspect_err(|_| service.relay.forget_owner(name))?;
+        let (remote, name) = opened.inspect_err(|_| service.calls.forget_owner(name))?;
         Ok(Attachment { link: Link::Remote(remote), receipts, name })
     }
 

@@ -267,7 +267,7 @@ impl Target {
         let is_retriable = |error: &ClientError| {
             error.is_retriable() || matches!(error, ClientError::Topic(TopicError::ConsumerBusy { .. }))
         };
-        self.service.relay.forget_owner(&self.topic);
+        self.service.calls.forget_owner(&self.topic);
         self.service.clock.sleep(RETRY_DELAY_MIN).await;
         with_retries(&self.service.clock, is_retriable, || self.subscribe()).await
     }
@@ -275,11 +275,11 @@ impl Target {
     #[magnetar_common::boxed]
     async fn subscribe(&self) -> Result<Source, ClientError> {
         let Target { service, topic, options, .. } = self;
-        let Some(owner) = service.relay_target(topic).await? else {
+        let Some(owner) = service.calls.owner_of(topic).await? else {
             return self.subscribe_to(service.topics.get_or_load(topic, true).await?).await;
         };
         let remote = RemoteConsumer::subscribe(service, &owner, topic, options).await;
-        remote.map(Source::Remote).inspect_err(|_| service.relay.forget_owner(topic))
+        remote.map(Source::Remote).inspect_err(|_| service.calls.forget_owner(topic))
     }
 
     async fn subscribe_to(&self, handle: Handle) -> Result<Source, ClientError> {

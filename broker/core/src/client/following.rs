@@ -155,7 +155,7 @@ impl Shared {
                 }
             }
             *current = None;
-            self.service.relay.forget_owner(&self.topic);
+            self.service.calls.forget_owner(&self.topic);
             self.service.clock.sleep(RETRY_DELAY_MIN).await;
             // An idle producer waits for its next entry before it reattaches, so that it does not reload an
             // unloaded topic.

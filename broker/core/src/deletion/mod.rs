@@ -76,7 +76,7 @@ impl BrokerService {
         let finished = async {
             if let Target::Namespace(home) = &mark.target {
                 // This needs the users, which are among the belongings.
-                self.remove_pattern_grants_of_home(home, &mark.fence()).await?;
+                self.access.remove_pattern_grants_of_home(home, &mark.fence()).await?;
             }
             self.remove_belongings(&mark.target, mark.mode, &mark.fence()).await?;
             self.remove_mark(mark).await

@@ -54,7 +54,7 @@ impl BrokerService {
     #[magnetar_common::boxed]
     pub async fn delete_plain(self: &Arc<Self>, topic: &TopicName) -> Result<(), CallError> {
         let here = || self.delete_topic(topic, true).map_err(CallError::from);
-        self.call_owner(topic, &routes::delete_topic(topic, false), here).await.optional().map(drop)
+        self.calls.call_owner(topic, &routes::delete_topic(topic, false), here).await.optional().map(drop)
     }
 
     /// Deletes a partitioned topic. Without `force` nothing is deleted if any partition has a client.
@@ -118,7 +118,11 @@ impl BrokerService {
     ) -> Result<(), CallError> {
         let delete = |topic| async move {
             let here = || self.delete_marked_log(&topic).map_err(CallError::from);
-            self.call_owner(&topic, &routes::delete_topic(&topic, true), here).await.optional().map(drop)
+            self.calls
+                .call_owner(&topic, &routes::delete_topic(&topic, true), here)
+                .await
+                .optional()
+                .map(drop)
         };
         // Every topic is tried, so that one unavailable broker does not keep the topics of the others in service.
         let outcomes = stream::iter(topics).map(delete).buffer_unordered(TOPICS_AT_A_TIME);

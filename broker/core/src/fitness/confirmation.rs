@@ -35,7 +35,7 @@ impl BrokerService {
     pub async fn confirm_policies(&self) -> Result<(), StoreError> {
         let call = &routes::catch_up();
         let ask = |broker: Owner| async move {
-            let Err(error) = self.call(&broker, call).await.required() else { return true };
+            let Err(error) = self.calls.call(&broker, call).await.required() else { return true };
             // A broker of an earlier release or a misconfigured one would reject every attempt.
             let is_rejected = error.is_from_live_broker() && error.status().is_none_or(|status| status < 500);
             is_rejected || error.has_broker_ended()

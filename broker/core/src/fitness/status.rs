@@ -131,7 +131,7 @@ impl BrokerService {
     }
 
     pub(super) async fn report_of(&self, broker: &Owner) -> Answer {
-        match self.call(broker, &REPORT.call(&())).await.required() {
+        match self.calls.call(broker, &REPORT.call(&())).await.required() {
             Ok(report) => Answer::Report(report),
             Err(error) if error.is_from_live_broker() => Answer::Rejected,
             Err(_) => Answer::Failed,

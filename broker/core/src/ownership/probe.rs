@@ -10,7 +10,7 @@ use magnetar_common::clock::SharedClock;
 use magnetar_common::net::Network;
 use parking_lot::Mutex;
 
-use crate::timeout::within;
+use crate::cancellation::within;
 
 /// How long a probe's result is cached.
 const RESULT_TTL: Duration = Duration::from_millis(500);

@@ -15,9 +15,9 @@ use super::probe::Response;
 use super::release::DRAIN_CONCURRENCY;
 use super::table::Bundle;
 use crate::balance::{Condition, Isolation, Ranking, Stance};
+use crate::cancellation::within;
 use crate::lookup::Owner;
 use crate::namespace::StoreError;
-use crate::timeout::within;
 
 /// Time for which a bundle that is given up waits for its topics to close. They may be waiting for the very server that this
 /// broker has lost, and the next owner fences them anyway.

@@ -97,7 +97,9 @@ impl HeldMessage {
     pub(super) async fn has_target(&self, service: &BrokerService) -> Result<bool, ClientError> {
         let Some(incarnation) = self.incarnation() else { return Ok(true) };
         let topic = self.target.without_partition();
-        let Some(known) = service.describe(&topic, DESCRIPTION_AGE_MAX).await? else { return Ok(false) };
+        let Some(known) = service.catalog.describe(&topic, DESCRIPTION_AGE_MAX).await? else {
+            return Ok(false);
+        };
         // The description may be of an earlier topic, and has any age while the metadata store is unavailable.
         Ok(known.incarnation == incarnation || service.store.incarnation(&topic).await? == Some(incarnation))
     }

@@ -181,7 +181,7 @@ pub async fn logs_of_this_broker(service: &BrokerService) -> Result<Vec<TopicNam
         for (key, _) in &page {
             let Some((namespace, name)) = key[prefix.len()..].split_once("/rocketmq/") else { continue };
             let Ok(log) = format!("persistent://{namespace}/{name}").parse() else { continue };
-            if matches!(service.relay_target(&log).await, Ok(None)) {
+            if matches!(service.calls.owner_of(&log).await, Ok(None)) {
                 logs.push(log);
             }
         }

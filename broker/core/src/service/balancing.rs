@@ -75,7 +75,7 @@ async fn perform(service: &BrokerService, cluster: &Cluster, action: &Action) {
     };
     let brokers = cluster.directory().now();
     let Some(record) = brokers.get(owner) else { return };
-    match service.call(&record.addresses(), &call).await.required() {
+    match service.calls.call(&record.addresses(), &call).await.required() {
         Ok(()) => tracing::info!(?action, "completed a balancing action"),
         Err(error) if error.status().is_some() => {
             tracing::info!(?action, %error, "the bundle's owner rejected the balancing action; a later round may repeat it");

@@ -196,7 +196,7 @@ impl BrokerService {
         let here = || async {
             self.store_here(&topic, entry.clone(), subscription).await.map_err(CallError::unavailable)
         };
-        self.call_owner(&topic, &call, here).await.required().map_err(|error| error.to_string())
+        self.calls.call_owner(&topic, &call, here).await.required().map_err(|error| error.to_string())
     }
 
     /// Does the same as [`Self::store_entry`] for a topic that this broker serves.

@@ -357,7 +357,9 @@ fn add_offset(offsets: &mut Offsets, topic: &TopicName, partition: i32, offset: 
 async fn unread_partitions(service: &BrokerService, group: &Group) -> Vec<(TopicName, i32)> {
     let mut unread = Vec::new();
     for topic in BTreeSet::from_iter(group.offsets.keys().map(|(topic, _)| topic.clone())) {
-        let Ok(Some(described)) = service.describe(&topic, PARTITIONS_AGE_MAX).await else { continue };
+        let Ok(Some(described)) = service.catalog.describe(&topic, PARTITIONS_AGE_MAX).await else {
+            continue;
+        };
         for number in 0..described.partitions.cast_signed() {
             let partition = (topic.clone(), number);
             if group.offsets.get(&partition).is_none_or(|offset| *offset < 0) {
@@ -411,7 +413,7 @@ async fn request_names(service: &BrokerService) {
     if wanted.is_empty() {
         return;
     }
-    let brokers = service.other_brokers();
+    let brokers = service.calls.other_brokers();
     let mut requests = Vec::new();
     for (topic, url) in wanted {
         let Some(broker) = brokers.iter().find(|broker| *broker.web_service_url == *url) else { continue };
@@ -427,7 +429,7 @@ async fn request_names(service: &BrokerService) {
 /// Returns the offsets that another broker's groups have in a whole topic. The request does not load the topic.
 async fn offsets_at(service: &BrokerService, broker: &Owner, topic: &TopicName) -> Option<Offsets> {
     let groups: Vec<ListedGroup> =
-        service.call(broker, &routes::kafka_groups(topic)).await.required().ok()?;
+        service.calls.call(broker, &routes::kafka_groups(topic)).await.required().ok()?;
     let mut offsets = Offsets::new();
     for listed in groups {
         let name = Arc::new(GroupName { namespace: listed.namespace, name: listed.group });
@@ -522,7 +524,7 @@ async fn send(
 ) -> Option<()> {
     let owner: Owner = cluster.recorded_owner(bundle_key).await.ok()??;
     for report in reports {
-        service.call(&owner, &REPORT.call(&report)).await.required().ok()?;
+        service.calls.call(&owner, &REPORT.call(&report)).await.required().ok()?;
     }
     Some(())
 }

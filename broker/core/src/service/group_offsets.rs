@@ -40,7 +40,7 @@ async fn ask_all(service: &Arc<BrokerService>, topic: &TopicName) -> Result<Opti
             let offset = if owner == service.advertised {
                 answer(service, question).await
             } else {
-                service.call(&owner, &SLOWEST.call(&question)).await.required()
+                service.calls.call(&owner, &SLOWEST.call(&question)).await.required()
             };
             offsets.extend(offset.map_err(|error| error.to_string())?);
         }
@@ -58,7 +58,7 @@ async fn used_shards(
         if !service.store.topic_exists(&shard).await.map_err(|error| error.to_string())? {
             continue;
         }
-        let owner = service.serving(&shard).await.ok_or_else(|| format!("no broker serves {shard}"))?;
+        let owner = service.calls.serving(&shard).await.ok_or_else(|| format!("no broker serves {shard}"))?;
         match by_owner.iter_mut().find(|(known, _)| *known == owner) {
             Some((_, numbers)) => numbers.push(number),
             None => by_owner.push((owner, vec![number])),

@@ -50,6 +50,6 @@ async fn fetch_shares(
     let leader = cluster.current_leader().await?.ok_or_else(|| failed("there is no leader".into()))?;
     let leader = cluster.directory().now().get(&leader).map(BrokerRecord::addresses);
     let leader = leader.ok_or_else(|| failed("the leader is not registered".into()))?;
-    let answer = service.call(&leader, &routes::divide_rates(cluster.id(), &used)).await;
+    let answer = service.calls.call(&leader, &routes::divide_rates(cluster.id(), &used)).await;
     answer.required().map_err(|error| failed(error.to_string()))
 }

@@ -18,7 +18,7 @@ pub async fn index_at_owner(service: &BrokerService, partition: &TopicName) -> R
         service.topics.get_or_load(partition, false).await?.index().await?;
         Ok::<_, CallError>(())
     };
-    match service.call_owner(partition, &INDEX.call(&partition.to_string()), here).await.required() {
+    match service.calls.call_owner(partition, &INDEX.call(&partition.to_string()), here).await.required() {
         // An owner of an earlier release does not have the route, but indexes a partition when a client uses it.
         Err(error) if error.may_lack_route() => {
             if is_indexed(service, partition).await? {

@@ -2,21 +2,16 @@
 //! number of concurrent lookups is limited.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use magnetar_common::topic_name::TopicName;
 use serde_json::Value;
 
 use super::BrokerService;
-use crate::calls::routes;
 use crate::lookup::{Located, LookupOptions, Owner};
 use crate::namespace::{LOOKUPS, StoreError};
 
 /// Default limit on concurrent lookups, which is the same as Pulsar's.
 const LOOKUPS_MAX: usize = 50_000;
-
-/// Time after which a broker that is to assign or claim a bundle counts as unreachable. The caller may then choose again.
-const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Number of lookups in progress.
 #[derive(Default)]
@@ -54,28 +49,6 @@ impl BrokerService {
         let own = self.store.cluster(&self.config.cluster).await?.unwrap_or_default();
         let peers = own.others.get("peerClusterNames").and_then(Value::as_array);
         Ok(peers.into_iter().flatten().filter_map(|name| name.as_str().map(str::to_owned)).collect())
-    }
-
-    /// Returns the broker that serves a topic, and has its bundle assigned first if necessary. Returns `None`
-    /// if no broker can serve the topic now.
-    #[magnetar_common::boxed]
-    pub async fn serving(&self, topic: &TopicName) -> Option<Owner> {
-        let (broker, authoritative) =
-            match self.ownership.locate(topic, LookupOptions::default()).await.ok()? {
-                Located::Serves(broker) => return Some(broker),
-                Located::Ask { broker, authoritative } => (broker, authoritative),
-            };
-        // The chosen broker claims the bundle when it receives a lookup, so one is sent as a client would
-        // send it.
-        let call = routes::look_up(topic, authoritative).within(ASSIGNMENT_TIMEOUT);
-        let found = self.call(&broker, &call).await.required().ok()?;
-        let url = |name: &str| found[name].as_str().filter(|url| !url.is_empty()).map(str::to_owned);
-        Some(Owner {
-            broker_url: url("brokerUrl")?,
-            http_url: url("httpUrl")?,
-            broker_url_tls: url("brokerUrlTls"),
-            http_url_tls: url("httpUrlTls"),
-        })
     }
 
     /// Returns the peer cluster that serves the topic's namespace, if the namespace's clusters exclude this

@@ -6,7 +6,6 @@
 
 pub mod balancing;
 mod budgets;
-mod catalog;
 mod census;
 pub mod clients;
 mod connections;
@@ -17,11 +16,9 @@ pub mod group_rates;
 pub mod history;
 pub mod idle;
 pub mod indexing;
-mod listings;
 mod lookups;
 mod non_persistent;
 pub mod object_sweep;
-mod outages;
 mod outside_usage;
 pub mod partitions;
 mod policy_changes;
@@ -46,25 +43,27 @@ use magnetar_common::random::SharedRandom;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use parking_lot::Mutex;
 
-pub use catalog::{Description, Durability};
 pub use census::Census;
 pub use connections::{Closer, Connection, Connections};
 pub use entry_store::EntryStore;
-pub use listings::ListError;
 pub use lookups::Lookup;
 pub use searches::{Searches, TooManySearches};
 
 use crate::access::Access;
 use crate::balance::{Parts, Shares};
 use crate::cache::Cache;
+use crate::calls::Calls;
 use crate::calls::http::PeerClient;
+use crate::catalog::Catalog;
 use crate::client::Relay;
 use crate::config::BrokerConfig;
 use crate::features::Features;
 use crate::fitness::Fitness;
+use crate::listings::Listings;
 use crate::loading::{AutoCreate, LoadTopic, TopicRegistry};
 use crate::lookup::{Owner, Ownership, SingleBroker};
 use crate::namespace::{NamespaceStore, StoreError, TopicFeeds};
+use crate::outages::Reads;
 use crate::ownership::Cluster;
 use crate::policies::PolicyCache;
 use crate::protocol;
@@ -79,9 +78,9 @@ pub struct BrokerService {
     /// The records of clusters, tenants, namespaces and partitioned topics.
     pub store: NamespaceStore,
     /// The records that protocols declare, such as exchanges, queues and bindings.
-    pub records: RecordStore,
-    silence: outages::Silence,
-    descriptions: Cache<TopicName, Description>,
+    pub records: Arc<RecordStore>,
+    pub reads: Reads,
+    pub catalog: Catalog,
     /// The memory and the objects that each tenant or role holds on this broker.
     pub accounts: Accounts,
     pub stalled_readers: StalledReaders,
@@ -98,8 +97,7 @@ pub struct BrokerService {
     pub cluster: Option<Arc<Cluster>>,
     pub fitness: Fitness,
     pub access: Access,
-    /// The client for calls to other brokers.
-    pub peers: PeerClient,
+    pub calls: Arc<Calls>,
     pub environment: Environment,
     /// The addresses that this broker advertises to clients and tools.
     pub advertised: Owner,
@@ -109,7 +107,7 @@ pub struct BrokerService {
     /// The console's client of an identity provider, if it has one.
     pub sign_on: Option<Arc<magnetar_common::identity::sign_on::SignOn>>,
     lookups: lookups::Lookups,
-    listings: listings::Listings,
+    pub listings: Listings,
     pub searches: Searches,
     /// The connections to the topics of other brokers.
     pub(crate) relay: Relay,
@@ -167,20 +165,33 @@ impl BrokerService {
         let auto_create =
             AutoCreate { topics: config.auto_create_topics, partitions_max: config.max_partitions };
         let accounts = loader.accounts().cloned().unwrap_or_else(|| Accounts::new(config.memory_bytes));
-        let records = RecordStore::new(store.clone(), accounts.clone());
+        let records = Arc::new(RecordStore::new(store.clone(), accounts.clone()));
         let clock = Arc::clone(&environment.clock);
         let policies_validity = loader.environment().map(|env| Arc::clone(&env.policies_validity));
+        let topics = TopicRegistry::new(store.clone(), loader, auto_create, Arc::clone(&ownership));
+        let reads = Reads::new(Arc::clone(&metadata), policies.changes().clone(), Arc::clone(&clock));
+        let access =
+            Access::new(authenticator, &config, (*policies).clone(), Arc::clone(&records), &environment);
+        let calls = Calls::new(
+            PeerClient::new(environment.clone(), peer_tls, config.peer_credentials.clone()),
+            Arc::clone(&ownership),
+            cluster.clone(),
+            advertised.clone(),
+            Arc::clone(&topics),
+            reads.clone(),
+            access.is_on(),
+        );
         BrokerService {
             fitness: Fitness::new(policies_validity.unwrap_or_default()),
-            access: Access::new(authenticator, &config, (*policies).clone(), clock, records.loaded.clone()),
+            access,
             records,
             clients: clients::Clients::new(environment.random.next_u64() as u32),
             sign_on: None,
-            silence: Default::default(),
-            descriptions: Cache::default(),
+            catalog: Catalog::new(Arc::clone(&policies), Arc::clone(&topics), reads.clone()),
+            reads,
             stalled_readers: StalledReaders::default(),
-            peers: PeerClient::new(environment.clone(), peer_tls, config.peer_credentials.clone()),
-            listings: Default::default(),
+            calls: Arc::new(calls),
+            listings: Listings::new(store.clone(), clock),
             searches: Default::default(),
             relay: Relay::default(),
             census: Default::default(),
@@ -196,7 +207,7 @@ impl BrokerService {
             backup_hold: Arc::default(),
             schemas: SchemaRegistry::new(Arc::clone(&metadata), Arc::clone(&environment.clock))
                 .with_limits(store.clone(), accounts.clone()),
-            topics: TopicRegistry::new(store.clone(), loader, auto_create, Arc::clone(&ownership)),
+            topics,
             unloaded: Arc::default(),
             feeds: TopicFeeds::new(store.clone(), Arc::clone(&environment.clock)),
             policies,

@@ -23,7 +23,7 @@ impl BrokerService {
     ) -> Result<Vec<TopicName>, Unreachable> {
         let mut topics = self.own_non_persistent_topics(namespace);
         let call = routes::non_persistent_topics(namespace).within(LIST_TIMEOUT);
-        let mut answers = self.call_each(self.other_brokers(), &call);
+        let mut answers = self.calls.call_each(self.calls.other_brokers(), &call);
         while let Some((broker, answer)) = answers.next().await {
             match answer.required() {
                 Ok(names) => topics.extend(names.iter().filter_map(|name| name.parse::<TopicName>().ok())),

@@ -197,7 +197,7 @@ async fn stats(service: &BrokerService, partition: &TopicName) -> Answer<Stats> 
         let stats = service.topics.get_or_load(partition, false).await?.stats().await?;
         Ok(serde_json::from_value(serde_json::to_value(stats)?)?)
     };
-    service.call_owner(partition, &routes::read_topic(partition, TopicRead::Stats), here).await
+    service.calls.call_owner(partition, &routes::read_topic(partition, TopicRead::Stats), here).await
 }
 
 async fn index_one(service: &BrokerService, partition: TopicName) -> Result<(), Unreachable> {
@@ -218,7 +218,7 @@ async fn create_one(
             Err(error) => Err(CallError::from(error)),
         }
     };
-    service.call_owner(&partition, &routes::add_partition(&partition), add).await.required()?;
+    service.calls.call_owner(&partition, &routes::add_partition(&partition), add).await.required()?;
     for (name, Subscription { subscription_properties: properties, .. }) in subscriptions {
         let copy = || async {
             let handle = service.topics.get_or_load(&partition, false).await?;
@@ -228,7 +228,7 @@ async fn create_one(
             }
         };
         let call = routes::create_subscription(&partition, name, properties);
-        service.call_owner(&partition, &call, copy).await.required()?;
+        service.calls.call_owner(&partition, &call, copy).await.required()?;
     }
     Ok(())
 }

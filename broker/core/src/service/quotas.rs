@@ -19,6 +19,10 @@ impl BrokerService {
             let groups = self.policies.tenant_groups(namespace).await?;
             Ok(Some(RateQuota::new(&self.resource_groups, &groups)))
         };
-        Ok(self.read_through(&self.publish_quotas, namespace, Duration::MAX, read).await?.unwrap_or_default())
+        Ok(self
+            .reads
+            .read_through(&self.publish_quotas, namespace, Duration::MAX, read)
+            .await?
+            .unwrap_or_default())
     }
 }

@@ -10,7 +10,6 @@ mod intake;
 mod memory;
 mod payers;
 mod permits;
-mod socket;
 mod unsent;
 
 use std::sync::Arc;
@@ -29,12 +28,12 @@ pub use self::memory::{Evicted, RequestCharge, RequestMemory};
 use self::payers::Payers;
 pub use self::permits::Permit;
 use self::permits::Permits;
-pub use self::socket::Socket;
 pub use self::unsent::{StalledReaders, UNSENT_STEP_BYTES, Unsent};
 use crate::access::users::KnownUser;
 use crate::access::{Caller, Denied, Login, Permission};
 use crate::namespace::StoreError;
 use crate::service::BrokerService;
+pub use crate::socket::Socket;
 
 /// An authenticated client. Clones share one session.
 #[derive(Clone)]
@@ -216,7 +215,7 @@ impl Session {
         let check = || service.access.check(&self.0.caller, permission);
         // A client that is at work must not wait for each read during an outage.
         if self.outdated_grants(permission).is_some() && !service.access.is_superuser(&self.0.caller) {
-            Box::pin(service.unless_silent(check())).await??;
+            Box::pin(service.reads.unless_silent(check())).await??;
         } else {
             check().await?;
         }

@@ -192,7 +192,7 @@ impl Session {
         let namespaces = self.0.permits.namespaces.lock().clone();
         for namespace in &namespaces {
             // A check that needs the grants later reads them itself if this fails.
-            let _ = service.unless_silent(service.policies.grants(namespace)).await;
+            let _ = service.reads.unless_silent(service.policies.grants(namespace)).await;
         }
         outcome
     }

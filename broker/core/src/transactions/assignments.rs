@@ -30,7 +30,9 @@ pub async fn assignments(service: &BrokerService) -> Result<Arc<[Option<Owner>]>
         _ => STATE_TOPIC.create(service).await?,
     }
     let owner = |shard| async move {
-        tokio::time::timeout(LOOKUP_TIMEOUT, service.serving(&STATE_TOPIC.shard_topic(shard))).await.ok()?
+        tokio::time::timeout(LOOKUP_TIMEOUT, service.calls.serving(&STATE_TOPIC.shard_topic(shard)))
+            .await
+            .ok()?
     };
     let owners: Arc<[_]> = join_all((0..COORDINATORS).map(owner)).await.into();
     *cache = Some((service.clock.now(), Arc::clone(&owners)));

@@ -69,7 +69,7 @@ pub async fn run(service: Arc<BrokerService>, stop: Signal) {
 /// A coordinator whose broker has crashed may otherwise stay stopped until a producer needs it.
 pub async fn wake_coordinator(service: &BrokerService, id: TransactionId) {
     if let Ok(shard) = u32::try_from(id.coordinator) {
-        service.serving(&STATE_TOPIC.shard_topic(shard)).await;
+        service.calls.serving(&STATE_TOPIC.shard_topic(shard)).await;
     }
 }
 

@@ -210,7 +210,7 @@ async fn at_owner(
 ) -> Result<Response, TransactionError> {
     let call = PEER.call(request).once().within(ATTEMPT_TIMEOUT);
     let here = || async { Ok::<_, CallError>(serve_peer(service, request.clone()).await) };
-    service.call_owner(topic, &call, here).await.required().map_err(unavailable)?
+    service.calls.call_owner(topic, &call, here).await.required().map_err(unavailable)?
 }
 
 /// Serves a request for a coordinator or a participant of this broker.

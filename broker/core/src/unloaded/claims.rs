@@ -97,7 +97,7 @@ async fn unserved(
 async fn place(service: &BrokerService, topic: &TopicName) -> Result<(), StoreError> {
     if let Located::Ask { broker, authoritative: true } =
         service.ownership.locate(topic, LookupOptions::default()).await?
-        && let Err(error) = service.call(&broker, &routes::look_up(topic, true)).await.required()
+        && let Err(error) = service.calls.call(&broker, &routes::look_up(topic, true)).await.required()
     {
         tracing::debug!(%topic, %error, "could not ask the chosen broker to claim the topic's bundle; retrying at the next check");
     }

@@ -36,7 +36,7 @@ impl Context {
         self.check_cluster(operation)
             .await
             .map_err(|error| error.with_retriable_code(Code::RequestTimedOut))?;
-        let rules = self.service.rules(&self.namespace).await.map_err(of_store)?;
+        let rules = self.service.access.rules(&self.namespace).await.map_err(of_store)?;
         let account = self.service.accounts.of_tenant(self.namespace.tenant());
         let fits = account.check_memory(Purpose::Responses, ACL_BYTES * rules.len());
         fits.map_err(|refused| KafkaError::new(Code::RequestTimedOut, refused))?;
@@ -100,7 +100,7 @@ impl Context {
             };
             let add = async {
                 allowed.clone()?;
-                self.service.add_rule(&self.namespace, &acl.to_rule()?).await.map_err(of_store)
+                self.service.access.add_rule(&self.namespace, &acl.to_rule()?).await.map_err(of_store)
             };
             let (error_code, error_message) = error_fields(&self.audited("CreateAcls", &acl.name, add).await);
             AclCreationResult { error_code, error_message, ..Default::default() }
@@ -150,8 +150,9 @@ impl Context {
         }
         let matching = Vec::from_iter(acls.extract_if(.., |(_, acl)| filter.accepts(acl)));
         let delete = |(rule, acl): (Arc<Rule>, Acl)| async move {
-            let remove =
-                async { self.service.remove_rule(&self.namespace, &rule.id()).await.map_err(of_store) };
+            let remove = async {
+                self.service.access.remove_rule(&self.namespace, &rule.id()).await.map_err(of_store)
+            };
             let (error_code, error_message) =
                 error_fields(&self.audited("DeleteAcls", &acl.name, remove).await);
             DeleteAclsMatchingAcl {

@@ -99,7 +99,7 @@ impl Context {
         request: DescribeUserScramCredentialsRequestData,
     ) -> Result<Vec<DescribeUserScramCredentialsResult>, KafkaError> {
         self.check_administrator().await?;
-        let mut users = self.service.users_for(self.session.caller()).await.map_err(of_store)?;
+        let mut users = self.service.access.users_for(self.session.caller()).await.map_err(of_store)?;
         users.retain(|known| {
             known.home.tenant() == self.namespace.tenant() && !known.user.credentials.scram.is_empty()
         });
@@ -169,7 +169,7 @@ impl Context {
         self.check_administrator().await?;
         let caller = self.session.caller();
         let verifiers = verifiers(name, changes)?;
-        let known = match self.service.user_for(caller, name).await {
+        let known = match self.service.access.user_for(caller, name).await {
             Err(StoreError::NotFound(_)) => None,
             known => Some(known.map_err(of_store)?),
         };
@@ -195,12 +195,12 @@ impl Context {
         apply(&mut secrets);
         // As in Kafka, a user ends with its last credential.
         if secrets == Secrets::default() && known.is_some_and(|known| known.user.tags.is_empty()) {
-            return Ok(self.service.delete_user(caller, name).await?);
+            return Ok(self.service.access.delete_user(caller, name).await?);
         }
         let edit = |user: &mut User, _| {
             apply(&mut user.credentials);
             Ok(())
         };
-        Ok(self.service.change_user(caller, name, Some(&self.namespace), &edit).await.map(drop)?)
+        Ok(self.service.access.change_user(caller, name, Some(&self.namespace), &edit).await.map(drop)?)
     }
 }

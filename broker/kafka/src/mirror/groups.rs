@@ -146,7 +146,7 @@ async fn send_to_shard(
             .await
             .map_err(|Stall(reason)| CallError::unavailable(reason))
     };
-    Ok(kafka.service.call_owner(&shard_topic(shard), &call, here).await.required()?)
+    Ok(kafka.service.calls.call_owner(&shard_topic(shard), &call, here).await.required()?)
 }
 
 /// Stores offsets of one shard, which this broker must serve. Returns the groups that differ from them afterwards.

@@ -232,7 +232,7 @@ impl Mirror {
             };
             for (number, leader) in (0..).zip(&topic.leaders) {
                 let partition = local.with_partition(number);
-                if !matches!(kafka.service.relay_target(&partition).await, Ok(None)) {
+                if !matches!(kafka.service.calls.owner_of(&partition).await, Ok(None)) {
                     continue;
                 }
                 let obstacle = match leader {

@@ -162,12 +162,15 @@ pub(super) async fn status(
             let mut progress = Progress::default();
             if number < partitions {
                 let partition = topics::local_name(namespace, name)?.with_partition(number);
-                let owner = kafka.service.relay_target(&partition).await?;
+                let owner = kafka.service.calls.owner_of(&partition).await?;
                 if !parts.iter().any(|(known, _)| *known == owner) {
                     let part = match &owner {
-                        Some(owner) => {
-                            kafka.service.call(owner, &routes::mirror_progress(namespace)).await.required()?
-                        }
+                        Some(owner) => kafka
+                            .service
+                            .calls
+                            .call(owner, &routes::mirror_progress(namespace))
+                            .await
+                            .required()?,
                         None => own_part(kafka, namespace),
                     };
                     parts.push((owner.clone(), part));

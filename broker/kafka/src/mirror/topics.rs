@@ -161,7 +161,7 @@ impl Keeper {
         layout: &Layout,
     ) -> Result<(), Stall> {
         // No topic has this name. Its bundle only selects a broker.
-        if kafka.service.relay_target(&local_name(&mirror.namespace, "__mirror")?).await?.is_some() {
+        if kafka.service.calls.owner_of(&local_name(&mirror.namespace, "__mirror")?).await?.is_some() {
             return Ok(());
         }
         let now = kafka.service.clock.now();

@@ -201,6 +201,7 @@ impl Context {
             self.handler.kafka.prepare_state_topic(STATE_TOPIC).await?;
             let owner = self
                 .service
+                .calls
                 .serving(&shard_topic(group.shard()))
                 .await
                 .ok_or(Code::CoordinatorNotAvailable)?;

@@ -126,6 +126,7 @@ pub(super) async fn at_owners(
         let call = ACT.call(&Call { partition: partition.to_string(), group: group.into(), action });
         kafka
             .service
+            .calls
             .call_owner(&partition, &call, || perform(kafka, &partition, group, action))
             .await
             .required()

@@ -53,7 +53,7 @@ impl Kafka {
         topic: &TopicName,
         age_max: Duration,
     ) -> Result<Option<TopicDescription>, StoreError> {
-        let Some(described) = self.service.describe(topic, age_max).await? else { return Ok(None) };
+        let Some(described) = self.service.catalog.describe(topic, age_max).await? else { return Ok(None) };
         let id = described.random_id.unwrap_or_else(|| derived_id(topic, described.incarnation));
         let mut by_id = self.state.catalog.0.lock();
         if by_id.len() >= CACHED_TOPICS_MAX {

@@ -68,7 +68,7 @@ impl Kafka {
             if !self.service.store.topic_exists(&topic).await.map_err(|_| Code::CoordinatorNotAvailable)? {
                 return Ok(None);
             }
-            match self.service.serving(&topic).await.ok_or(Code::CoordinatorNotAvailable)? {
+            match self.service.calls.serving(&topic).await.ok_or(Code::CoordinatorNotAvailable)? {
                 owner if owner != self.service.advertised => Ok::<_, Code>(Some(Err(owner))),
                 _ => Ok(Some(Ok(self.coordinator(shard).await?))),
             }

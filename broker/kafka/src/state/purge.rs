@@ -139,7 +139,7 @@ impl Kafka {
         }
         let call = PURGE_GROUPS.call(&json!(PurgeRequest::new(shard, purge))).once();
         let here = || self.purge_here(shard, purge.clone()).map_err(CallError::from);
-        match self.service.call_owner(&topic, &call, here).await.required() {
+        match self.service.calls.call_owner(&topic, &call, here).await.required() {
             Ok(()) => Ok(()),
             Err(CallError::Here(LoadError::Store(error @ StoreError::Unplaced(_)))) => Err(error),
             // During a rolling upgrade, deletions and the creation of namespaces must keep working.

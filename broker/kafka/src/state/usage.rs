@@ -46,7 +46,7 @@ impl Kafka {
         topics: &BTreeSet<TopicName>,
     ) -> Result<UsageByTopic, GroupsError> {
         let call = GROUP_USAGE.call(&topics.iter().map(TopicName::to_string).collect());
-        let by_name = match self.service.call(broker, &call).await.required() {
+        let by_name = match self.service.calls.call(broker, &call).await.required() {
             Ok(by_name) => by_name,
             // During a rolling upgrade, the groups at an older broker do not count.
             Err(error) if error.may_lack_route() => return Ok(UsageByTopic::new()),

@@ -114,7 +114,7 @@ impl Context {
             if !self.service.store.topic_exists(&topic).await? {
                 continue;
             }
-            if self.service.serving(&topic).await.ok_or(Code::CoordinatorNotAvailable)?
+            if self.service.calls.serving(&topic).await.ok_or(Code::CoordinatorNotAvailable)?
                 == self.service.advertised
             {
                 let coordinator = Local::get(&self.service, shard.into()).await?;

@@ -131,7 +131,11 @@ pub(crate) async fn on_unguarded_request(
 async fn permit(context: &Context, session: &Session, request: &Request) -> Result<Permit, PulsarError> {
     let permit = session.permit(request.permissions()?).await?;
     if let Some((topic, schema)) = request.offered_schema() {
-        context.service.check_producer_schema(session.caller(), &topic.parse()?, schema).await?;
+        context
+            .service
+            .access
+            .check_producer_schema(&context.service.schemas, session.caller(), &topic.parse()?, schema)
+            .await?;
     }
     Ok(permit)
 }

@@ -85,7 +85,7 @@ impl Context {
         }
         let command = command.clone();
         let encode = move |stored: &[TopicName]| topics_frame(&command, stored.iter().chain(&non_persistent));
-        Ok(self.service.list_topics(&namespace, encode).await?)
+        Ok(self.service.listings.list_topics(&namespace, encode).await?)
     }
 }
 

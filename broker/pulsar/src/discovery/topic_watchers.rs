@@ -85,8 +85,11 @@ impl Context {
         // later updates are relative to that snapshot.
         let first = watch.clone();
         let command = command.clone();
-        let frame =
-            self.service.list_topics(&namespace, move |_| first_response(&command, &first.known())).await?;
+        let frame = self
+            .service
+            .listings
+            .list_topics(&namespace, move |_| first_response(&command, &first.known()))
+            .await?;
         self.outbound.send_encoded(frame);
         Ok((watch, feed, charge))
     }

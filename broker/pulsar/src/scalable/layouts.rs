@@ -65,8 +65,11 @@ impl Context {
     }
 
     async fn send_layout(&self, session_id: u64, feed: &LayoutFeed) {
-        let controller =
-            if self.service.ownership.is_shared() { self.service.serving(feed.topic()).await } else { None };
+        let controller = if self.service.ownership.is_shared() {
+            self.service.calls.serving(feed.topic()).await
+        } else {
+            None
+        };
         self.send(update(session_id, feed, controller));
     }
 }

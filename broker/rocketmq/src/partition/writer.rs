@@ -62,7 +62,7 @@ impl Partition {
     async fn refresh(&self, rocket: &Rocket, writer: &mut Option<Open>, changes: u64) -> Outcome {
         if let Some(open) = writer.as_mut().filter(|open| !open.closed.is_given()) {
             // A producer goes on while the policies cannot be read.
-            match rocket.service.unless_silent(rocket.service.producer_schema(&self.name, None)).await {
+            match rocket.service.reads.unless_silent(rocket.service.producer_schema(&self.name, None)).await {
                 Ok(Err(error @ ClientError::SchemaRequired)) => return Err(error.into()),
                 Ok(_) => open.checked = changes,
                 Err(_) => {}

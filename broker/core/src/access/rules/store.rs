@@ -6,16 +6,16 @@ use magnetar_common::topic_name::NamespaceName;
 
 use super::patterns::PatternGrant;
 use super::rule::Rule;
+use crate::access::Access;
 use crate::access::users::short_name;
 use crate::namespace::{SYSTEM_TENANT, StoreError};
 use crate::records::{Record, key_of};
-use crate::service::BrokerService;
 
-impl BrokerService {
+impl Access {
     /// Returns this broker's copies of a namespace's rules, ordered by their resource types and names.
     pub async fn rules(&self, namespace: &NamespaceName) -> Result<Vec<Arc<Rule>>, StoreError> {
-        self.access.wait_for_copies().await?;
-        Ok(self.access.rules.read(namespace, |rules| rules.all()))
+        self.wait_for_copies().await?;
+        Ok(self.rules.read(namespace, |rules| rules.all()))
     }
 
     /// Returns this broker's copies of RabbitMQ's permissions in a namespace, ordered by their roles.
@@ -23,16 +23,15 @@ impl BrokerService {
         &self,
         namespace: &NamespaceName,
     ) -> Result<Vec<Arc<PatternGrant>>, StoreError> {
-        self.access.wait_for_copies().await?;
-        let mut grants =
-            self.access.rules.read(namespace, |rules| Vec::from_iter(rules.pattern_grants().cloned()));
+        self.wait_for_copies().await?;
+        let mut grants = self.rules.read(namespace, |rules| Vec::from_iter(rules.pattern_grants().cloned()));
         grants.sort_unstable_by(|one, other| one.principal.cmp(&other.principal));
         Ok(grants)
     }
 
     /// Returns the namespaces that have a rule or one of RabbitMQ's permissions.
     pub(in crate::access) fn namespaces_with_rules(&self) -> Vec<NamespaceName> {
-        self.access.rules.namespaces()
+        self.rules.namespaces()
     }
 
     /// Stores a rule. Returns false if it exists.
@@ -99,8 +98,7 @@ impl BrokerService {
         role: &str,
     ) -> Result<bool, StoreError> {
         let tenant = namespace.tenant();
-        let Some(name) = short_name(role, tenant).filter(|name| self.access.is_user_name_in(tenant, name))
-        else {
+        let Some(name) = short_name(role, tenant).filter(|name| self.is_user_name_in(tenant, name)) else {
             return Ok(false);
         };
         self.remove_access_record::<PatternGrant>(namespace, name).await

@@ -13,11 +13,10 @@ use super::directory::KnownUser;
 use super::record::{PASSWORD_BYTES_MAX, Password, User, check_name, short_name, tenant_role};
 use crate::access::rules::PatternGrant;
 use crate::access::scram::new_salt;
-use crate::access::{Caller, Denied, LOADING_TIMEOUT, Permission, user_of};
-use crate::jobs::within;
+use crate::access::{Access, Caller, Denied, LOADING_TIMEOUT, Permission, user_of};
+use crate::cancellation::within;
 use crate::namespace::{Mode, StoreError, Target};
 use crate::records::key_of;
-use crate::service::BrokerService;
 
 #[derive(Debug, thiserror::Error)]
 pub enum UserError {
@@ -38,7 +37,7 @@ impl From<Denied> for UserError {
 
 /// The tenants that a caller administers. Each one is looked up once.
 pub struct Administered<'a> {
-    service: &'a BrokerService,
+    access: &'a Access,
     caller: &'a Caller,
     known: HashMap<Option<String>, bool>,
 }
@@ -51,7 +50,7 @@ impl Administered<'_> {
             return Ok(*known);
         }
         let permission = tenant.clone().map_or(Permission::Superuser, Permission::Administer);
-        let is_included = self.service.access.allows(self.caller, &permission).await?;
+        let is_included = self.access.allows(self.caller, &permission).await?;
         self.known.insert(tenant, is_included);
         Ok(is_included)
     }
@@ -61,18 +60,18 @@ fn not_found(name: &str) -> StoreError {
     StoreError::NotFound(format!("user {name:?}"))
 }
 
-impl BrokerService {
+impl Access {
     pub fn administered_by<'a>(&'a self, caller: &'a Caller) -> Administered<'a> {
-        Administered { service: self, caller, known: HashMap::new() }
+        Administered { access: self, caller, known: HashMap::new() }
     }
 
     /// Returns the users of the tenants that the caller administers, ordered by their names.
     #[magnetar_common::boxed]
     pub async fn users_for(&self, caller: &Caller) -> Result<Vec<Arc<KnownUser>>, StoreError> {
-        self.access.wait_for_copies().await?;
+        self.wait_for_copies().await?;
         let mut administered = self.administered_by(caller);
         let mut users = Vec::new();
-        for known in self.access.users.all() {
+        for known in self.users.all() {
             if administered.includes(Some(known.home.tenant())).await? {
                 users.push(known);
             }
@@ -83,8 +82,8 @@ impl BrokerService {
     /// Returns a user. Fails with `NotFound` also if the caller does not administer its tenant.
     #[magnetar_common::boxed]
     pub async fn user_for(&self, caller: &Caller, name: &str) -> Result<Arc<KnownUser>, StoreError> {
-        self.access.wait_for_copies().await?;
-        let known = self.access.users.get(name).ok_or_else(|| not_found(name))?;
+        self.wait_for_copies().await?;
+        let known = self.users.get(name).ok_or_else(|| not_found(name))?;
         if !self.administered_by(caller).includes(Some(known.home.tenant())).await? {
             return Err(not_found(name));
         }
@@ -93,8 +92,8 @@ impl BrokerService {
 
     /// Fails with `Invalid` if a namespace is the home of a user, which its deletion would delete too.
     pub async fn check_has_no_users(&self, namespace: &NamespaceName) -> Result<(), StoreError> {
-        self.access.wait_for_copies().await?;
-        match self.access.users.all().iter().find(|known| known.home == *namespace) {
+        self.wait_for_copies().await?;
+        match self.users.all().iter().find(|known| known.home == *namespace) {
             Some(known) => Err(StoreError::Invalid(format!(
                 "namespace {namespace} is the home of users such as {:?}; delete them first",
                 known.user.name
@@ -105,9 +104,9 @@ impl BrokerService {
 
     /// Fails if a deletion would take a user with it that the caller may not delete, or that is a superuser.
     pub async fn check_may_delete_homes(&self, caller: &Caller, target: &Target) -> Result<(), UserError> {
-        self.access.wait_for_copies().await?;
+        self.wait_for_copies().await?;
         let is_superuser = self.administered_by(caller).includes(None).await?;
-        for known in self.access.users.all() {
+        for known in self.users.all() {
             let is_deleted = match target {
                 Target::Tenant(tenant) => known.home.tenant() == tenant,
                 Target::Namespace(namespace) => known.home == *namespace,
@@ -117,7 +116,7 @@ impl BrokerService {
                 continue;
             }
             check_controlled(&known.user, known.home.tenant(), is_superuser)?;
-            if self.access.is_superuser_role(&known.user.role) {
+            if self.is_superuser_role(&known.user.role) {
                 return Err(UserError::Store(StoreError::Invalid(format!(
                     "namespace {} is the home of the superuser {:?}; create another one elsewhere, and delete this one first",
                     known.home, known.user.name
@@ -135,8 +134,8 @@ impl BrokerService {
         home: &NamespaceName,
         fence: &Op,
     ) -> Result<(), StoreError> {
-        self.access.wait_for_copies().await?;
-        let users = self.access.users.all();
+        self.wait_for_copies().await?;
+        let users = self.users.all();
         let mut roles = BTreeSet::new();
         for known in &users {
             if known.home == *home {
@@ -147,7 +146,7 @@ impl BrokerService {
             let role = other.user.role.as_str();
             if other.home != *home
                 && roles.contains(role)
-                && self.store.mark_of(&Target::Namespace(other.home.clone())).await?.is_none()
+                && self.policies.store().mark_of(&Target::Namespace(other.home.clone())).await?.is_none()
             {
                 roles.remove(role);
             }
@@ -159,14 +158,14 @@ impl BrokerService {
             let tenant = namespace.tenant();
             for grant in self.pattern_grants(&namespace).await? {
                 let name = grant.principal.as_str();
-                let role = if self.access.is_user_name_in(tenant, name) {
+                let role = if self.is_user_name_in(tenant, name) {
                     tenant_role(tenant, name)
                 } else {
                     name.to_owned()
                 };
                 if roles.contains(role.as_str()) {
                     let key = key_of::<PatternGrant>(&namespace, name);
-                    self.store.remove(&key, fence).await?;
+                    self.policies.store().remove(&key, fence).await?;
                     self.records.refresh(&key).await?;
                 }
             }
@@ -185,7 +184,7 @@ impl BrokerService {
     ) -> Result<Password, StoreError> {
         if let Ok(known) = self.user_for(caller, name).await
             && password.len() <= PASSWORD_BYTES_MAX
-            && self.access.users.is_unchanged(&known, password).await.is_ok_and(|is_unchanged| is_unchanged)
+            && self.users.is_unchanged(&known, password).await.is_ok_and(|is_unchanged| is_unchanged)
         {
             return Ok(Password(known.user.credentials.scram.clone()));
         }
@@ -205,7 +204,7 @@ impl BrokerService {
             )));
         }
         let salts = [new_salt(&self.random), new_salt(&self.random)];
-        let derived = self.access.users.derive(password.as_bytes(), salts).await;
+        let derived = self.users.derive(password.as_bytes(), salts).await;
         derived.map_err(|error| StoreError::Unplaced(error.to_string()))
     }
 
@@ -222,8 +221,8 @@ impl BrokerService {
         let (namespace, may_create) = match (self.user_for(caller, name).await, home) {
             (Ok(known), _) => (known.home.clone(), home == Some(&known.home)),
             (Err(StoreError::NotFound(_)), Some(home)) => {
-                self.access.check(caller, &Permission::Administer(home.tenant().into())).await?;
-                if self.access.users.get(name).is_some() {
+                self.check(caller, &Permission::Administer(home.tenant().into())).await?;
+                if self.users.get(name).is_some() {
                     return Err(StoreError::Exists(format!("a user {name:?} in another tenant")).into());
                 }
                 (home.clone(), true)
@@ -232,7 +231,7 @@ impl BrokerService {
         };
         let is_superuser = self.administered_by(caller).includes(None).await?;
         let tenant = namespace.tenant();
-        let role = if is_superuser && !self.access.is_configured_role(name) {
+        let role = if is_superuser && !self.is_configured_role(name) {
             name.into()
         } else {
             tenant_role(tenant, name)
@@ -244,9 +243,9 @@ impl BrokerService {
             }
             let user = stored.get_or_insert_with(|| self.new_user(name, &role));
             check_controlled(user, tenant, is_superuser)?;
-            let is_own_superuser = user_of(caller) == Some(name) && self.access.is_superuser_role(&user.role);
+            let is_own_superuser = user_of(caller) == Some(name) && self.is_superuser_role(&user.role);
             edit(user, is_new)?;
-            if is_own_superuser && !self.access.is_superuser_role(&user.role) {
+            if is_own_superuser && !self.is_superuser_role(&user.role) {
                 let reason = "a superuser cannot give up its own role; another superuser can change it";
                 return Err(StoreError::Invalid(reason.into()).into());
             }
@@ -257,14 +256,14 @@ impl BrokerService {
     }
 
     pub async fn has_user(&self, name: &str) -> Result<bool, StoreError> {
-        self.access.wait_for_copies().await?;
-        Ok(self.access.users.get(name).is_some())
+        self.wait_for_copies().await?;
+        Ok(self.users.get(name).is_some())
     }
 
     /// Returns whether a user of this name exists. Fails if its role is not its name.
     pub async fn has_first_user(&self, name: &str) -> Result<bool, StoreError> {
         self.records.loaded().await;
-        match self.access.users.get(name) {
+        match self.users.get(name) {
             Some(known) if known.user.role != name => Err(StoreError::Invalid(format!(
                 "the user {name:?} exists and has another role; a superuser must delete it first"
             ))),
@@ -315,7 +314,7 @@ impl BrokerService {
             let Some(user) = stored else { return Ok::<_, UserError>(()) };
             user.check().map_err(StoreError::Invalid)?;
             for access_key in user.credentials.access_keys.keys() {
-                if self.access.users.owner_of_key(access_key).is_some_and(|owner| owner.user.name != name) {
+                if self.users.owner_of_key(access_key).is_some_and(|owner| owner.user.name != name) {
                     return Err(StoreError::Exists(format!("the access key {access_key:?}")).into());
                 }
             }
@@ -333,7 +332,7 @@ impl BrokerService {
                 StoreError::Metadata("could not check in time that the user's name is free".into()).into()
             );
         }
-        if self.access.users.has_namesake(name, home) {
+        if self.users.has_namesake(name, home) {
             self.records.set::<User>(home, &key, None).await?;
             return Err(StoreError::Exists(format!("user {name:?}")).into());
         }
@@ -348,13 +347,13 @@ impl BrokerService {
         let is_superuser = administered.includes(None).await?;
         check_controlled(&known.user, known.home.tenant(), is_superuser)?;
         let role = &known.user.role;
-        if !self.access.users.all().iter().any(|other| other.user.role == *role && other.user.name != name) {
+        if !self.users.all().iter().any(|other| other.user.role == *role && other.user.name != name) {
             for namespace in self.namespaces_with_rules() {
                 if administered.includes(Some(namespace.tenant())).await?
                     && let Err(error) = self.remove_pattern_grant(&namespace, role).await
                 {
                     // A namespace that is being deleted refuses changes, and takes its permissions with it.
-                    let mark = self.store.mark_of(&Target::Namespace(namespace.clone())).await?;
+                    let mark = self.policies.store().mark_of(&Target::Namespace(namespace.clone())).await?;
                     if mark.is_none_or(|mark| mark.mode != Mode::Forced) {
                         return Err(error.into());
                     }
@@ -387,7 +386,7 @@ fn check_controlled(user: &User, tenant: &str, is_superuser: bool) -> Result<(),
     )))
 }
 
-impl crate::access::Access {
+impl Access {
     fn is_superuser_role(&self, name: &str) -> bool {
         let roles = self.authenticator.as_ref().map(|authenticator| authenticator.roles());
         roles.is_some_and(|roles| roles.superusers.iter().any(|role| role == name))

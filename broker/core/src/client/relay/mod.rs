@@ -17,7 +17,6 @@ mod wire;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use magnetar_broker_topic::{ConnectionId, TopicError};
 use magnetar_common::topic_name::TopicName;
@@ -29,8 +28,7 @@ pub use self::foreign::{ForeignCluster, ForeignProducer};
 pub(super) use self::producer::RemoteProducer;
 use super::ClientError;
 use crate::calls::http::{PeerClient, TLS_MISMATCH};
-use crate::lookup::{Located, LookupOptions, Owner};
-use crate::namespace::StoreError;
+use crate::lookup::Owner;
 use crate::service::BrokerService;
 
 /// Maximum number of per-tenant connections to one broker. Further tenants share a connection.
@@ -41,10 +39,6 @@ const TENANT_CONNECTIONS_MAX: usize = 32;
 /// could accept the other's entries.
 const BUDGET_DIVISOR: usize = 32;
 
-/// How long a topic's owner is cached, so that a series of requests needs only one lookup.
-const OWNER_TTL: Duration = Duration::from_secs(1);
-const OWNERS_MAX: usize = 4_096;
-
 /// The first connection id of clients inside the broker. The ids of network connections count up from 0.
 const FIRST_CLIENT_ID: u64 = 1 << 63;
 
@@ -52,7 +46,6 @@ const FIRST_CLIENT_ID: u64 = 1 << 63;
 #[derive(Default)]
 pub(crate) struct Relay {
     connections: Mutex<HashMap<Lane, Arc<Connection>>>,
-    owners: Mutex<HashMap<TopicName, KnownOwner>>,
     clients: AtomicU64,
 }
 
@@ -72,31 +65,7 @@ enum Traffic {
     Consumers,
 }
 
-struct KnownOwner {
-    owner: Owner,
-    expires_at: Duration,
-}
-
 impl Relay {
-    /// Expires the topic's cached owner, so that the next attempt does a lookup.
-    pub(super) fn forget_owner(&self, topic: &TopicName) {
-        if let Some(known) = self.owners.lock().get_mut(topic) {
-            known.expires_at = Duration::ZERO;
-        }
-    }
-
-    fn known_owner(&self, topic: &TopicName, now: Duration) -> Option<Owner> {
-        self.owners.lock().get(topic).filter(|known| now < known.expires_at).map(|known| known.owner.clone())
-    }
-
-    fn remember_owner(&self, topic: &TopicName, owner: Owner, now: Duration) {
-        let mut owners = self.owners.lock();
-        if owners.len() >= OWNERS_MAX {
-            owners.clear();
-        }
-        owners.insert(topic.clone(), KnownOwner { owner, expires_at: now + OWNER_TTL });
-    }
-
     /// Returns the lane's connection, which may still be connecting.
     fn connection(&self, peers: &PeerClient, mut lane: Lane, budget_bytes: usize) -> Arc<Connection> {
         let mut connections = self.connections.lock();
@@ -131,51 +100,6 @@ impl BrokerService {
     pub fn new_client_id(&self) -> ConnectionId {
         ConnectionId(FIRST_CLIENT_ID + self.relay.clients.fetch_add(1, Ordering::Relaxed))
     }
-
-    /// Makes the next [`Self::relay_target`] look the topic up again.
-    pub fn forget_relay_target(&self, topic: &TopicName) {
-        self.relay.forget_owner(topic);
-    }
-
-    /// Works like [`Self::relay_target`], but returns the last known owner while the metadata store is unavailable, and
-    /// `None` while the topic is still open here. The caller must be ready for that broker's refusal.
-    pub async fn likely_relay_target(&self, topic: &TopicName) -> Result<Option<Owner>, ClientError> {
-        if self.ownership.is_owned(topic) || self.topics.get(topic).is_some() {
-            return Ok(None);
-        }
-        if let Some(owner) = self.relay.known_owner(topic, self.clock.now()) {
-            return Ok(Some(owner));
-        }
-        let last = self.relay.owners.lock().get(topic).map(|known| known.owner.clone());
-        let lookup = Box::pin(self.relay_target(topic));
-        if last.is_none() {
-            return lookup.await;
-        }
-        match self.unless_silent(lookup).await {
-            Err(_) | Ok(Err(ClientError::Store(StoreError::Metadata(_)))) => Ok(last),
-            Ok(found) => found,
-        }
-    }
-
-    /// Returns the broker that serves the topic, or `None` if it is this one. A bundle without an owner is assigned first.
-    pub async fn relay_target(&self, topic: &TopicName) -> Result<Option<Owner>, ClientError> {
-        if self.ownership.is_owned(topic) {
-            return Ok(None);
-        }
-        if let Some(owner) = self.relay.known_owner(topic, self.clock.now()) {
-            return Ok(Some(owner));
-        }
-        let unassigned = || StoreError::Unplaced(format!("no broker serves topic {topic} yet; retry later"));
-        let owner = match self.ownership.locate(topic, LookupOptions::default()).await? {
-            Located::Serves(owner) => owner,
-            Located::Ask { .. } => self.serving(topic).await.ok_or_else(unassigned)?,
-        };
-        if owner.broker_url == self.advertised.broker_url {
-            return Ok(None);
-        }
-        self.relay.remember_owner(topic, owner.clone(), self.clock.now());
-        Ok(Some(owner))
-    }
 }
 
 fn connection_to(
@@ -184,12 +108,16 @@ fn connection_to(
     topic: &TopicName,
     traffic: Traffic,
 ) -> Result<Arc<Connection>, ClientError> {
-    let url = if service.peers.uses_tls() {
+    let url = if service.calls.peers.uses_tls() {
         owner.broker_url_tls.as_ref().ok_or_else(|| TopicError::NotAllowed(TLS_MISMATCH.into()))?
     } else {
         &owner.broker_url
     };
     let address = url.split_once("://").map_or(url.as_str(), |(_, address)| address).to_owned();
     let lane = Lane { address, tenant: Some(topic.namespace().tenant().to_owned()), traffic };
-    Ok(service.relay.connection(&service.peers, lane, service.config.publish_buffer_bytes / BUDGET_DIVISOR))
+    Ok(service.relay.connection(
+        &service.calls.peers,
+        lane,
+        service.config.publish_buffer_bytes / BUDGET_DIVISOR,
+    ))
 }

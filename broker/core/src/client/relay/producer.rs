@@ -126,7 +126,7 @@ async fn create_subscription(
 ) -> Result<(), ClientError> {
     let call = routes::create_subscription(topic, subscription, &BTreeMap::<String, String>::new());
     let reason = |error| format!("could not create subscription {subscription}: {error}");
-    match service.call(owner, &call).await {
+    match service.calls.call(owner, &call).await {
         Answer::Present(()) => Ok(()),
         Answer::Absent(error) | Answer::Refused(error) => Err(TopicError::NotAllowed(reason(error)).into()),
         Answer::Unknown(error) => Err(TopicError::NotReady(reason(error)).into()),

@@ -187,8 +187,8 @@ impl BrokerService {
     /// are the ones that use no other tenant and are not a superuser's.
     #[magnetar_common::boxed]
     pub async fn connections_for(&self, caller: &Caller) -> Result<Gathered<ConnectionView>, StoreError> {
-        let mut administered = self.administered_by(caller);
-        let mut all = self.gather(self.own_connections(), CONNECTIONS.call(&())).await;
+        let mut administered = self.access.administered_by(caller);
+        let mut all = self.calls.gather(self.own_connections(), CONNECTIONS.call(&())).await;
         if administered.includes(None).await? {
             return Ok(all);
         }
@@ -216,12 +216,12 @@ impl BrokerService {
             return Err(all.unreachable.first().map_or_else(missing, |broker| unreachable(broker)));
         };
         let Some(broker) =
-            self.other_brokers().into_iter().find(|broker| broker.web_service_url == connection.broker)
+            self.calls.other_brokers().into_iter().find(|broker| broker.web_service_url == connection.broker)
         else {
             self.close_own_connection(id);
             return Ok(());
         };
-        let answer = self.call(&broker.addresses(), &routes::close_connection(id)).await;
+        let answer = self.calls.call(&broker.addresses(), &routes::close_connection(id)).await;
         answer.required().map_err(|_| unreachable(&broker.web_service_url))
     }
 

@@ -9,8 +9,12 @@ use magnetar_common::topic_name::TopicName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::BrokerService;
+use crate::cache::Cache;
+use crate::config::BrokerConfig;
+use crate::loading::TopicRegistry;
 use crate::namespace::{LoadError, StoreError};
+use crate::outages::Reads;
+use crate::policies::PolicyCache;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Description {
@@ -37,7 +41,18 @@ pub struct Durability {
     pub warning: Option<String>,
 }
 
-impl BrokerService {
+pub struct Catalog {
+    policies: Arc<PolicyCache>,
+    topics: Arc<TopicRegistry>,
+    reads: Reads,
+    descriptions: Cache<TopicName, Description>,
+}
+
+impl Catalog {
+    pub(crate) fn new(policies: Arc<PolicyCache>, topics: Arc<TopicRegistry>, reads: Reads) -> Self {
+        Catalog { policies, topics, reads, descriptions: Cache::default() }
+    }
+
     /// Returns a topic's description, or `None` if the topic does not exist. The description is at most `age_max` old,
     /// unless the metadata store is unavailable.
     pub async fn describe(
@@ -45,7 +60,8 @@ impl BrokerService {
         topic: &TopicName,
         age_max: Duration,
     ) -> Result<Option<Description>, StoreError> {
-        self.read_through(&self.descriptions, topic, age_max, async { self.read_description(topic).await })
+        self.reads
+            .read_through(&self.descriptions, topic, age_max, async { self.read_description(topic).await })
             .await
     }
 
@@ -58,18 +74,22 @@ impl BrokerService {
         };
         // The policy cache is bypassed, because another broker may have just created the topic and a topic's
         // id must never change.
-        let own = self.store.topic_policies(topic).await?.unwrap_or_default();
+        let own = self.policies.store().topic_policies(topic).await?.unwrap_or_default();
         let random_id =
             own.get(OWN_PROPERTY).and_then(|own| u128::from_str_radix(own["id"].as_str()?, 16).ok());
-        let incarnation = self.store.incarnation(topic).await?;
+        let incarnation = self.policies.store().incarnation(topic).await?;
         let replicas = Arc::new(RequestedReplicas::stored(&own));
         Ok(incarnation.map(|incarnation| Description { partitions, incarnation, random_id, replicas }))
     }
 
     #[magnetar_common::boxed]
-    pub async fn durability(&self, topic: &TopicName) -> Result<Durability, StoreError> {
-        let own = self.store.topic_policies(&topic.whole()).await?.unwrap_or_default();
-        let quorums = self.policies.of(topic).await?.quorums.unwrap_or(self.config.managed_ledgers().quorums);
+    pub async fn durability(
+        &self,
+        topic: &TopicName,
+        config: &BrokerConfig,
+    ) -> Result<Durability, StoreError> {
+        let own = self.policies.store().topic_policies(&topic.whole()).await?.unwrap_or_default();
+        let quorums = self.policies.of(topic).await?.quorums.unwrap_or(config.managed_ledgers().quorums);
         let factor = RequestedReplicas::stored(&own).highest_factor() as u32;
         let in_sync =
             cleanup::stored(&own).get("min.insync.replicas").and_then(|text| text.trim().parse().ok());

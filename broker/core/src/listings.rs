@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use magnetar_common::budget::{ByteBudget, Ticket};
+use magnetar_common::clock::SharedClock;
 use magnetar_common::memory;
 use magnetar_common::runtime::{in_background, spawn_blocking};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::BrokerService;
 use crate::namespace::{NamespaceStore, StoreError};
 
 /// Maximum time that a listing waits in its tenant's queue. It is shorter than the clients' request timeout.
@@ -29,7 +29,8 @@ const THROTTLED_TOPICS_MIN: u32 = 1_000;
 const PAUSE_PER_TOPIC: Duration = Duration::from_micros(2);
 /// The factor by which the pause grows if the names were read from the metadata store rather than reused.
 const READ_COST_FACTOR: u32 = 8;
-/// Maximum total size of the responses that one tenant's clients have not read yet.
+/// Maximum total size of the responses that one tenant's clients have not read yet. It is a limit of its own,
+/// so that unread listings cannot use up the tenant's account and stop its consumers.
 const UNREAD_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Debug, thiserror::Error)]
@@ -42,9 +43,12 @@ pub enum ListError {
     Store(#[from] StoreError),
 }
 
-/// The listing state of each tenant that has a listing in progress.
-#[derive(Default)]
-pub(super) struct Listings(Mutex<HashMap<String, Weak<Tenant>>>);
+pub struct Listings {
+    store: NamespaceStore,
+    clock: SharedClock,
+    /// The state of each tenant that has a listing in progress.
+    tenants: Mutex<HashMap<String, Weak<Tenant>>>,
+}
 
 struct Tenant {
     /// The tenant's latest read of a topic list. The lock serializes the tenant's listings.
@@ -73,7 +77,11 @@ impl AsRef<[u8]> for EncodedList {
     }
 }
 
-impl BrokerService {
+impl Listings {
+    pub(crate) fn new(store: NamespaceStore, clock: SharedClock) -> Self {
+        Listings { store, clock, tenants: Mutex::default() }
+    }
+
     /// Returns the result of applying `encode` to the namespace's sorted persistent topics. The list is read
     /// after this call starts, so it is never stale. Cancel-safe.
     pub async fn list_topics(
@@ -81,7 +89,7 @@ impl BrokerService {
         namespace: &NamespaceName,
         encode: impl FnOnce(&[TopicName]) -> Vec<u8> + Send + 'static,
     ) -> Result<Bytes, ListError> {
-        let tenant = self.listings.of(namespace.tenant());
+        let tenant = self.of(namespace.tenant());
         let fresh_from = tenant.readings.load(Ordering::SeqCst);
         let mut too_late = self.clock.sleep(QUEUE_TIMEOUT);
         let mut last = tokio::select! {
@@ -128,11 +136,9 @@ impl BrokerService {
         });
         answered.await.unwrap_or(Err(ListError::Busy))
     }
-}
 
-impl Listings {
     fn of(&self, name: &str) -> Arc<Tenant> {
-        let mut tenants = self.0.lock();
+        let mut tenants = self.tenants.lock();
         tenants.get(name).and_then(Weak::upgrade).unwrap_or_else(|| {
             let unread = ByteBudget::new(memory::fitting(UNREAD_BYTES_MAX));
             let tenant = Arc::new(Tenant { last: Arc::default(), readings: AtomicU64::new(0), unread });
