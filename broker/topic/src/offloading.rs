@@ -104,16 +104,18 @@ impl Handle {
 }
 
 impl Topic {
-    /// Keeps the entries on the bookies that the next owner replays before it accepts a message, so that publishing never
-    /// needs the object store. If that delays the release of a ledger, a snapshot ends the need for them.
+    /// Keeps the entries on the bookies that the next owner reads before it accepts a message, so that publishing never
+    /// needs the object store. If deduplication delays the release of a ledger, its next snapshot comes early.
     pub(crate) fn keep_log_for_recovery(&mut self) {
         let base = &mut self.base;
         let deduplication = self.publishing.deduplication().map(Deduplication::durable_mark_delete);
         let is_recovering = base.lacks_producers() && base.operations.has(&Subject::Producers);
         let producers = is_recovering.then(|| base.log.ledgers().earliest());
-        let needed = deduplication.into_iter().chain(base.transactions_mark()).chain(producers).min();
+        let queues = self.subscriptions.slowest_refusing_queue();
+        let needed = [deduplication, base.transactions_mark(), producers, queues].into_iter().flatten().min();
         let now = base.now();
         if base.log.stored_mut().is_ok_and(|ml| ml.keep_on_bookies(needed))
+            && queues.is_none_or(|queue| deduplication < Some(queue))
             && let Some(deduplication) = self.publishing.deduplication_mut()
         {
             deduplication.hasten_snapshot(now);

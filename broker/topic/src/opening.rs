@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::{join, join3};
 use magnetar_broker_log::cursor::{CursorStore, TakenOver};
@@ -230,6 +231,7 @@ async fn start(
         retention_pause: None,
         terminated: is_sealing || log.stored().is_ok_and(|ml| ml.terminated().is_some()),
         is_sealing,
+        metadata_silent_until: Duration::ZERO,
         transactions: None,
         replicators: Box::default(),
         replicators_retry_at: None,

@@ -14,6 +14,7 @@ mod parts;
 mod pending;
 mod ranges;
 mod recovery;
+mod repeating;
 mod snapshot;
 mod state;
 mod store;

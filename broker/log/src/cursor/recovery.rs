@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use magnetar_common::layout;
+
 use super::error::CursorError;
+use super::repeating::Failures;
 use super::snapshot::Snapshot;
 use super::state::Cursor;
 use super::store::{CursorStore, StoredCursor};
@@ -40,13 +43,32 @@ pub struct AddedCursor {
 
 impl Owner {
     /// Stores a new cursor, unless another broker has taken the topic over. A former owner could otherwise add a cursor
-    /// to a deleted topic, and a new topic would inherit it.
-    ///
+    /// to a deleted topic, and a new topic would inherit it. If the metadata store falls silent, this waits for it.
+    #[magnetar_common::boxed]
+    pub async fn add_cursor(
+        &mut self,
+        config: &MlConfig,
+        name: &str,
+        snapshot: Snapshot,
+        properties: BTreeMap<String, String>,
+    ) -> Result<AddedCursor, CursorError> {
+        let key = layout::cursor(&self.name, name);
+        let mut failures = Failures::default();
+        loop {
+            let error = match self.try_add_cursor(config, name, snapshot.clone(), properties.clone()).await {
+                Ok(added) => return Ok(added),
+                Err(error) => error,
+            };
+            if !failures.must_repeat(&self.env, &key, &error).await {
+                return Err(error);
+            }
+        }
+    }
+
     /// A cursor that exists is taken over. Either this owner created it and never got the response, or an earlier owner
     /// created it after the cursors were listed. It may also belong to a newer owner, so ownership is checked twice. If
     /// the first check fails, the cursor is not touched. If the second fails, only its own state was written back.
-    #[magnetar_common::boxed]
-    pub async fn add_cursor(
+    async fn try_add_cursor(
         &mut self,
         config: &MlConfig,
         name: &str,

@@ -22,6 +22,7 @@ use super::codec;
 use super::error::{CursorError, DecodeError};
 use super::head::Head;
 use super::parts::{self, Piece};
+use super::repeating::Failures;
 use super::snapshot::Snapshot;
 use super::state::Cursor;
 use crate::failure_log::FailureLog;
@@ -446,6 +447,19 @@ impl CursorStore {
         self.ledger = None;
         self.next_ledger = None;
         Ok(())
+    }
+
+    /// Works like [`Self::delete`], but waits for a metadata store that has fallen silent. An open topic must know whether
+    /// its cursor exists.
+    #[magnetar_common::boxed]
+    pub async fn delete_through_outage(&mut self) -> Result<(), CursorError> {
+        let mut failures = Failures::default();
+        loop {
+            let Err(error) = self.delete().await else { return Ok(()) };
+            if !failures.must_repeat(&self.env, &self.key, &error).await {
+                return Err(error);
+            }
+        }
     }
 
     /// Deletes a cursor that is not open, even a corrupt one, unless a broker has taken it over since it was

@@ -30,6 +30,8 @@ impl Operation {
         cursor: &Cursor,
         properties: Properties,
     ) -> Result<AddedCursor, TopicError> {
+        // A write that has begun holds up the topic's other operations until an outage has ended.
+        self.check_owner().await?;
         let begin = self.step(|topic| Ok((topic.base.owner()?, topic.base.env.config.clone())));
         let (mut owner, config) = begin.await?;
         match owner.add_cursor(&config, name, cursor.snapshot(), properties).await {

@@ -366,7 +366,7 @@ impl Durability {
                 let result = match &change {
                     RecordChange::Properties(new) => store.change_properties(new.clone(), snapshot).await,
                     RecordChange::Unused(since_ms) => store.record_unused(*since_ms, snapshot).await,
-                    RecordChange::Delete => store.delete().await,
+                    RecordChange::Delete => store.delete_through_outage().await,
                 };
                 (store, Outcome::Record(change, reply, result))
             };

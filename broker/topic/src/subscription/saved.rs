@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use magnetar_broker_log::managed_ledger::LedgerList;
+use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete};
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use prost::Message;
 
@@ -36,6 +36,8 @@ pub(super) struct QueueHistory {
     pub(super) holders: Vec<u64>,
     /// Whether the last queue ended with consumers, which may return even if `holders` does not name them.
     pub(super) had_consumers: bool,
+    /// Whether the last queue refused messages when it was full. The next one must count its backlog before it accepts any.
+    pub(super) refuses_when_full: bool,
     /// The ends of the leases that have a deadline. They are in force whenever the queue is attached.
     pub(super) deadlines: Deadlines,
     /// The rejected messages whose dead letters the last queue had not stored when it ended.
@@ -67,6 +69,8 @@ struct Stored {
     set_at_ms: u64,
     #[prost(bytes = "bytes", tag = "10")]
     protocol_state: Bytes,
+    #[prost(bool, tag = "11")]
+    refuses_when_full: bool,
 }
 
 /// Consecutive entries in the same state. If `batch_size` is not 0, they are consecutive messages of one entry instead.
@@ -123,6 +127,15 @@ pub(super) fn first_record(now_ms: u64) -> Bytes {
 }
 
 impl Subscriptions {
+    /// Returns the lowest durable mark-delete position of the queues that refuse messages when they are full.
+    pub(crate) fn slowest_refusing_queue(&self) -> Option<MarkDelete> {
+        let needed = |subscription: &Subscription| {
+            subscription.history.as_ref().filter(|history| history.refuses_when_full)?;
+            Some(subscription.durability.as_ref()?.durable_mark_delete())
+        };
+        self.by_name.values().filter_map(needed).min()
+    }
+
     pub(crate) fn protocol_state(&self, name: &str) -> Bytes {
         self.by_name.get(name).map(|subscription| subscription.protocol_state.clone()).unwrap_or_default()
     }
@@ -149,6 +162,7 @@ impl Subscription {
             is_incomplete: false,
             holders: history.holders.clone(),
             had_consumers: history.had_consumers,
+            refuses_when_full: history.refuses_when_full,
             version: VERSION,
             set_at_ms: self.set_at_ms,
             protocol_state: self.protocol_state.clone(),
@@ -218,6 +232,7 @@ impl Subscription {
                 doubtful_through,
                 holders: stored.holders,
                 had_consumers: stored.had_consumers,
+                refuses_when_full: stored.refuses_when_full,
                 deadlines,
                 rejected,
             }));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -10,8 +10,9 @@ use futures::future::BoxFuture;
 use magnetar_broker_log::managed_ledger::{ManagedLedger, MlConfig};
 use magnetar_broker_log::offload::{MemoryObjects, OffloadPolicy, Store, StoreInfo, Tier, TierSettings};
 use magnetar_common::metadata::intercepting::{Interceptor, StoreFuture};
-use magnetar_common::metadata::{MetadataStore, Op, SharedMetadata, Value, Version};
-use tokio::sync::watch;
+use magnetar_common::metadata::{MetadataError, MetadataStore, Op, SharedMetadata, Value, Version};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
 use crate::operation::OPERATION_TIMEOUT;
@@ -32,6 +33,8 @@ struct SilentStore {
     store: SharedMetadata,
     silence: watch::Sender<Silence>,
     held: AtomicUsize,
+    /// Makes the waiting reads fail.
+    timeouts: Notify,
 }
 
 impl SilentStore {
@@ -65,7 +68,14 @@ impl Interceptor for SilentStore {
     }
 
     fn on_get<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Option<Value>> {
-        self.pass_below(Silence::All).then(|()| self.store.get(key)).boxed()
+        let timed_out = self.timeouts.notified();
+        async move {
+            tokio::select! {
+                () = self.pass_below(Silence::All) => self.store.get(key).await,
+                () = timed_out => unavailable().await,
+            }
+        }
+        .boxed()
     }
 
     fn on_transact(&self, ops: Vec<Op>) -> StoreFuture<'_, Vec<Option<Version>>> {
@@ -76,7 +86,12 @@ impl Interceptor for SilentStore {
 async fn with_silent_store() -> (World, Arc<SilentStore>) {
     let mut world = World::start().await;
     let store = Arc::clone(&world.env.managed_ledgers.metadata);
-    let silent = Arc::new(SilentStore { store, silence: watch::Sender::new(Silence::None), held: 0.into() });
+    let silent = Arc::new(SilentStore {
+        store,
+        silence: watch::Sender::new(Silence::None),
+        held: 0.into(),
+        timeouts: Notify::new(),
+    });
     world.env.managed_ledgers.metadata = silent.clone();
     (world, silent)
 }
@@ -207,6 +222,29 @@ async fn requests_fail_at_their_deadline_and_only_one_that_has_begun_takes_effec
     create(&topic, "later").await.unwrap();
     assert_eq!(topic.subscriptions().await.unwrap(), ["begun", "later"]);
     assert!(topic.stats().await.unwrap().subscriptions["begun"].consumers.is_empty());
+}
+
+#[tokio::test]
+async fn only_the_first_request_of_an_outage_holds_up_the_others_until_its_timeout() {
+    let (world, store) = with_silent_store().await;
+    let topic = world.topic().await;
+    let start = |name: &'static str| {
+        let topic = topic.clone();
+        async move { create(&topic, name).await }
+    };
+    store.set(Silence::All);
+    let first = store.hold(start("first")).await;
+    world.clock.advance(OPERATION_TIMEOUT / 2);
+    store.timeouts.notify_waiters();
+    assert!(outcome(first).await.is_err());
+
+    store.set(Silence::All);
+    let second = store.hold(start("second")).await;
+    world.clock.advance(Duration::from_secs(1));
+    assert!(outcome(second).await.is_err());
+    store.set(Silence::None);
+    start("third").await.unwrap();
+    assert_eq!(topic.subscriptions().await.unwrap(), ["third"]);
 }
 
 #[tokio::test]
@@ -365,6 +403,135 @@ async fn a_topic_is_not_deleted_as_inactive_while_it_gets_a_subscription() {
     outcome(creation).await.unwrap();
 }
 
+/// A metadata store that fails at its next write, and then at every request while it is down.
+struct FailingStore {
+    store: SharedMetadata,
+    /// Whether the write that fails takes effect, if the next one is to fail.
+    applies_next: Mutex<Option<bool>>,
+    is_down: AtomicBool,
+    is_full: AtomicBool,
+}
+
+fn unavailable<T: Send + 'static>() -> StoreFuture<'static, T> {
+    futures::future::err(MetadataError::Unavailable("the test has stopped it".into())).boxed()
+}
+
+impl Interceptor for FailingStore {
+    fn inner(&self) -> &dyn MetadataStore {
+        &*self.store
+    }
+
+    fn on_get<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Option<Value>> {
+        if self.is_down.load(Ordering::Acquire) { unavailable() } else { self.store.get(key) }
+    }
+
+    fn on_transact(&self, ops: Vec<Op>) -> StoreFuture<'_, Vec<Option<Version>>> {
+        let applies = self.applies_next.lock().take();
+        async move {
+            if let Some(applies) = applies {
+                if applies {
+                    self.store.transact(ops).await.unwrap();
+                }
+                self.is_down.store(true, Ordering::Release);
+            } else if !self.is_down.load(Ordering::Acquire) && !self.is_full.load(Ordering::Acquire) {
+                return self.store.transact(ops).await;
+            }
+            unavailable().await
+        }
+        .boxed()
+    }
+}
+
+async fn with_failing_store() -> (World, Arc<FailingStore>) {
+    let mut world = World::start().await;
+    let store = Arc::new(FailingStore {
+        store: Arc::clone(&world.env.managed_ledgers.metadata),
+        applies_next: Mutex::new(None),
+        is_down: false.into(),
+        is_full: false.into(),
+    });
+    world.env.managed_ledgers.metadata = store.clone();
+    (world, store)
+}
+
+fn changes_of_cursors() -> Vec<(&'static str, Request)> {
+    requests![topic: create(&topic, "new"), topic.delete_subscription("idle", false),]
+}
+
+#[tokio::test]
+async fn a_topic_knows_its_stored_cursors_after_a_write_without_a_response() {
+    let (world, store) = with_failing_store().await;
+    for applies in [true, false] {
+        for (number, (text, request)) in changes_of_cursors().into_iter().enumerate() {
+            let name = format!("{TOPIC}-{applies}-{number}");
+            let topic = world.named(&name).await;
+            create(&topic, "idle").await.unwrap();
+            *store.applies_next.lock() = Some(applies);
+            let request = tokio::spawn(request(topic.clone()));
+            until("the outage begins", async || store.is_down.load(Ordering::Acquire)).await;
+            world.clock.advance(OPERATION_TIMEOUT);
+            assert!(outcome(request).await.is_err(), "{text}");
+
+            store.is_down.store(false, Ordering::Release);
+            let is_idle = async || {
+                world.clock.advance(Duration::from_millis(100));
+                topic.run_sync(|topic| Ok(topic.base.operations.is_idle())).await.unwrap()
+            };
+            until("the operation ends", is_idle).await;
+            let known = topic.subscriptions().await.unwrap();
+            assert_eq!(world.named(&name).await.subscriptions().await.unwrap(), known, "{text}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_request_fails_at_once_if_the_metadata_store_refuses_only_writes() {
+    let (world, store) = with_failing_store().await;
+    let topic = world.topic().await;
+    create(&topic, "idle").await.unwrap();
+    store.is_full.store(true, Ordering::Release);
+    for (text, request) in changes_of_cursors() {
+        assert!(outcome(tokio::spawn(request(topic.clone()))).await.is_err(), "{text}");
+    }
+    assert_eq!(topic.subscriptions().await.unwrap(), ["idle"]);
+}
+
+#[tokio::test]
+async fn a_queue_that_refuses_messages_when_full_is_counted_while_the_object_store_is_down() {
+    let mut world = World::start().await;
+    let objects = MemoryObjects::default();
+    world.env.tier = Some(new_tier(&world, &objects));
+    let attach = async |topic: &Handle| {
+        let limit = LengthLimit { messages: Some(10), bytes: None };
+        let options = QueueOptions { limit, drops_head: false, ..super::queues::plain() };
+        super::queues::Protocol::attach(topic, options).await
+    };
+    let first = world.topic().await;
+    create(&first, "s").await.unwrap();
+    let _queue = attach(&first).await;
+    Peer::producing(&first).await.send_all(numbers(0..5)).await;
+    first.close(CloseReason::Unload).await.unwrap();
+
+    // No queue is attached while the next owner offloads the ledger.
+    let policies = TopicPolicies { offload: Some(offload_at_once().into()), ..Default::default() };
+    world.env.policies = Arc::new(Fixed(policies));
+    let second = world.topic().await;
+    let is_uploaded = async || {
+        world.clock.advance(Duration::from_micros(100));
+        let log = second.run_sync(|topic| topic.base.log_snapshot()).await.unwrap();
+        log.list.iter().any(|(_, info)| info.is_offloaded())
+    };
+    until("the ledger is uploaded", is_uploaded).await;
+    assert!(second.released_ledgers().await.unwrap().is_empty());
+    *objects.failing.lock() = Some(false);
+    world.env.tier = Some(new_tier(&world, &objects));
+    assert_eq!(attach(&world.topic().await).await.status(true).await.ready.messages, 5);
+}
+
+fn offload_at_once() -> OffloadPolicy {
+    OffloadPolicy { threshold_bytes: Some(0), deletion_lag: Some(Duration::ZERO), ..OffloadPolicy::MANUAL }
+}
+
 fn new_tier(world: &World, objects: &MemoryObjects) -> Arc<Tier> {
     let info = StoreInfo { bucket: "bucket".into(), accepts_offloading: true, ..StoreInfo::default() };
     let settings =
@@ -376,12 +543,8 @@ fn new_tier(world: &World, objects: &MemoryObjects) -> Arc<Tier> {
 async fn deduplication_recovers_from_a_crash_while_the_object_store_is_down() {
     let mut world = World::start().await;
     let objects = MemoryObjects::default();
-    let at_once = OffloadPolicy {
-        threshold_bytes: Some(0),
-        deletion_lag: Some(Duration::ZERO),
-        ..OffloadPolicy::MANUAL
-    };
-    let policies = TopicPolicies { deduplication: true, offload: Some(at_once.into()), ..Default::default() };
+    let policies =
+        TopicPolicies { deduplication: true, offload: Some(offload_at_once().into()), ..Default::default() };
     world.env.policies = Arc::new(Fixed(policies));
     world.env.tier = Some(new_tier(&world, &objects));
     let connect = async |topic: &Handle| {

@@ -26,7 +26,7 @@ fn describe(entry: &Entry) -> Traits {
     Traits { priority: text_of(&entry.bytes).matches('!').count() as u8, ttl_ms: None }
 }
 
-fn plain() -> QueueOptions {
+pub(super) fn plain() -> QueueOptions {
     QueueOptions {
         priority_max: 0,
         message_ttl_ms: None,
@@ -64,13 +64,13 @@ impl DeadLetterTarget for Letters {
 }
 
 /// A protocol with the holders 1 and 2, whose names are 11 and 12.
-struct Protocol {
+pub(super) struct Protocol {
     peer: Peer,
     opened: QueueOpened,
 }
 
 impl Protocol {
-    async fn attach(topic: &Handle, options: QueueOptions) -> Protocol {
+    pub(super) async fn attach(topic: &Handle, options: QueueOptions) -> Protocol {
         let peer = Peer::new(topic);
         let client = peer.subscribe(QUEUE, "s", SubscriptionType::Shared).client;
         let opened = topic.attach_queue("s", peer.consumer(QUEUE), client, options).await.unwrap();
@@ -97,7 +97,7 @@ impl Protocol {
         self.command(QueueCommand::Settle { holder, messages: vec![message], how });
     }
 
-    async fn status(&self, waits: bool) -> QueueStatus {
+    pub(super) async fn status(&self, waits: bool) -> QueueStatus {
         let (reply, status) = oneshot::channel();
         self.command(QueueCommand::Status { waits, reply });
         status.await.unwrap()

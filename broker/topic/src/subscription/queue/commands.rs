@@ -108,6 +108,7 @@ impl Subscription {
             queue.inherited = cx.topic.readable_up_to();
             self.rewind(cx.topic.log.ledgers());
         }
+        self.note_overflow(cx.now);
         if self.queue().options.dead_letters.is_none() {
             self.recall_protocol_dead_letters(cx.ledgers());
         }

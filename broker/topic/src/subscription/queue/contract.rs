@@ -35,6 +35,12 @@ pub struct QueueOptions {
     pub dead_letters: Option<Arc<dyn DeadLetterTarget>>,
 }
 
+impl QueueOptions {
+    pub(super) fn refuses_when_full(&self) -> bool {
+        self.limit.is_set() && !self.drops_head
+    }
+}
+
 impl std::fmt::Debug for QueueOptions {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("QueueOptions").field("limit", &self.limit).finish_non_exhaustive()

@@ -353,6 +353,7 @@ impl Subscriptions {
             charge: base.charge.account().charge(Purpose::Queues, 0),
             options,
         }));
+        subscription.note_overflow(base.now());
         subscription.restore_rejections(&base.context(None));
         subscription.restore_deadlines(&base.context(None));
         self.consumers.insert(key, (name.clone(), id));
@@ -382,6 +383,17 @@ impl Subscription {
 
     fn queue_mut(&mut self) -> &mut Queue {
         self.queue.as_deref_mut().expect("the caller has checked that the subscription is a queue")
+    }
+
+    /// Saves whether the attached queue refuses messages when it is full, for the time in which none is attached.
+    fn note_overflow(&mut self, now: Duration) {
+        let refuses = self.queue().options.refuses_when_full();
+        if let Some(history) = &mut self.history
+            && std::mem::replace(&mut history.refuses_when_full, refuses) != refuses
+            && let Some(durability) = &mut self.durability
+        {
+            durability.changed(None, now);
+        }
     }
 
     /// Takes all messages from their holders, and reads the backlog again from its start.
