@@ -39,7 +39,7 @@ impl Context {
                     );
                     context.sessions.forget(Kind::Consumer, id);
                 }
-                context.send_result(command.request_id, outcome.map(drop));
+                context.send_result(command.request_id, outcome.map(drop).map_err(PulsarError::for_change));
             },
         );
     }
@@ -61,7 +61,7 @@ impl Context {
             request_permit,
             command.consumer_id,
             move |topic, key| async move { topic.seek(key, target).await },
-            move |outcome| context.send_result(command.request_id, outcome),
+            move |outcome| context.send_result(command.request_id, outcome.map_err(PulsarError::for_change)),
         );
     }
 

@@ -32,6 +32,11 @@ impl PulsarError {
         PulsarError::new(ServerError::ServiceNotReady, message)
     }
 
+    /// Returns the error for a seek or an unsubscribe. The Python client treats ServiceNotReady as their success.
+    pub(crate) fn for_change(self) -> Self {
+        PulsarError { code: super::codes::for_lookup(self.code), ..self }
+    }
+
     pub(crate) fn into_command(self, request_id: u64) -> api::CommandError {
         api::CommandError { request_id, error: self.code as i32, message: self.message }
     }
