@@ -1,6 +1,6 @@
 //! Names the holding logs, puts messages into them, and finds them again after a restart.
 
-use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 use magnetar_common::metadata::{Expect, Op};
@@ -8,11 +8,11 @@ use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 use magnetar_proto_base::ids::Position;
 use magnetar_proto_pulsar::api::{KeyValue, MessageMetadata};
 use magnetar_proto_pulsar::entry;
-use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 
 use super::Host;
 use super::held::{ID, INCARNATION, TARGET};
+use crate::cache::Cache;
 use crate::client::ClientError;
 use crate::keyed_locks::KeyedLocks;
 use crate::namespace::StoreError;
@@ -51,40 +51,40 @@ impl Log {
 /// The holding logs whose records this broker has seen.
 #[derive(Default)]
 pub struct KnownLogs {
-    /// The logs, with the count of policy changes at the time. The deletion of a namespace removes their records, and counts
-    /// as such a change.
-    seen: Mutex<(u64, BTreeSet<TopicName>)>,
+    /// The logs, each with the incarnation of a target. The deletion of a namespace removes the records, and also ends the
+    /// incarnations of its topics, so an old entry is still true during an outage of the metadata store.
+    seen: Cache<(TopicName, Option<u64>), ()>,
     /// Lets the first of many concurrent messages write the record.
     announcing: KeyedLocks<TopicName, ()>,
 }
 
 impl KnownLogs {
-    fn has(&self, log: &TopicName, changes: u64) -> bool {
-        let seen = self.seen.lock();
-        seen.0 == changes && seen.1.contains(log)
-    }
-
     /// Writes the record by which brokers find a holding log after a restart.
-    async fn announce(&self, service: &BrokerService, log: &TopicName) -> Result<(), StoreError> {
-        let changes = service.policies.changes().count();
-        if self.has(log, changes) {
+    async fn announce(
+        &self,
+        service: &BrokerService,
+        log: &TopicName,
+        incarnation: Option<u64>,
+    ) -> Result<(), StoreError> {
+        let known = (log.clone(), incarnation);
+        let key = || format!("{TIMED_TOPICS}/{}/rocketmq/{}", log.namespace(), log.local());
+        let is_announced = || async {
+            let read = async { Ok(service.metadata.get(&key()).await?.map(drop)) };
+            service
+                .reads
+                .read_through(&self.seen, &known, Duration::MAX, read)
+                .await
+                .map(|found| found.is_some())
+        };
+        if is_announced().await? {
             return Ok(());
         }
         let _turn = self.announcing.lock(log).await;
-        if self.has(log, changes) {
-            return Ok(());
-        }
-        let key = format!("{TIMED_TOPICS}/{}/rocketmq/{}", log.namespace(), log.local());
-        while service.metadata.get(&key).await?.is_none() {
+        while !is_announced().await? {
             let value = json!({ "format": "rocketmq-holding-1" }).to_string().into();
-            let op = Op::Put { key: key.clone(), value, expect: Expect::Missing, lease: None };
+            let op = Op::Put { key: key(), value, expect: Expect::Missing, lease: None };
             service.store.write_routing(log.namespace(), op).await?;
         }
-        let mut seen = self.seen.lock();
-        if seen.0 != changes {
-            *seen = (changes, BTreeSet::new());
-        }
-        seen.1.insert(log.clone());
         Ok(())
     }
 }
@@ -156,17 +156,18 @@ pub async fn hold<H: Host>(
             .await
             .map_err(ClientError::from)?;
     }
-    append(host, log, target, entry).await
+    append(host, log, target, incarnation, entry).await
 }
 
 pub(super) async fn append<H: Host>(
     host: &H,
     log: Log,
     target: &TopicName,
+    incarnation: Option<u64>,
     entry: Bytes,
 ) -> Result<Position, H::Error> {
     let log = log.topic(target.namespace());
-    host.known_logs().announce(host.service(), &log).await.map_err(ClientError::from)?;
+    host.known_logs().announce(host.service(), &log, incarnation).await.map_err(ClientError::from)?;
     host.append(&log, entry).await
 }
 
@@ -189,5 +190,60 @@ pub async fn logs_of_this_broker(service: &BrokerService) -> Result<Vec<TopicNam
             return Ok(logs);
         }
         last = page.last().map(|(key, _)| key.clone());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use futures::FutureExt;
+    use magnetar_broker_topic::testing::World;
+    use magnetar_common::metadata::intercepting::{Interceptor, StoreFuture};
+    use magnetar_common::metadata::{self, MetadataError, MetadataStore, SharedMetadata};
+
+    use super::*;
+    use crate::config::BrokerConfig;
+    use crate::loading::Loader;
+    use crate::lookup::Owner;
+    use crate::namespace::{ClusterData, bootstrap};
+
+    struct Unreadable {
+        store: SharedMetadata,
+        is_down: AtomicBool,
+    }
+
+    impl Interceptor for Unreadable {
+        fn inner(&self) -> &dyn MetadataStore {
+            &*self.store
+        }
+
+        fn on_get<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Option<metadata::Value>> {
+            if self.is_down.load(Ordering::Relaxed) {
+                return futures::future::err(MetadataError::Unavailable("it is down".into())).boxed();
+            }
+            self.store.get(key)
+        }
+    }
+
+    #[tokio::test]
+    async fn a_log_stays_known_in_an_outage_that_follows_a_change_of_policies() {
+        let world = World::start().await;
+        let config = BrokerConfig::default();
+        let store = Arc::clone(&world.env.managed_ledgers.metadata);
+        bootstrap(&store, &config.cluster, &ClusterData::default(), 1).await.unwrap();
+        let metadata = Arc::new(Unreadable { store, is_down: false.into() });
+        let environment = world.env.environment.clone();
+        let loader = Arc::new(Loader(world.env.clone()));
+        let service = BrokerService::alone(config, metadata.clone(), environment, Owner::default(), loader);
+        let log = Log::Half.topic(&NamespaceName::default_namespace());
+        let logs = KnownLogs::default();
+        logs.announce(&service, &log, Some(1)).await.unwrap();
+
+        service.policies.changes().note();
+        metadata.is_down.store(true, Ordering::Relaxed);
+        logs.announce(&service, &log, Some(1)).await.unwrap();
+        assert!(logs.announce(&service, &log, Some(2)).await.is_err());
     }
 }

@@ -193,7 +193,8 @@ impl Schedule {
         check(&message)?;
         // A commit must last although the target is full, because its producer does not wait for a response.
         if releases && self.release(host, std::slice::from_ref(&message)).await.is_err() {
-            logs::append(host, Log::Delayed, &message.target, message.overdue()).await?;
+            logs::append(host, Log::Delayed, &message.target, message.incarnation(), message.overdue())
+                .await?;
         }
         self.finish(position, releases).await?;
         Ok(Decision::First)
