@@ -19,8 +19,8 @@ use crate::lookup::Owner;
 
 /// The default timeout of a lookup together with the attempt at another broker.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The time for which a topic that is between two owners is looked up again.
-const FOLLOW_TIME: Duration = Duration::from_secs(1);
+/// The time for which a topic that is between two owners is looked up again, which outlasts a dead broker's default lease.
+const FOLLOW_TIME: Duration = Duration::from_secs(4);
 /// The time after the start of a call from which it is not repeated, because its failure was no quick refusal.
 const REPEAT_TIME: Duration = Duration::from_secs(5);
 
@@ -171,8 +171,16 @@ impl Calls {
     ) -> Answer<R, E> {
         let timed_out = || call.timed_out(&format!("the broker of {topic}"));
         let elsewhere = || async {
-            let Some(owner) = self.locate_for_call(topic, call.is_redirected).await? else { return Ok(None) };
-            self.peers.attempt(&owner, call, &|url| self.may_follow(url)).await.map(Some)
+            let may_follow = |url: &str| self.may_follow(url);
+            while let Some(owner) = self.locate_for_call(topic, call.is_redirected).await? {
+                tokio::select! {
+                    biased;
+                    reply = self.peers.attempt(&owner, call, &may_follow) => return reply.map(Some),
+                    // A broker that is paused or cut off never answers, although its topics have moved.
+                    () = self.departure_of(&owner), if call.is_repeatable => {}
+                }
+            }
+            Ok(None)
         };
         let attempt = || async {
             match within(&self.clock, call.timeout(), elsewhere()).await.ok_or_else(timed_out)?? {

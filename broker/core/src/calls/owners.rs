@@ -17,6 +17,10 @@ const OWNERS_MAX: usize = 4_096;
 /// Time after which a broker that is to assign or claim a bundle counts as unreachable. The caller may then choose again.
 const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
+const DEPARTURE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time that a broker has for its answer after it has left the cluster. A stopping broker leaves before it closes its topics.
+const DEPARTURE_GRACE_PERIOD: Duration = Duration::from_secs(3);
+
 #[derive(Default)]
 pub(super) struct KnownOwners(Mutex<HashMap<TopicName, KnownOwner>>);
 
@@ -85,6 +89,23 @@ impl Calls {
             Err(_) | Ok(Err(StoreError::Metadata(_))) => Ok(last),
             Ok(found) => found,
         }
+    }
+
+    /// Waits until a broker that is registered now has left the cluster, and is not expected to answer.
+    pub(super) async fn departure_of(&self, broker: &Owner) {
+        let is_registered = || {
+            let brokers = self.cluster.as_ref().map(|cluster| cluster.directory().now());
+            brokers.is_some_and(|brokers| {
+                brokers.values().any(|record| record.web_service_url == broker.http_url)
+            })
+        };
+        if !is_registered() {
+            return std::future::pending().await;
+        }
+        while is_registered() {
+            self.clock.sleep(DEPARTURE_CHECK_INTERVAL).await;
+        }
+        self.clock.sleep(DEPARTURE_GRACE_PERIOD).await;
     }
 
     /// Makes the next [`Self::owner_of`] look the topic up again.
