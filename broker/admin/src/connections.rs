@@ -1,8 +1,8 @@
 //! Lists the connections of all protocols, and closes one.
 
+use axum::Extension;
 use axum::http::Method;
 use axum::response::NoContent;
-use axum::{Extension, Json};
 use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::calls::Gathered;
 use magnetar_broker_core::service::clients::ConnectionView;
@@ -12,6 +12,7 @@ use super::extract::{InPath, Params};
 use super::routes::Requirement::AnyAdmin;
 use super::routes::{delete, for_brokers, get};
 use super::{Routes, Service};
+use crate::responses::Collected;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -24,7 +25,7 @@ async fn list(
     service: Service,
     Extension(caller): Extension<Caller>,
     params: Params,
-) -> AdminResult<Json<Gathered<ConnectionView>>> {
+) -> AdminResult<Collected<Gathered<ConnectionView>>> {
     let mut connections = service.connections_for(&caller).await?;
     if let Some(user) = params.get("user") {
         connections.items.retain(|connection| connection.user.as_deref() == Some(user));
@@ -32,7 +33,7 @@ async fn list(
     if let Some(protocol) = params.get("protocol") {
         connections.items.retain(|connection| connection.protocol.eq_ignore_ascii_case(protocol));
     }
-    Ok(Json(connections))
+    Ok(connections.into())
 }
 
 async fn close(

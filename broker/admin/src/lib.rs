@@ -99,6 +99,7 @@ use magnetar_broker_core::service::BrokerService;
 use error::AdminError;
 pub use guard::LatestSession;
 pub use kafka_groups::KafkaGroup;
+pub use responses::PARTIAL;
 use routes::Requirement::{Login, Metrics};
 use routes::{Routes, get, undescribed};
 pub use similar::HINTS;

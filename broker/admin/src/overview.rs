@@ -5,9 +5,9 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::extract::OriginalUri;
 use axum::http::StatusCode;
-use axum::{Extension, Json};
 use futures::future::{join, join3, join5};
 use futures::stream::StreamExt;
 use magnetar_broker_core::balance::BrokerRecord;
@@ -21,6 +21,7 @@ use super::routes::Requirement::{List, Metrics, TenantAdmin};
 use super::routes::get;
 use super::targets::other_brokers;
 use super::{Routes, Service, brokers, targets};
+use crate::responses::Collected;
 use crate::survey::{Broker, Overview, Storage, Summary, SummaryQuery, object_stores, restore_mode};
 
 const ROWS_DEFAULT: usize = 50;
@@ -57,7 +58,7 @@ async fn overview(
     Extension(last): Extension<StorageCache>,
     uri: OriginalUri,
     params: Params,
-) -> AdminResult<Json<Overview>> {
+) -> AdminResult<Collected<Overview>> {
     let storage = async {
         let asked = service.clock.now();
         let mut last = last.lock().await;
@@ -77,10 +78,15 @@ async fn overview(
     let (summary, storage, replicas, stores, (restore, mut further, of_transactions)) =
         join5(summary, storage, service.recent_replicas(), stores, further).await;
     further.extend(of_transactions);
-    Ok(Json(Overview::new(summary?.0, storage, &replicas, &stores, further, restore)))
+    let Collected { is_partial, body: summary } = summary?;
+    Ok(Collected { is_partial, body: Overview::new(summary, storage, &replicas, &stores, further, restore) })
 }
 
-async fn cluster_summary(service: Service, uri: OriginalUri, params: Params) -> AdminResult<Json<Summary>> {
+async fn cluster_summary(
+    service: Service,
+    uri: OriginalUri,
+    params: Params,
+) -> AdminResult<Collected<Summary>> {
     summary(&service, query(&params)?, "broker-stats", &uri, &params).await
 }
 
@@ -89,7 +95,7 @@ async fn tenant_summary(
     Tenant(tenant): Tenant,
     uri: OriginalUri,
     params: Params,
-) -> AdminResult<Json<Summary>> {
+) -> AdminResult<Collected<Summary>> {
     service.store.tenant(&tenant).await?.ok_or_else(|| AdminError::not_found(format!("tenant {tenant}")))?;
     let _permit = service.searches.admit(&tenant, "summary")?;
     let of = format!("tenants/{tenant}");
@@ -101,7 +107,7 @@ async fn namespace_summary(
     Namespace(name): Namespace,
     uri: OriginalUri,
     params: Params,
-) -> AdminResult<Json<Summary>> {
+) -> AdminResult<Collected<Summary>> {
     targets::policies(&service, &name).await?;
     let _permit = service.searches.admit(name.tenant(), "summary")?;
     let of = format!("namespaces/{name}");
@@ -140,7 +146,7 @@ async fn summary(
     of: &str,
     uri: &OriginalUri,
     params: &Params,
-) -> AdminResult<Json<Summary>> {
+) -> AdminResult<Collected<Summary>> {
     let call = routes::own_summary(of, uri.query()).within(PEER_TIMEOUT);
     let others = service
         .calls
@@ -151,7 +157,8 @@ async fn summary(
     let own = own.ok_or_else(|| {
         AdminError::new(StatusCode::SERVICE_UNAVAILABLE, "the topics could not be counted; retry the request")
     })?;
-    Ok(Json(own.merge(others, &query)))
+    let body = own.merge(others, &query);
+    Ok(Collected { is_partial: body.is_partial(), body })
 }
 
 async fn own(service: &Arc<BrokerService>, query: SummaryQuery) -> Option<Summary> {

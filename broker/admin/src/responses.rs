@@ -8,6 +8,7 @@ use axum::body::Body;
 use axum::http::header;
 use axum::response::{IntoResponse, NoContent, Response};
 use bytes::Bytes;
+use magnetar_broker_core::calls::Gathered;
 use serde::Serialize;
 
 /// JSON that has the form of `T`, but was assembled from parts or encoded earlier. The compiler cannot check that, so
@@ -39,6 +40,27 @@ impl<T: IntoResponse> IntoResponse for OrNoContent<T> {
             Some(value) => value.into_response(),
             None => NoContent.into_response(),
         }
+    }
+}
+
+/// The response header that is present if the answer lacks the part of a broker or a partition.
+pub const PARTIAL: &str = "x-magnetar-partial";
+
+/// An answer that was collected from several brokers. Its body names the parts that are missing.
+pub(crate) struct Collected<T> {
+    pub(crate) is_partial: bool,
+    pub(crate) body: T,
+}
+
+impl<T: Serialize> IntoResponse for Collected<T> {
+    fn into_response(self) -> Response {
+        (self.is_partial.then_some([(PARTIAL, "true")]), Json(self.body)).into_response()
+    }
+}
+
+impl<T> From<Gathered<T>> for Collected<Gathered<T>> {
+    fn from(body: Gathered<T>) -> Self {
+        Collected { is_partial: !body.unreachable.is_empty(), body }
     }
 }
 

@@ -1,6 +1,5 @@
 //! Lists the throttled topics and the busiest topics of all brokers. Pulsar does not have this path.
 
-use axum::Json;
 use futures::stream::StreamExt;
 use magnetar_broker_core::calls::routes;
 use schemars::JsonSchema;
@@ -11,6 +10,7 @@ use super::routes::Requirement::Metrics;
 use super::routes::get;
 use super::{Routes, Service, brokers};
 use crate::metrics;
+use crate::responses::Collected;
 use crate::targets::other_brokers;
 
 const ROWS_MAX: usize = 50;
@@ -31,7 +31,7 @@ pub(super) fn routes() -> Routes {
     Routes::new().route("/broker-stats/top", get(Metrics, top))
 }
 
-async fn top(service: Service, params: Params) -> Json<Vec<Row>> {
+async fn top(service: Service, params: Params) -> Collected<Vec<Row>> {
     let own = brokers::id(&service);
     let mut rows = Vec::new();
     for (topic, stats) in metrics::stats_of(service.topics.loaded()).await {
@@ -45,17 +45,21 @@ async fn top(service: Service, params: Params) -> Json<Vec<Row>> {
     }
     let call = routes::own_busy_topics::<Vec<Row>>();
     let mut answers = service.calls.call_each(other_brokers(&service, &params), &call);
+    let mut is_partial = false;
     while let Some((broker, answer)) = answers.next().await {
         match answer.required() {
             Ok(theirs) => rows.extend(theirs),
-            Err(error) => rows.push(Row {
-                broker: broker.broker_id,
-                throttled: format!("unknown: {error}"),
-                ..Row::default()
-            }),
+            Err(error) => {
+                is_partial = true;
+                rows.push(Row {
+                    broker: broker.broker_id,
+                    throttled: format!("unknown: {error}"),
+                    ..Row::default()
+                });
+            }
         }
     }
     rows.sort_by_key(|row| (row.throttled.is_empty(), std::cmp::Reverse(row.msg_rate_in + row.msg_rate_out)));
     rows.truncate(ROWS_MAX);
-    Json(rows)
+    Collected { is_partial, body: rows }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use axum::{Extension, Json};
+use axum::Extension;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::service::BrokerService;
@@ -14,6 +14,7 @@ use super::extract::Topic;
 use super::routes::Requirement::Lookup;
 use super::routes::get;
 use super::{Routes, Service, kafka_groups, targets};
+use crate::responses::Collected;
 
 pub(super) fn routes() -> Routes {
     Routes::new().route("/{tenant}/{namespace}/{topic}/views", get(Lookup, views))
@@ -24,10 +25,10 @@ async fn views(
     service: Service,
     Extension(caller): Extension<Caller>,
     Topic(topic): Topic,
-) -> AdminResult<Json<BTreeMap<&'static str, Value>>> {
+) -> AdminResult<Collected<BTreeMap<&'static str, Value>>> {
     let mut views = BTreeMap::new();
     if topic.domain() != Domain::Persistent {
-        return Ok(Json(views));
+        return Ok(Collected { is_partial: false, body: views });
     }
     let partitions = targets::expand(&service, &topic).await?;
     if partitions.first() == Some(&topic) && !service.store.topic_exists(&topic).await? {
@@ -41,10 +42,11 @@ async fn views(
     }
     let asked = stream::iter(partitions).map(|partition| offsets(&service, &caller, partition));
     let offsets: Vec<Value> = asked.buffered(targets::TOPICS_AT_A_TIME).try_collect().await?;
+    let is_partial = offsets.iter().any(|range| range.get("error").is_some());
     if offsets.iter().any(|range| range["end"] != 0) {
         views.insert("offsets", offsets.into());
     }
-    Ok(Json(views))
+    Ok(Collected { is_partial, body: views })
 }
 
 async fn offsets(service: &BrokerService, caller: &Caller, partition: TopicName) -> AdminResult<Value> {

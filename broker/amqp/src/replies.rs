@@ -18,7 +18,7 @@ use crate::message::Message;
 /// The name from which a requester consumes, and which it gives as the `reply-to` of its requests.
 pub(crate) const PSEUDO_QUEUE: &str = "amq.rabbitmq.reply-to";
 
-/// Size of the replies that wait for one connection from which further ones are dropped.
+/// Replies are dropped once this many bytes wait for one connection.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 /// Size of the waiting replies from which further ones are dropped while the tenant's memory for responses is exhausted.
 const SCARCE_WAITING_BYTES_MAX: usize = 64 << 10;

@@ -5,11 +5,12 @@ use std::io::{BufRead, BufReader};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use magnetar_broker_admin::HINTS;
+use magnetar_broker_admin::{HINTS, PARTIAL};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use ureq::http::{HeaderValue, Request, Response, header};
 
+use super::Reply;
 use crate::login::{Login, is_plaintext_peer};
 
 /// Maximum number of redirects to follow. More would mean that the brokers disagree about the owner.
@@ -17,6 +18,10 @@ const REDIRECTS_MAX: usize = 10;
 
 /// Timeout for one HTTP request. It allows for the slowest operation, the deletion of a large namespace.
 const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Timeout for a read that was redirected to a topic's owner, which may be paused. A live owner answers sooner, even if
+/// its object store is silent.
+const OWNER_READ_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Maximum size of a response body that is read into memory for printing.
 const RESPONSE_BYTES_MAX: u64 = 256 << 20;
@@ -155,17 +160,24 @@ impl Rest {
     /// Sends a request and returns the body of a successful response. Blocks for at most two minutes per
     /// redirect hop.
     pub(super) fn send(&self, call: &Call) -> Result<String> {
-        read(self.open(call, Some(TIMEOUT))?.into_body())
+        Ok(self.exchange(call)?.text)
     }
 
-    fn open(&self, call: &Call, overall_timeout: Option<Duration>) -> Result<Response<ureq::Body>> {
+    /// Works like [`Self::send`], and also returns whether the answer is partial.
+    pub(super) fn exchange(&self, call: &Call) -> Result<Reply> {
+        let response = self.open(call, Some(TIMEOUT))?;
+        let is_partial = response.headers().contains_key(PARTIAL);
+        Ok(Reply { text: read(response.into_body())?, is_partial })
+    }
+
+    fn open(&self, call: &Call, mut overall_timeout: Option<Duration>) -> Result<Response<ureq::Body>> {
         let mut url = format!("{}{}", self.base, call.path);
         let authorization = self.login.credentials().read()?.header();
         for _ in 0..=REDIRECTS_MAX {
             let agent = agent(&url, &self.login, overall_timeout)?;
             let response = call
                 .send_to(&agent, &url, authorization.clone())
-                .map_err(|error| transport_error(&url, &error))?;
+                .map_err(|error| transport_error(&url, &error, overall_timeout.unwrap_or(TIMEOUT)))?;
             match (response.status().as_u16(), response.headers().get(header::LOCATION)) {
                 (200..=299, _) => return Ok(response),
                 (301 | 302 | 307 | 308, Some(location)) => {
@@ -175,6 +187,9 @@ impl Rest {
                         "refusing to follow a redirect from HTTPS to {location}, which does not use TLS"
                     );
                     url = location.to_owned();
+                    if call.method == Method::Get {
+                        overall_timeout = overall_timeout.map(|_| OWNER_READ_TIMEOUT);
+                    }
                 }
                 (status, _) => {
                     let message = error_message(status, &read(response.into_body())?, self.flag_prefix);
@@ -213,14 +228,14 @@ fn read(body: ureq::Body) -> Result<String> {
     Ok(String::from_utf8(bytes).unwrap_or_else(|error| magnetar_common::text::for_terminal(error.as_bytes())))
 }
 
-fn transport_error(url: &str, error: &ureq::Error) -> anyhow::Error {
+fn transport_error(url: &str, error: &ureq::Error, timeout: Duration) -> anyhow::Error {
     let broker = url.split('/').take(3).collect::<Vec<_>>().join("/");
     match error {
         _ if is_plaintext_peer(error) => {
             anyhow!("{broker} does not use TLS; use http://, or the broker's --https-port")
         }
         ureq::Error::Timeout(_) => anyhow!(
-            "{broker} did not respond within {TIMEOUT:?}; the operation may still be running, so check its \
+            "{broker} did not respond within {timeout:?}; the operation may still be running, so check its \
              result before you retry"
         ),
         _ => anyhow!(

@@ -2,20 +2,12 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use magnetar_broker_admin::survey::Summary;
 use magnetar_broker_core::access::Refusal;
 use magnetar_broker_core::calls::Gathered;
 use magnetar_broker_core::service::clients::ConnectionView;
 use magnetar_common::text::{printable, size};
-use serde::de::IgnoredAny;
 
 use super::output::aligned;
-
-/// Returns whether a response is a gathered list or a summary that lacks the part of a broker.
-pub(super) fn is_partial(response: &str) -> bool {
-    serde_json::from_str::<Gathered<IgnoredAny>>(response).is_ok_and(|all| !all.unreachable.is_empty())
-        || serde_json::from_str::<Summary>(response).is_ok_and(|summary| summary.is_partial())
-}
 
 fn time(unix_ms: u64) -> String {
     humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(unix_ms)).to_string()
@@ -63,20 +55,4 @@ pub(super) fn refusals(all: &Gathered<Refusal>) -> String {
             refusal.reason.clone(),
         ]
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::is_partial;
-
-    #[test]
-    fn a_list_is_partial_only_if_it_names_an_unreachable_broker() {
-        let responses = [
-            r#"{"items":[],"unreachable":["http://b:8080"]}"#,
-            r#"{"items":[{}],"unreachable":[]}"#,
-            "[]",
-            "",
-        ];
-        assert_eq!(responses.map(is_partial), [true, false, false, false]);
-    }
 }

@@ -36,7 +36,7 @@ pub(crate) struct Request {
 
 pub(crate) struct Reply {
     pub(crate) text: String,
-    /// Whether the part of a broker is missing.
+    /// Whether the part of a broker or a partition is missing.
     pub(crate) is_partial: bool,
 }
 
@@ -44,11 +44,11 @@ impl Request {
     /// Sends the request, follows redirects to the owning broker, and returns what to print. Blocks, and
     /// does not retry.
     pub(crate) fn run(&self, rest: &Rest, output: Output) -> anyhow::Result<Reply> {
-        let response = rest.send(&self.call).map_err(|error| error.context(self.what.clone()))?;
+        let response = rest.exchange(&self.call).map_err(|error| error.context(self.what.clone()))?;
         if let Some(note) = self.note {
             crate::output::note(note);
         }
-        Ok(Reply { text: output.text(&response), is_partial: gathered::is_partial(&response) })
+        Ok(Reply { text: output.text(&response.text), ..response })
     }
 }
 

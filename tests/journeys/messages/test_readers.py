@@ -321,7 +321,9 @@ class Outages(unittest.TestCase):
         on.admin("topics create-subscription t -s s")
         other.kill()
         other.wait()
-        listing = on.admin("readers list t")
+        done = on.attempt("admin readers list t --output json")
+        self.assertEqual(done.returncode, 3, done)
+        listing = json.loads(done.stdout)
         (reader,) = listing["readers"]
         self.assertTrue(listing["problems"] and reader["lag"]["isEstimate"] and 0 < len(reader["partitions"]) < 16, listing)
         self.assertIn("nothing was changed", on.attempt("admin readers reset t s --to latest --execute").stderr)

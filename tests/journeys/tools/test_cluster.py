@@ -232,6 +232,30 @@ class Cluster(unittest.TestCase):
         self.other.wait()
         self.assertRegex(on.admin("topics why t s")["because"], "could not reach broker|its owner is down")
 
+    def test_an_answer_that_lacks_a_broker_or_a_partition_has_exit_code_3(self):
+        on = self.on
+        self.spread("t")
+        on.admin("topics create-subscription t -s s")
+        on.send("t", "a" * PARTITIONS)
+        lines = ("readers list t", "topics views t", "brokers top", "top", "topics list --sort size", "connections list", "access refusals")
+        self.assertEqual([on.attempt(f"admin {line}").returncode for line in lines], [0] * len(lines))
+        self.other.kill()
+        self.other.wait()
+        asked = [on.spawn(f"admin {line}") for line in lines]
+        self.assertEqual([process.wait() for process in asked], [3] * len(lines))
+
+    def test_a_request_follows_the_partitions_of_a_paused_broker(self):
+        on = self.on
+        self.other.terminate()
+        self.other.wait()
+        paused = on.serve(f"broker {self.etcd} --bind 127.0.0.1 --http-port 0 --broker-port 0 --lease 5")
+        wait_for(lambda: len(on.admin("brokers list standalone")) == 2)
+        self.spread("t")
+        on.admin("topics create-subscription t -s s")
+        on.send("t", "a" * PARTITIONS)
+        paused.send_signal(signal.SIGSTOP)
+        self.assertEqual(on.admin("topics partitioned-stats t")["subscriptions"]["s"]["msgBacklog"], PARTITIONS)
+
     def test_a_support_bundle_covers_a_partitioned_topic(self):
         self.on.admin("topics create-partitioned-topic t -p 2")
         self.on.send("t", "ab")
@@ -308,7 +332,4 @@ class Cluster(unittest.TestCase):
         for line in ("admin topics why t", "admin topics why t s", "admin top"):
             self.assertIn("needs 3 writable bookies and there are 2", self.on.run(line))
         self.other.kill()
-        for line in ("admin topics list --sort size", "admin top"):
-            done = self.on.attempt(line)
-            self.assertEqual(done.returncode, 3, done)
-            self.assertIn("its topics are not included", done.stdout)
+        wait_for(lambda: "its topics are not included" in self.on.attempt("admin topics list --sort size").stdout)

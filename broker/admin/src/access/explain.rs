@@ -18,6 +18,7 @@ use crate::between_brokers::REFUSALS;
 use crate::error::{AdminError, AdminResult};
 use crate::extract::{Namespace, Params};
 use crate::permissions::{NAMESPACE_GRANTS, SUBSCRIPTION_GRANTS, TOPIC_GRANTS};
+use crate::responses::Collected;
 use crate::routes::Requirement::{AnyAdmin, TenantAdmin};
 use crate::routes::get;
 use crate::{Routes, Service, targets};
@@ -207,12 +208,12 @@ async fn refusals(
     service: Service,
     Extension(caller): Extension<Caller>,
     params: Params,
-) -> AdminResult<Json<Gathered<Refusal>>> {
+) -> AdminResult<Collected<Gathered<Refusal>>> {
     let role = role_in(&service, &caller, &params).await?;
     let mut refusals = service.calls.gather(service.access.refusals(), REFUSALS.call(&())).await;
     refusals.items = service.access.visible_refusals(&caller, refusals.items).await?;
     if let Some(role) = role {
         refusals.items.retain(|refusal| refusal.role == role);
     }
-    Ok(Json(refusals))
+    Ok(refusals.into())
 }

@@ -12,7 +12,7 @@ use magnetar_broker_core::service::BrokerService;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 
 use crate::extract::{JsonBody, OptionalBody, TextBody};
-use crate::responses::{JsonLines, JsonOf, MetricsText, OrNoContent, Payload, Served};
+use crate::responses::{Collected, JsonLines, JsonOf, MetricsText, OrNoContent, Payload, Served};
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain";
@@ -87,6 +87,12 @@ pub(crate) trait Outcome {
 }
 
 impl<T: JsonSchema> Outcome for Json<T> {
+    fn form(generator: &mut SchemaGenerator) -> BodyForm {
+        BodyForm::json::<T>(generator)
+    }
+}
+
+impl<T: JsonSchema> Outcome for Collected<T> {
     fn form(generator: &mut SchemaGenerator) -> BodyForm {
         BodyForm::json::<T>(generator)
     }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::{Extension, Json};
+use axum::Extension;
 use futures::stream::{self, StreamExt};
 use magnetar_broker_core::access::rules::Operation;
 use magnetar_broker_core::access::{Caller, Object};
@@ -17,6 +17,7 @@ use super::owner::{Work, at_coordinator, at_owner};
 use super::{Lag, Listing, MEMBERS_MAX, Member, PartitionLag, Reader, ReaderKind};
 use crate::error::AdminResult;
 use crate::extract::{Params, Topic};
+use crate::responses::Collected;
 use crate::targets::TOPICS_AT_A_TIME;
 use crate::{KafkaGroup, Service, kafka_groups, targets};
 
@@ -28,9 +29,10 @@ pub(super) async fn serve(
     Extension(caller): Extension<Caller>,
     Topic(topic): Topic,
     params: Params,
-) -> AdminResult<Json<Listing>> {
+) -> AdminResult<Collected<Listing>> {
     let wanted = Wanted { name: params.get("name"), has_groups: true };
-    list(&service, &caller, &topic, wanted).await.map(Json)
+    let body = list(&service, &caller, &topic, wanted).await?;
+    Ok(Collected { is_partial: !body.problems.is_empty(), body })
 }
 
 #[derive(Clone, Copy)]
