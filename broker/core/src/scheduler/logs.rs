@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use magnetar_broker_topic::{ENCRYPTION_REQUIRED, TopicError};
 use magnetar_common::metadata::{Expect, Op};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 use magnetar_proto_base::ids::Position;
@@ -48,7 +49,7 @@ impl Log {
     }
 }
 
-/// The holding logs whose records this broker has seen.
+/// The holding logs whose records this broker has seen, and their targets.
 #[derive(Default)]
 pub struct KnownLogs {
     /// The logs, each with the incarnation of a target. The deletion of a namespace removes the records, and also ends the
@@ -56,9 +57,42 @@ pub struct KnownLogs {
     seen: Cache<(TopicName, Option<u64>), ()>,
     /// Lets the first of many concurrent messages write the record.
     announcing: KeyedLocks<TopicName, ()>,
+    /// The last known rules of each incarnation of a target, which apply while the metadata store is unavailable.
+    targets: Cache<(TopicName, Option<u64>), TargetRules>,
+}
+
+/// The policies of a target that decide whether a message may be held for it.
+#[derive(Clone, Copy)]
+struct TargetRules {
+    message_bytes_max: Option<usize>,
+    requires_encryption: bool,
+    requires_schema: bool,
+    /// Whether the topic's own policy keeps it from being deleted as inactive.
+    is_protected: bool,
 }
 
 impl KnownLogs {
+    async fn rules_of(
+        &self,
+        service: &BrokerService,
+        target: &TopicName,
+        incarnation: Option<u64>,
+    ) -> Result<TargetRules, StoreError> {
+        let read = async {
+            let policies = service.policies.of(target).await?;
+            let own = service.policies.own(target).await?;
+            Ok(Some(TargetRules {
+                message_bytes_max: policies.message_bytes_max,
+                requires_encryption: policies.encryption_required,
+                requires_schema: service.enforces_schema(target).await?,
+                is_protected: policies.inactive.is_none() && own.contains_key(INACTIVITY_POLICY),
+            }))
+        };
+        let known = (target.clone(), incarnation);
+        let rules = service.reads.read_through(&self.targets, &known, Duration::ZERO, read).await?;
+        Ok(rules.expect("the read returns rules for every topic"))
+    }
+
     /// Writes the record by which brokers find a holding log after a restart.
     async fn announce(
         &self,
@@ -134,27 +168,30 @@ pub async fn hold<H: Host>(
         add(INCARNATION, incarnation.to_string());
     }
     let entry = entry::build(&metadata, payload);
-    let policies = service.policies.of(target).await.map_err(ClientError::from)?;
+    let known = host.known_logs();
+    let rules = known.rules_of(service, target, incarnation).await.map_err(ClientError::from)?;
     // The target would refuse the message only at its release, long after the producer has its receipt.
-    if let Some(bytes_max) = policies.message_bytes_max.filter(|max| entry.len() > *max) {
+    if let Some(bytes_max) = rules.message_bytes_max.filter(|max| entry.len() > *max) {
         return Err(ClientError::TooLarge { bytes: entry.len(), bytes_max }.into());
     }
-    if metadata.encryption_keys.is_empty() {
-        service.check_plaintext_allowed(target).await?;
+    if rules.requires_encryption && metadata.encryption_keys.is_empty() {
+        return Err(ClientError::from(TopicError::NotAllowed(ENCRYPTION_REQUIRED.into())).into());
     }
     // Messages are released by a producer without a schema.
-    service.producer_schema(target, None).await?;
+    if rules.requires_schema {
+        return Err(ClientError::SchemaRequired.into());
+    }
     // A topic looks unused while its messages are held, and they would be dropped with it. Only the topic's own policy
     // also protects it from a later change of its namespace's.
-    let own = service.policies.own(target).await.map_err(ClientError::from)?;
-    let is_protected = policies.inactive.is_none() && own.contains_key(INACTIVITY_POLICY);
-    if !is_protected && incarnation.is_some() {
+    if !rules.is_protected && incarnation.is_some() {
         let keep = |own: &mut Map<String, Value>| own.extend([never_inactive()]);
         service
             .store
             .update_topic_policies(&target.without_partition(), keep)
             .await
             .map_err(ClientError::from)?;
+        // This refreshes the last known rules, so that the next message needs no write during an outage.
+        known.rules_of(service, target, incarnation).await.map_err(ClientError::from)?;
     }
     append(host, log, target, incarnation, entry).await
 }
@@ -228,7 +265,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_log_stays_known_in_an_outage_that_follows_a_change_of_policies() {
+    async fn a_log_and_its_target_stay_known_in_an_outage_that_follows_a_change_of_policies() {
         let world = World::start().await;
         let config = BrokerConfig::default();
         let store = Arc::clone(&world.env.managed_ledgers.metadata);
@@ -238,12 +275,15 @@ mod tests {
         let loader = Arc::new(Loader(world.env.clone()));
         let service = BrokerService::alone(config, metadata.clone(), environment, Owner::default(), loader);
         let log = Log::Half.topic(&NamespaceName::default_namespace());
+        let target = "persistent://public/default/t".parse().unwrap();
         let logs = KnownLogs::default();
+        logs.rules_of(&service, &target, Some(1)).await.unwrap();
         logs.announce(&service, &log, Some(1)).await.unwrap();
 
         service.policies.changes().note();
         metadata.is_down.store(true, Ordering::Relaxed);
         logs.announce(&service, &log, Some(1)).await.unwrap();
+        logs.rules_of(&service, &target, Some(1)).await.unwrap();
         assert!(logs.announce(&service, &log, Some(2)).await.is_err());
     }
 }
