@@ -97,7 +97,7 @@ fn the_lower_modules_of_core_import_none_above_them() {
             let lines = source.lines().take_while(|line| *line != "mod tests {");
             for line in lines.filter(|line| !line.trim_start().starts_with("//")) {
                 for rest in line.split("crate::").skip(1) {
-                    let imported = rest.split([':', ';']).next().unwrap();
+                    let imported = rest.split([':', ';', ')']).next().unwrap();
                     assert!(
                         LOWER_MODULES[..=place].contains(&imported),
                         "{} imports {imported}",

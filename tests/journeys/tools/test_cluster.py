@@ -248,7 +248,7 @@ class Cluster(unittest.TestCase):
         on = self.on
         self.other.terminate()
         self.other.wait()
-        paused = on.serve(f"broker {self.etcd} --bind 127.0.0.1 --http-port 0 --broker-port 0 --lease 5")
+        paused = on.serve(f"broker {self.etcd} --bind 127.0.0.1 --http-port 0 --broker-port 0 --kafka-port 0 --lease 5")
         wait_for(lambda: len(on.admin("brokers list standalone")) == 2)
         self.spread("t")
         on.admin("topics create-subscription t -s s")

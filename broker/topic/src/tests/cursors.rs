@@ -271,23 +271,6 @@ fn with_failing_store(world: &mut World, applies: bool) -> Arc<FailingStore> {
     lost
 }
 
-/// Regression test: the subscription was unusable until the topic was reloaded, and its messages were not
-/// retained.
-#[tokio::test]
-async fn creating_a_subscription_can_be_retried_after_a_lost_response() {
-    let mut world = World::start().await;
-    let lost = with_failing_store(&mut world, true);
-    let topic = world.topic().await;
-    Peer::producing(&topic).await.send_all(numbers(0..3)).await;
-    lost.left.store(0, Ordering::Release);
-    let peer = Peer::new(&topic);
-    let refused = topic.subscribe(peer.subscribe(0, "s", SubscriptionType::Exclusive)).await;
-    assert!(matches!(refused, Err(TopicError::Metadata(_))), "{refused:?}");
-    lost.left.store(usize::MAX, Ordering::Release);
-    let mut peer = Peer::consuming(&topic, SubscriptionType::Exclusive).await;
-    assert_eq!(peer.texts(3).await, ["0", "1", "2"]);
-}
-
 /// Regression test: the subscription was forgotten at once, and reappeared with its backlog when the topic
 /// was reloaded.
 #[tokio::test]

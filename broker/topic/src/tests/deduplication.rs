@@ -25,26 +25,6 @@ async fn connect(peer: &Peer) -> i64 {
     peer.topic.add_producer(request).await.unwrap().last_sequence_id
 }
 
-/// Regression test: no producer could connect until the topic was reloaded.
-#[tokio::test]
-async fn creating_the_deduplication_cursor_can_be_retried_after_a_lost_response() {
-    let mut world = with_deduplication().await;
-    let store = Arc::clone(&world.env.managed_ledgers.metadata);
-    let lost = Arc::new(FailingStore { store, left: AtomicUsize::new(usize::MAX), applies: true });
-    world.env.managed_ledgers.metadata = lost.clone();
-    let topic = open(world.env.clone(), TOPIC.parse().unwrap(), Purpose::Publish).await.unwrap();
-    lost.left.store(0, Ordering::Release);
-    let mut peer = Peer::new(&topic);
-    let refused = topic.add_producer(peer.add_producer(0)).await;
-    assert!(matches!(refused, Err(TopicError::Metadata(_))), "{:?}", refused.err());
-    lost.left.store(usize::MAX, Ordering::Release);
-    connect(&peer).await;
-    send(&peer, 0);
-    peer.receipts(1).await;
-    let topic = world.reload(&topic).await;
-    assert_eq!(connect(&Peer::new(&topic)).await, 0);
-}
-
 /// Regression test: a new topic with the same name dropped a producer's new messages as duplicates.
 #[tokio::test]
 async fn a_table_that_could_not_be_deleted_goes_with_the_topic() {

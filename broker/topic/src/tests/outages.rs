@@ -404,10 +404,12 @@ async fn a_topic_is_not_deleted_as_inactive_while_it_gets_a_subscription() {
 }
 
 /// A metadata store that fails at its next write, and then at every request while it is down.
-struct FailingStore {
+struct InterruptedStore {
     store: SharedMetadata,
     /// Whether the write that fails takes effect, if the next one is to fail.
     applies_next: Mutex<Option<bool>>,
+    /// Whether the store goes down with that write.
+    begins_outage: bool,
     is_down: AtomicBool,
     is_full: AtomicBool,
 }
@@ -416,7 +418,7 @@ fn unavailable<T: Send + 'static>() -> StoreFuture<'static, T> {
     futures::future::err(MetadataError::Unavailable("the test has stopped it".into())).boxed()
 }
 
-impl Interceptor for FailingStore {
+impl Interceptor for InterruptedStore {
     fn inner(&self) -> &dyn MetadataStore {
         &*self.store
     }
@@ -432,7 +434,7 @@ impl Interceptor for FailingStore {
                 if applies {
                     self.store.transact(ops).await.unwrap();
                 }
-                self.is_down.store(true, Ordering::Release);
+                self.is_down.store(self.begins_outage, Ordering::Release);
             } else if !self.is_down.load(Ordering::Acquire) && !self.is_full.load(Ordering::Acquire) {
                 return self.store.transact(ops).await;
             }
@@ -442,11 +444,12 @@ impl Interceptor for FailingStore {
     }
 }
 
-async fn with_failing_store() -> (World, Arc<FailingStore>) {
+async fn with_interrupted_store(begins_outage: bool) -> (World, Arc<InterruptedStore>) {
     let mut world = World::start().await;
-    let store = Arc::new(FailingStore {
+    let store = Arc::new(InterruptedStore {
         store: Arc::clone(&world.env.managed_ledgers.metadata),
         applies_next: Mutex::new(None),
+        begins_outage,
         is_down: false.into(),
         is_full: false.into(),
     });
@@ -460,7 +463,7 @@ fn changes_of_cursors() -> Vec<(&'static str, Request)> {
 
 #[tokio::test]
 async fn a_topic_knows_its_stored_cursors_after_a_write_without_a_response() {
-    let (world, store) = with_failing_store().await;
+    let (world, store) = with_interrupted_store(true).await;
     for applies in [true, false] {
         for (number, (text, request)) in changes_of_cursors().into_iter().enumerate() {
             let name = format!("{TOPIC}-{applies}-{number}");
@@ -485,8 +488,20 @@ async fn a_topic_knows_its_stored_cursors_after_a_write_without_a_response() {
 }
 
 #[tokio::test]
+async fn a_lost_response_to_the_creation_of_a_cursor_fails_no_client() {
+    let (mut world, store) = with_interrupted_store(false).await;
+    world.env.policies = Arc::new(Fixed(TopicPolicies { deduplication: true, ..Default::default() }));
+    let topic = open(world.env.clone(), TOPIC.parse().unwrap(), Purpose::Publish).await.unwrap();
+    *store.applies_next.lock() = Some(true);
+    Peer::producing(&topic).await.send_all(numbers(0..3)).await;
+    assert!(store.applies_next.lock().replace(true).is_none(), "deduplication has stored its cursor");
+    assert_eq!(Peer::consuming(&topic, SubscriptionType::Exclusive).await.texts(3).await, ["0", "1", "2"]);
+    assert!(store.applies_next.lock().is_none());
+}
+
+#[tokio::test]
 async fn a_request_fails_at_once_if_the_metadata_store_refuses_only_writes() {
-    let (world, store) = with_failing_store().await;
+    let (world, store) = with_interrupted_store(true).await;
     let topic = world.topic().await;
     create(&topic, "idle").await.unwrap();
     store.is_full.store(true, Ordering::Release);
