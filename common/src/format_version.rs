@@ -29,8 +29,10 @@ impl FormatVersion {
     pub const RECORD_PARTS: Self = Self(3);
     /// Adds stored users, access rules, client quotas and RabbitMQ's policies, which an older broker would not enforce.
     pub const ACCESS_RULES: Self = Self(4);
+    /// Adds the record of each topic's role and readers, and storage quotas. An older broker would not keep them.
+    pub const TOPIC_RECORDS: Self = Self(5);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self::ACCESS_RULES;
+    pub const NEWEST: Self = Self::TOPIC_RECORDS;
 
     /// Returns the version as a number.
     pub const fn number(self) -> u32 {

@@ -171,6 +171,12 @@ groups:
         annotations:
           summary: "Backlog quotas are blocking producers on broker {{ $labels.instance }}"
           description: "Consume or clear the backlogs, or raise the quotas. List the affected topics with: magnetar admin top"
+      - alert: MagnetarStorageQuota
+        expr: magnetar_storage_quota_used_bytes >= 0.9 * magnetar_storage_quota_bytes
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.kind }} {{ $labels.name }} has used 90 % of its storage quota, at which its producers are held"
+          description: "Free space or raise the quota. Show the usage with: magnetar admin clusters storage"
       - alert: MagnetarOldTransaction
         expr: magnetar_txn_oldest_age_seconds > 300
         labels: {severity: warning}

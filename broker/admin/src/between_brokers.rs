@@ -11,7 +11,9 @@ use magnetar_broker_core::access::Refusal;
 use magnetar_broker_core::calls::Endpoint;
 use magnetar_broker_core::calls::Route;
 use magnetar_broker_core::protocol::{GROUP_USAGE, Groups, PURGE_GROUPS};
-use magnetar_broker_core::service::{BrokerService, clients, group_lag, group_offsets, indexing};
+use magnetar_broker_core::readers::groups;
+use magnetar_broker_core::service::{BrokerService, clients, group_lag, indexing};
+use magnetar_broker_core::storage_quotas;
 use magnetar_broker_core::transactions;
 use magnetar_broker_topic::ConsumerUsage;
 use magnetar_common::topic_name::TopicName;
@@ -47,12 +49,15 @@ pub(super) fn routes() -> Routes {
             group_lag::receive(&service, report);
             Ok(())
         })
-        .serve(group_offsets::SLOWEST, async |service: Broker, question| {
-            Ok(group_offsets::answer(&service, question).await?)
+        .serve(
+            groups::GROUPS,
+            async |service: Broker, question| Ok(groups::answer(&service, question).await?),
+        )
+        .serve(storage_quotas::REPORT, async |service: Broker, report| {
+            Ok(storage_quotas::answer(&service, report)?)
         })
         .serve(indexing::INDEX, async |service: Broker, partition| {
-            targets::load(&service, &partition.parse()?).await?.index().await?;
-            Ok(())
+            Ok(indexing::index_here(&targets::load(&service, &partition.parse()?).await?).await?)
         })
         .serve(PURGE_GROUPS, async |service: Broker, purge| {
             Ok(kafka(&service)?.serve_purge(&service, purge).await?)

@@ -70,6 +70,7 @@ mod scalable;
 mod scalable_stats;
 mod schemas;
 mod similar;
+mod storage_quotas;
 mod streaming;
 mod subscription_changes;
 mod subscriptions;
@@ -173,6 +174,7 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
         .merge(replicas::routes())
         .merge(upgrade::routes())
         .merge(resource_groups::routes())
+        .merge(storage_quotas::routes())
         .merge(resource_quotas::routes())
         .merge(health::routes())
         .merge(clusters::routes())

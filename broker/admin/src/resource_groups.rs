@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::response::NoContent;
+use magnetar_broker_core::namespace::SYSTEM_TENANT;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::storage_quotas::{QUOTA_FIELD, check_allowed};
 use magnetar_broker_topic::policies::RESOURCE_GROUP;
 use magnetar_common::layout;
 use magnetar_common::text::did_you_mean;
@@ -81,6 +83,23 @@ async fn check_owner(service: &BrokerService, group: &str) -> AdminResult<()> {
     Err(AdminError::not_found(format!("{kind} {name}")).with_hint(hint))
 }
 
+/// Refuses a storage quota that would appear to be set but limit nothing.
+async fn check_storage_quota(service: &BrokerService, group: &str, quota: &Value) -> AdminResult<()> {
+    let Some(bytes) = quota.as_i64() else {
+        return Err(AdminError::precondition(format!("{QUOTA_FIELD} must be a whole number of bytes")));
+    };
+    if bytes <= 0 {
+        return Ok(());
+    }
+    match group.split_once(':') {
+        Some(("tenant", SYSTEM_TENANT)) => {
+            Err(AdminError::precondition("the system's tenant cannot have a storage quota"))
+        }
+        Some(("tenant" | "cluster", _)) => Ok(check_allowed(service).await?),
+        _ => Err(AdminError::precondition("only a tenant or a namespace can have a storage quota")),
+    }
+}
+
 /// Creates or updates a resource group. A rate that the body omits keeps its stored value, or is unlimited in
 /// a new group.
 async fn write(
@@ -91,6 +110,9 @@ async fn write(
     check_part(&name, "resource group")?;
     check_owner(&service, &name).await?;
     let wanted = body.json()?;
+    if let Some(quota) = wanted.others.get(QUOTA_FIELD) {
+        check_storage_quota(&service, &name, quota).await?;
+    }
     let change = |group: &mut ResourceGroup| {
         let rate = |wanted: Option<i64>, known: Option<i64>| wanted.or(known).or(Some(-1));
         group.publish_rate_in_msgs = rate(wanted.publish_rate_in_msgs, group.publish_rate_in_msgs);

@@ -9,6 +9,7 @@ use axum::response::NoContent;
 use magnetar_broker_core::calls::routes::{self, TopicRead};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::partitions;
+use magnetar_broker_topic::retention::ReaderChange;
 use magnetar_broker_topic::{Acked, Handle, SeekTarget, SourcePosition, StartPosition, TopicError};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::ids::Position;
@@ -106,7 +107,12 @@ async fn create(
             if is_copy {
                 return topic.copy_subscription(&name, start, properties).await;
             }
-            topic.create_subscription(&name, start, properties).await
+            topic.create_subscription(&name, start, properties).await?;
+            // A registration that a deleted group has left would let the retention take this subscription's backlog.
+            if topic.record().await?.kind_of(&name).is_group_with_cursor() {
+                topic.change_readers(ReaderChange::RemoveSubscription(name)).await?;
+            }
+            Ok(())
         }
     };
     let topics = targets::expand(&service, &topic).await?;

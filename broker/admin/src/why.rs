@@ -193,7 +193,18 @@ fn merged(responses: &[(String, Why)], failed: Option<usize>) -> Why {
     };
     let all: Map<_, _> =
         responses.iter().map(|(name, why)| (name.clone(), Value::from(&*why.because))).collect();
-    Why { flowing: worst.flowing, because, evidence: json!({ "partitions": all }) }
+    let mut evidence = json!({ "partitions": all });
+    let with_message = responses.iter().filter(|(_, why)| why.evidence["oldestMessage"].is_object());
+    if let Some((name, why)) =
+        with_message.min_by_key(|(_, why)| why.evidence["oldestMessage"]["storedAt"].as_str())
+    {
+        evidence["oldestMessage"] = why.evidence["oldestMessage"].clone();
+        evidence["oldestMessage"]["partition"] = name.as_str().into();
+    }
+    if let Some(role) = responses.iter().find_map(|(_, why)| why.evidence.get("role")) {
+        evidence["role"] = role.clone();
+    }
+    Why { flowing: worst.flowing, because, evidence }
 }
 
 fn number(why: &Why, name: &str) -> u64 {

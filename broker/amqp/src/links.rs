@@ -231,10 +231,20 @@ impl<T> Links<T> {
 
     /// Publishes an entry. Exactly one [`LinkEvent::Published`] with `note` follows.
     pub(crate) fn publish(&mut self, queue: &Arc<Queue>, entry: Bytes, claim: Option<Box<Claim>>, note: T) {
+        self.send_publish(queue, Publish { number: 0, entry, claim, is_dead_letter: false }, note);
+    }
+
+    /// Publishes like [`Self::publish`], and may use the reserve of a storage quota.
+    pub(crate) fn publish_dead_letter(&mut self, queue: &Arc<Queue>, entry: Bytes, note: T) {
+        let is_dead_letter = !self.amqp.service.storage_quotas.limits().borrow().is_empty();
+        self.send_publish(queue, Publish { number: 0, entry, claim: None, is_dead_letter }, note);
+    }
+
+    fn send_publish(&mut self, queue: &Arc<Queue>, mut publish: Publish, note: T) {
         self.counter += 1;
-        let publish = Publish { number: self.counter, entry, claim };
+        publish.number = self.counter;
         let link = self.link(queue);
-        link.send(Some(Command::Publish(publish.clone())));
+        link.send(Some(publish.to_command()));
         link.publishes.insert(publish.number, (publish, note));
     }
 
@@ -342,8 +352,7 @@ impl<T> Links<T> {
             link.settle(id, Some(lease), how);
         }
         link.send(None);
-        let publishes =
-            Vec::from_iter(link.publishes.values().map(|(publish, _)| Command::Publish(publish.clone())));
+        let publishes = Vec::from_iter(link.publishes.values().map(|(publish, _)| publish.to_command()));
         for command in publishes.into_iter().chain(link.request.clone().map(Command::Request)) {
             link.send(Some(command));
         }

@@ -21,9 +21,11 @@ use magnetar_broker_core::protocol::{
 };
 use magnetar_broker_core::records::RecordType;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_topic::retention::ReaderChange;
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::{Link, Stream};
 use magnetar_common::shutdown::Signal;
+use magnetar_common::topic_name::NamespaceName;
 use magnetar_common::topic_name::TopicName;
 
 use crate::calls::Calls;
@@ -126,6 +128,16 @@ impl Protocol for AmqpProtocol {
 
     fn records(&self) -> Vec<RecordType> {
         topology::record_types(&self.state)
+    }
+
+    fn declared_readers(
+        &self,
+        _: &Arc<BrokerService>,
+        namespace: &NamespaceName,
+    ) -> Result<Vec<(TopicName, ReaderChange)>, StoreError> {
+        let queues =
+            self.state.topology.queues_where(|queue| queue.is_stored() && queue.namespace() == namespace);
+        Ok(queues.iter().map(|queue| (queue.topic.clone(), crate::queue::registration(queue))).collect())
     }
 
     fn check_restore<'a>(

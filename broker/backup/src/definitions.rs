@@ -6,6 +6,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::{StreamExt, TryStreamExt, stream};
 use magnetar_broker_log::cursor::CursorStore;
 use magnetar_broker_log::managed_ledger::{ImageSource, Restored, StoredLedgers, TopicImage};
+use magnetar_broker_topic::retention::{Role, TopicRecord};
 
 use magnetar_broker_topic::policies::GRANTS;
 use magnetar_broker_topic::{check_subscription_name, is_internal_cursor, is_reserved_property};
@@ -25,11 +26,13 @@ use magnetar_broker_core::access::users::{CREDENTIALS, is_user_key};
 use magnetar_broker_core::config::BrokerConfig;
 use magnetar_broker_core::namespace::{
     BY_CLUSTER, BrokerSettings, PartitionedTopicMetadata, Policies, SCHEMAS, SYSTEM_TENANT, TOPIC_POLICIES,
-    Target, TenantInfo, check_depth, topic_policies_key,
+    TOPIC_RECORDS, Target, TenantInfo, check_depth, topic_policies_key,
 };
+use magnetar_broker_core::readers;
 use magnetar_broker_core::records::{Area, is_part, needs_access_rules};
 use magnetar_broker_core::schemas::{SchemaRecord, schemas_key};
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::storage_quotas::QUOTA_FIELD;
 
 const FORMAT: u32 = 1;
 
@@ -37,7 +40,7 @@ const FORMAT: u32 = 1;
 /// topic appears only after its policies and schemas.
 pub(super) fn of_namespaces() -> impl Iterator<Item = &'static str> {
     let of_protocols = Area::ALL.into_iter().filter(|area| area.is_backed_up()).map(Area::root);
-    [TOPIC_POLICIES, SCHEMAS, layout::PARTITIONED_TOPICS, layout::SCALABLE_TOPICS]
+    [TOPIC_POLICIES, TOPIC_RECORDS, SCHEMAS, layout::PARTITIONED_TOPICS, layout::SCALABLE_TOPICS]
         .into_iter()
         .chain(of_protocols)
 }
@@ -197,6 +200,14 @@ fn insert(key: String, bytes: &[u8], records: &mut BTreeMap<String, Value>) -> R
     };
     let value: Value = if below(&key, SCHEMAS).is_some() {
         BASE64_STANDARD.encode(bytes).into()
+    } else if below(&key, TOPIC_RECORDS).is_some() {
+        // Without the record, each reader keeps its messages until it registers again.
+        let Some(mut record) = parse().ok().filter(|_| TopicRecord::decode(bytes).role != Role::Unknown)
+        else {
+            return Ok(());
+        };
+        record.remove("incarnation");
+        record.into()
     } else if Area::of_key(&key).is_some() {
         parse().map(Value::from).unwrap_or_else(|reason| {
             tracing::warn!(key, reason, "a record is unreadable; its bytes are copied as they are");
@@ -324,6 +335,7 @@ impl Definitions {
                 self.format
             )));
         }
+        let has_topic_records = readers::are_recorded(service).await?;
         let own_retention = default_retention(service).await?;
         let skipped = super::registries::keys_to_skip(service, &self.records).await?;
         let mut by_kind = BTreeMap::<Kind, Vec<_>>::new();
@@ -337,7 +349,9 @@ impl Definitions {
             let is_restored = namespace.as_ref().is_some_and(|namespace| restored.contains(namespace));
             let existing = if is_restored { Existing::Keep } else { existing };
             // Users and rules are written before any topic, so a missing one was deleted on purpose.
-            if skipped.contains(key) || (is_restored && is_access_key(key)) {
+            // Readers register again when the upgrade is finalised.
+            let is_too_new = !has_topic_records && below(key, TOPIC_RECORDS).is_some();
+            if skipped.contains(key) || (is_restored && is_access_key(key)) || is_too_new {
                 imported.count(false);
                 continue;
             }
@@ -393,6 +407,10 @@ impl Definitions {
         if self.records.keys().any(|key| needs_access_rules(key)) {
             let feature = "a user, a rule, a quota, a share group, a subject or a policy of RabbitMQ";
             format_version::require(&service.metadata, FormatVersion::ACCESS_RULES, feature).await?;
+        }
+        if self.records.values().any(|record| record[QUOTA_FIELD].as_u64().is_some_and(|bytes| bytes > 0)) {
+            format_version::require(&service.metadata, FormatVersion::TOPIC_RECORDS, "a storage quota")
+                .await?;
         }
         self.add_broker_settings(service, &mut imported).await?;
         for records in by_kind.into_values() {

@@ -14,7 +14,7 @@ use magnetar_broker_core::access::is_access_key;
 use magnetar_broker_core::access::users::is_user_key;
 use magnetar_broker_core::namespace::internal_topics::is_internal;
 use magnetar_broker_core::namespace::topic_list::is_system;
-use magnetar_broker_core::namespace::{SYSTEM_TENANT, TOPIC_POLICIES, topic_policies_key};
+use magnetar_broker_core::namespace::{SYSTEM_TENANT, TOPIC_POLICIES, topic_policies_key, topic_record_key};
 use magnetar_broker_core::records::{Area, topic_routing_key};
 use magnetar_broker_core::schemas::schemas_key;
 
@@ -155,7 +155,7 @@ impl Selection {
                 return is_selected.then(|| key.to_owned());
             }
             Selection::Topic { from, to } => {
-                let keys = [topic_policies_key, schemas_key, layout::partitioned_topic];
+                let keys = [topic_policies_key, topic_record_key, schemas_key, layout::partitioned_topic];
                 let mut prefixes = Vec::from_iter(keys.map(|key_of| (key_of(from), key_of(to))));
                 // A copy beside an AMQP queue must not get the messages of its bindings.
                 if !self.renames() {

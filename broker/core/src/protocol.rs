@@ -13,6 +13,8 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{self, BoxFuture};
+use magnetar_broker_topic::GroupOffset;
+use magnetar_broker_topic::retention::ReaderChange;
 use magnetar_broker_topic::transactions::{Decision, TransactionError};
 use magnetar_broker_topic::{ConsumerUsage, Why};
 use magnetar_common::metadata::SharedMetadata;
@@ -68,6 +70,15 @@ pub trait Protocol: Send + Sync {
     /// Declares the types of the records that the protocol stores. Runs once, and only if the protocol has ports.
     fn records(&self) -> Vec<RecordType> {
         Vec::new()
+    }
+
+    /// Returns the readers that the protocol's records in a namespace declare, each with its topic.
+    fn declared_readers(
+        &self,
+        _service: &Arc<BrokerService>,
+        _namespace: &NamespaceName,
+    ) -> Result<Vec<(TopicName, ReaderChange)>, StoreError> {
+        Ok(Vec::new())
     }
 
     /// Checks the restore of one topic under its own name, without the rest of the backup's `records`. Returns warnings,
@@ -282,14 +293,14 @@ pub trait Groups: Send + Sync {
         topic: &'a TopicName,
     ) -> BoxFuture<'a, Result<Option<TopicGroups>, GroupsError>>;
 
-    /// Returns the lowest offset that the groups of these shards have committed in a partition, or in a topic without
-    /// partitions. Fails unless this broker coordinates all the shards.
-    fn slowest_offset<'a>(
+    /// Returns the groups of these shards that read a partition, or a topic without partitions. Fails unless this broker
+    /// coordinates all the shards.
+    fn readers<'a>(
         &'a self,
         service: &'a Arc<BrokerService>,
         shards: Vec<u32>,
         topic: &'a TopicName,
-    ) -> BoxFuture<'a, Result<Option<u64>, GroupsError>>;
+    ) -> BoxFuture<'a, Result<Vec<GroupOffset>, GroupsError>>;
 
     /// Counts, across the cluster, the groups and members that count against a topic's subscription and
     /// consumer limits. `topic` is a whole topic, not a partition.

@@ -119,7 +119,7 @@ impl Context {
             return Ok(());
         };
         let committed = BTreeSet::from_iter(first.offsets.iter().map(|(partition, _)| partition.clone()));
-        Box::pin(self.handler.kafka.index_for_commit(&first.topics, &committed)).await?;
+        Box::pin(self.handler.kafka.begin_reading(&group, &first.topics, &committed)).await?;
         let admission = self.admit_offsets(coordinator, &group, first.topics).await.map_err(code)?;
         coordinator.commit(group, identity, first.offsets, transaction, Some(admission)).await.map(drop)
     }

@@ -24,6 +24,7 @@ use super::close_reason::CloseReason;
 use super::context::{Context, OpenPartition, Operation};
 use super::error::{KafkaError, RETRIABLE};
 use super::fetch_session::{self, FetchSession, Wanted};
+use super::positions::Positions;
 use super::produce::{Key, owned};
 
 /// Maximum size of a Fetch response, regardless of the size that the client requests.
@@ -46,6 +47,7 @@ const FIRST_EPOCH: i32 = 0;
 
 struct OpenReader {
     opened: OpenPartition,
+    incarnation: Option<u64>,
     reader: IndexReader,
     bounds: watch::Receiver<Bounds>,
     used_at: Duration,
@@ -55,6 +57,7 @@ struct OpenReader {
 #[derive(Default)]
 pub(super) struct FetchState {
     readers: HashMap<Key, OpenReader>,
+    positions: Positions<Key>,
     /// The partitions that the last request has left reading from an object store.
     background_reads: Vec<Key>,
     session: Option<FetchSession>,
@@ -68,6 +71,8 @@ struct PartitionFetch {
     response: Partition,
     /// The partition's reader. `None` after an error on this partition.
     open: Option<OpenReader>,
+    /// The offset that the request has asked for.
+    requested: i64,
     /// The bounds that the response reports.
     bounds: Option<Bounds>,
     isolation: Isolation,
@@ -253,6 +258,7 @@ impl FetchState {
                 isolation,
                 stable: -1,
                 next: offset,
+                requested: offset,
                 bytes_left: size(bytes_max),
             });
         }
@@ -260,6 +266,19 @@ impl FetchState {
         let opening = Vec::from_iter(unopened.map(|part| Box::pin(part.open_reader(context))));
         if !opening.is_empty() {
             stream::iter(opening).buffer_unordered(TOPICS_AT_A_TIME).count().await;
+            for part in &mut parts[known..] {
+                let key = (part.response.topic.clone(), part.response.index);
+                if part
+                    .open
+                    .as_ref()
+                    .is_some_and(|open| self.positions.take_stale(&key, open.incarnation, part.next))
+                {
+                    part.fail(&KafkaError::new(
+                        Code::OffsetOutOfRange,
+                        "the offset belongs to a deleted topic of this name",
+                    ));
+                }
+            }
         }
     }
 
@@ -286,6 +305,10 @@ impl FetchState {
                 has_news |= session.put_back(&key, part.bounds, idle);
             }
             if let Some(open) = part.open.filter(|_| self.readers.len() < REQUEST_ITEMS_MAX) {
+                let offsets = part.requested..=part.next.max(part.requested);
+                if !self.positions.update(&key, open.incarnation, offsets.clone()) {
+                    self.positions.insert(owned(&key), open.incarnation, offsets);
+                }
                 if open.reader.has_background_read() {
                     self.background_reads.push(owned(&key));
                 }
@@ -309,7 +332,14 @@ impl PartitionFetch {
     async fn open_reader(&mut self, context: &Context) {
         let enter = |opened: OpenPartition| async {
             let reader = opened.handle.index_reader().await?;
-            Ok(OpenReader { reader, bounds: opened.handle.index().await?, opened, used_at: Duration::ZERO })
+            let incarnation = opened.handle.incarnation().await?;
+            Ok(OpenReader {
+                reader,
+                bounds: opened.handle.index().await?,
+                incarnation,
+                opened,
+                used_at: Duration::ZERO,
+            })
         };
         match context.open(self.response.topic.as_str(), self.response.index, Operation::Read, enter).await {
             Ok(open) => self.open = Some(open),

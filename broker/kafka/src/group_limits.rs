@@ -49,7 +49,8 @@ fn retry(reason: impl ToString) -> KafkaError {
 }
 
 impl Context {
-    /// Checks that a member may subscribe to the named topics without exceeding their limits. Topics that the
+    /// Checks that a member may subscribe to the named topics without exceeding their limits, and registers its group in them.
+    /// Topics that the
     /// member already subscribes to are not checked.
     pub(super) async fn admit_member(
         &self,
@@ -63,7 +64,30 @@ impl Context {
             return Err(Code::GroupMaxSizeReached.into());
         }
         let topics = coordinator.new_topics(group.clone(), identity.clone(), topics).await?;
-        self.check_limits(coordinator, group, topics, LimitCheck::Member).await
+        let admission = self.check_limits(coordinator, group, topics.clone(), LimitCheck::Member).await?;
+        if !topics.is_empty() {
+            Box::pin(self.register_member(coordinator, group, topics)).await?;
+        }
+        Ok(admission)
+    }
+
+    /// Registers the group in those topics that it does not read yet and that the member may read.
+    async fn register_member(
+        &self,
+        coordinator: &Coordinator,
+        group: &GroupName,
+        topics: BTreeSet<TopicName>,
+    ) -> Result<(), KafkaError> {
+        let known = coordinator.usage(Some(group.clone()), topics.clone()).await?;
+        let mut new = BTreeSet::new();
+        for topic in topics.into_iter().filter(|topic| !known.contains_key(topic)) {
+            if self.check_topic(&topic, Operation::Read).await.is_ok() {
+                new.insert(topic);
+            }
+        }
+        // A partition that could not be indexed is indexed by the member's first fetch.
+        let _ = self.handler.kafka.begin_reading(group, &new, &BTreeSet::new()).await;
+        Ok(())
     }
 
     pub(super) async fn admit_offsets(

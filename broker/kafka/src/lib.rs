@@ -29,6 +29,7 @@ mod metadata;
 mod mirror;
 mod nodes;
 mod offsets;
+mod positions;
 mod produce;
 mod quotas;
 mod registration;

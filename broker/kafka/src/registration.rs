@@ -17,6 +17,8 @@ use magnetar_broker_core::protocol::{
 use magnetar_broker_core::records::RecordType;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::ConsumerUsage;
+use magnetar_broker_topic::GroupOffset;
+use magnetar_broker_topic::retention::{ReaderChange, ReaderKind};
 use magnetar_broker_topic::transactions::{Decision, TransactionError};
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::{Link, Stream};
@@ -129,6 +131,25 @@ impl Protocol for KafkaProtocol {
         vec![self.quotas.record_type(), crate::share::record_type()]
     }
 
+    fn declared_readers(
+        &self,
+        service: &Arc<BrokerService>,
+        namespace: &NamespaceName,
+    ) -> Result<Vec<(TopicName, ReaderChange)>, StoreError> {
+        let mut readers = Vec::new();
+        for group in service.records.all::<crate::share::ShareGroup>(namespace)? {
+            for topic in group
+                .topics
+                .iter()
+                .flatten()
+                .filter_map(|name| crate::groups::parse_topic(namespace, name).ok())
+            {
+                readers.push((topic, ReaderChange::Add(ReaderKind::ShareGroup, group.name.clone())));
+            }
+        }
+        Ok(readers)
+    }
+
     fn inspection(&self) -> Option<&dyn Inspection> {
         Some(self)
     }
@@ -212,13 +233,13 @@ impl Groups for KafkaProtocol {
         groups_of_topic(self.on(service), topic).boxed()
     }
 
-    fn slowest_offset<'a>(
+    fn readers<'a>(
         &'a self,
         service: &'a Arc<BrokerService>,
         shards: Vec<u32>,
         topic: &'a TopicName,
-    ) -> BoxFuture<'a, Result<Option<u64>, GroupsError>> {
-        slowest_offset(self.on(service), shards, topic).boxed()
+    ) -> BoxFuture<'a, Result<Vec<GroupOffset>, GroupsError>> {
+        readers(self.on(service), shards, topic).boxed()
     }
 
     fn usage<'a>(
@@ -321,33 +342,17 @@ async fn groups_of_topic(kafka: Kafka, topic: &TopicName) -> Result<Option<Topic
     Ok(Some(TopicGroups { local, other_brokers, partitions }))
 }
 
-async fn slowest_offset(
-    kafka: Kafka,
-    shards: Vec<u32>,
-    topic: &TopicName,
-) -> Result<Option<u64>, GroupsError> {
+async fn readers(kafka: Kafka, shards: Vec<u32>, topic: &TopicName) -> Result<Vec<GroupOffset>, GroupsError> {
+    let mut found = Vec::new();
     let Some(described) = kafka.describe(&topic.without_partition(), Duration::ZERO).await? else {
-        return Ok(None);
+        return Ok(found);
     };
-    let mut lowest = Vec::new();
     for shard in shards {
-        let described = described.clone();
-        let only = topic.partition();
-        let of_group = move |_: &GroupName, _, offsets: &BTreeMap<_, _>| {
-            let valid = |(_, committed): (_, &CommittedOffset)| u64::try_from(committed.offset).ok();
-            // A group that reads the topic commits nothing in a partition that has been empty so far.
-            let from_start = || offsets_in(offsets, &described, None).find_map(valid).map(|_| 0);
-            offsets_in(offsets, &described, only).filter_map(valid).min().or_else(from_start)
-        };
         let coordinator = kafka.coordinator(shard).await.map_err(unavailable)?;
-        if coordinator.has_reader_without_commit(topic.without_partition()).await.map_err(unavailable)? {
-            return Ok(Some(0));
-        }
-        lowest.extend(
-            coordinator.each(|_| true, of_group).await.map_err(unavailable)?.into_iter().flatten().min(),
-        );
+        let readers = coordinator.readers(described.name.clone(), described.id, topic.partition()).await;
+        found.extend(readers.map_err(unavailable)?);
     }
-    Ok(lowest.into_iter().min())
+    Ok(found)
 }
 
 /// Returns the committed offsets on a topic, or on its partition `only`. Omits offsets that were committed

@@ -28,6 +28,7 @@ mod inspection;
 mod monitoring;
 mod names;
 mod partition;
+mod positions;
 mod receiving;
 mod registration;
 mod remoting;

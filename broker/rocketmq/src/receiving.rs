@@ -18,6 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::access::Client;
 use crate::calls::{Answer, Bounds, GroupWork, Pop, Pull, Pulled};
 use crate::failure::{Kind, Outcome};
+use crate::positions::Positions;
 
 const TURNS: usize = 8;
 /// Maximum number of queues in which a group is started at once.
@@ -44,6 +45,7 @@ pub(crate) struct Receiver {
     started: Mutex<BTreeSet<(TopicName, String)>>,
     /// Ends all waits, because the connection is closing.
     pub(crate) closing: Signal,
+    pub(crate) positions: Positions,
 }
 
 pub(crate) struct PullResult {
@@ -55,7 +57,12 @@ pub(crate) struct PullResult {
 
 impl Receiver {
     pub(crate) fn new() -> Receiver {
-        Receiver { turns: Arc::new(Semaphore::new(TURNS)), started: Mutex::default(), closing: Signal::new() }
+        Receiver {
+            turns: Arc::new(Semaphore::new(TURNS)),
+            started: Mutex::default(),
+            closing: Signal::new(),
+            positions: Positions::default(),
+        }
     }
 
     /// Waits for a turn and for memory. While that is scarce, a turn takes the place of all others.

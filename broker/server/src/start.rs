@@ -17,10 +17,12 @@ use magnetar_broker_core::namespace::{ClusterData, StoreError, bootstrap};
 use magnetar_broker_core::ownership::{Cluster, ClusterSettings};
 use magnetar_broker_core::policies::PolicyCache;
 use magnetar_broker_core::protocol::Registration;
+use magnetar_broker_core::readers::RegisterOlderReaders;
 use magnetar_broker_core::service::{
     BrokerService, EntryStore, balancing, clients, group_lag, group_rates, history, idle, object_sweep,
     policy_store, tenant_limits,
 };
+use magnetar_broker_core::storage_quotas::{MeasureStorage, ReportStorage};
 use magnetar_broker_core::transactions;
 use magnetar_broker_core::{fitness, unloaded};
 use magnetar_broker_kafka::KafkaProtocol;
@@ -176,7 +178,8 @@ impl Broker {
             dead_letters: entries.clone(),
             coordinators: Some(entries.clone()),
             replicators: Some(entries.clone()),
-            group_offsets: Some(entries.clone()),
+            readers: Some(entries.clone()),
+            storage_quotas: Arc::default(),
             backup_hold: Arc::clone(&backup_hold),
             policies_validity: Arc::default(),
             tier: tier.clone(),
@@ -273,6 +276,9 @@ impl Broker {
             jobs::spawn(&service, stop, group_lag::ReportOffsets::default());
         }
         jobs::spawn(&service, stop, unloaded::Maintenance::default());
+        jobs::spawn(&service, stop, RegisterOlderReaders::default());
+        jobs::spawn(&service, stop, MeasureStorage::default());
+        jobs::spawn(&service, stop, ReportStorage::new(&service));
         jobs::spawn_until(stop, Arc::clone(&service).forget_deleted_namespaces());
         tokio::spawn(delete_unused(Arc::clone(&service), stop.clone(), reported));
         tokio::spawn(transactions::run(Arc::clone(&service), stop.clone()));

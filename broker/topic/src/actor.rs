@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::channel::mpsc;
 use futures::{FutureExt, StreamExt};
 use magnetar_broker_log::failure_log::FailureLog;
+use magnetar_broker_log::managed_ledger::LogQuota;
 use magnetar_broker_log::managed_ledger::MlEvent;
 use magnetar_proto_base::ids::Position;
 use tokio::task::coop;
@@ -186,7 +187,7 @@ impl Topic {
                 subscriptions.on_read(*done, &cx);
             }
             Event::Prepared(name) => self.subscriptions.on_prepared(&name),
-            Event::HolesAllowed => self.upkeep.allow_holes(&mut self.base),
+            Event::HolesAllowed(are_allowed) => self.upkeep.allow_holes(are_allowed, &mut self.base),
             Event::GroupsAnswer(answer) => self.base.on_groups_answer(*answer),
             Event::CursorWriteReady(CursorWriteReady(name)) => self.continue_cursor_write(&name),
             Event::AgeCheckDone(age_check) => {
@@ -336,6 +337,10 @@ impl Topic {
         if self.base.transactions.is_some() || self.base.is_sealing {
             self.maintain_transactions();
         }
+        if self.base.due.expire_groups && self.base.may_trim() {
+            self.base.due.expire_groups = false;
+            self.expire_groups();
+        }
         self.deliver();
         self.maintain_compaction();
         self.review_if_due();
@@ -345,6 +350,7 @@ impl Topic {
         upkeep.settle(&mut parts);
         if may_release {
             self.keep_log_for_recovery();
+            self.measure_storage();
         }
         self.publish_bounds();
     }
@@ -358,6 +364,14 @@ impl Topic {
         if let Some(compaction) = &mut self.compaction {
             compaction.write_if_due(&self.base);
         }
+    }
+
+    /// Passes the bytes that the topic has on the bookies to the storage quotas.
+    pub(super) fn measure_storage(&self) {
+        let (Some(storage), Ok(ml)) = (&self.base.storage, self.base.log.stored()) else { return };
+
+        let compacted = self.compacted().and_then(|compacted| compacted.summary().bytes).unwrap_or(0);
+        storage.set(ml.bytes_on_bookies() + compacted * u64::from(self.base.env.config.quorums.write));
     }
 
     /// Lets the readers by index see the current bounds.

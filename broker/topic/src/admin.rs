@@ -83,19 +83,23 @@ impl Handle {
         self.run_sync(|topic| Ok(topic.internal_stats())).await
     }
 
-    /// Explains why a subscription receives no messages or, if `subscription` is `None`, why nothing is
-    /// published.
+    /// Explains why a subscription receives no messages or, if `subscription` is `None`, why nothing is published and
+    /// what keeps the oldest message.
     #[magnetar_common::boxed]
     pub async fn why(&self, subscription: Option<&str>) -> Result<Why, TopicError> {
         let subscription = subscription.map(str::to_owned);
+        let retention = if subscription.is_none() { Some(self.explain_retention().await?) } else { None };
         self.run_sync(move |topic| {
             topic.base.log.stored()?;
             let breach = topic.upkeep.breach();
             let (subscriptions, cx) = topic.parts();
-            let why = match &subscription {
+            let mut why = match &subscription {
                 Some(name) => cx.topic.explain_link(name, subscriptions.why(name, &cx, breach)?),
-                None => topic.publishing.why(&topic.base, breach)?,
+                None => topic.publishing.why(&topic.base, breach.or_else(|| topic.base.storage_breach()))?,
             };
+            for (field, value) in retention.into_iter().flatten().filter(|(_, value)| !value.is_null()) {
+                why.evidence[field] = value;
+            }
             Ok(topic.base.explain_unread(why))
         })
         .await
@@ -230,6 +234,26 @@ impl Handle {
         properties: BTreeMap<String, String>,
     ) -> Result<(), TopicError> {
         self.add_subscription(name.into(), start, properties, |_, _| Ok(())).await
+    }
+
+    /// Creates a durable subscription before the oldest entry of the compacted ledger, unless it exists.
+    #[magnetar_common::boxed]
+    pub async fn create_before_compacted(&self, name: &str) -> Result<(), TopicError> {
+        let name = Name::from(name);
+        self.operate(Subject::Other, async |operation| {
+            let wanted = name.clone();
+            let plan = operation.step(move |topic| {
+                if topic.subscriptions.contains(&wanted) {
+                    return Ok(None);
+                }
+                check_subscription_name(&wanted)?;
+                topic.subscriptions.check_total_subscriptions(&topic.base)?;
+                Ok(Some(topic.base.earliest_mark(topic.compacted().as_ref())))
+            });
+            let Some(mark) = plan.await? else { return Ok(()) };
+            operation.create_subscription(name, mark, BTreeMap::new(), SubscriptionType::Exclusive).await
+        })
+        .await
     }
 
     async fn add_subscription(

@@ -21,6 +21,8 @@ use super::upkeep::StorageTimes;
 use crate::accounts::Charge;
 use crate::dispatch::Limits;
 use crate::policies::TopicPolicies;
+use crate::retention::TopicRecord;
+use crate::storage_quota::StorageMeter;
 use crate::transactions::Transactions;
 
 pub(super) struct Base {
@@ -30,6 +32,10 @@ pub(super) struct Base {
     /// The charge for the topic itself, without its subscriptions and messages.
     pub(super) charge: Charge,
     pub(super) policies: TopicPolicies,
+    /// The topic's role and registered readers, as they were last read.
+    pub(super) record: Box<TopicRecord>,
+    /// The link to the storage quotas, if the topic is stored.
+    pub(super) storage: Option<StorageMeter>,
     /// The time by which a restore has lengthened the retention in `policies`, and when that ends, in ms since 1970.
     pub(super) retention_pause: Option<Box<(Duration, u64)>>,
     /// The broker's default quorums, used if no policy overrides them.
@@ -86,6 +92,8 @@ pub(super) struct PendingWork {
     pub(super) age_check: bool,
     /// Whether the replicators or the replicated subscriptions have changed.
     pub(super) replication: bool,
+    /// Whether a subscription may have become a group's, which must pass the removed entries.
+    pub(super) expire_groups: bool,
 }
 
 impl Base {
@@ -129,6 +137,23 @@ impl Base {
     /// Marks the topic as failed, which closes it after the current event.
     pub(super) fn fail(&mut self, reason: &str) {
         self.failed.get_or_insert_with(|| reason.to_owned());
+    }
+
+    /// Returns the error that producers get while a storage quota holds them.
+    pub(super) fn storage_breach(&self) -> Option<crate::TopicError> {
+        self.storage.as_ref()?.breach(false)
+    }
+
+    /// Works like [`Self::storage_breach`] for a producer with these properties.
+    pub(super) fn storage_breach_of(
+        &self,
+        properties: &std::collections::BTreeMap<String, String>,
+    ) -> Option<crate::TopicError> {
+        let breach = self.storage_breach()?;
+        if properties.contains_key(crate::storage_quota::DEAD_LETTERS_PROPERTY) {
+            return self.storage.as_ref()?.breach(true);
+        }
+        Some(breach)
     }
 
     /// Returns the broker's dispatch limits, overridden by the topic's policies where those set a value.

@@ -89,7 +89,7 @@ impl Topic {
             CloseReason::Inactive { .. } if parts.base.operations.have_requests() => Err(TopicError::InUse(
                 "the topic cannot be deleted as inactive: a request is changing it".into(),
             )),
-            CloseReason::Inactive { before } => upkeep.check_deletable(before, &parts),
+            CloseReason::Inactive { before } => upkeep.check_deletable(before, &parts, Vec::new()),
             _ => Ok(()),
         };
         match allowed {
@@ -153,7 +153,12 @@ impl Topic {
                     let _ = reply.send(Err(error));
                     return;
                 }
-                let _ = reply.send(self.delete_all().await);
+                let storage = self.base.storage.take();
+                let deleted = self.delete_all().await;
+                if let (Ok(()), Some(storage)) = (&deleted, storage) {
+                    storage.set(0);
+                }
+                let _ = reply.send(deleted);
             }
             // Clients are disconnected only after the storage is closed, because a client that reconnected
             // earlier would have to wait anyway. Some clients also miss a command that immediately follows
@@ -199,9 +204,11 @@ impl Topic {
     /// Closes the cursors and the ledger. Failures are only logged: the next load recovers the ledger, and
     /// clients repeat unconfirmed acknowledgements.
     async fn close_storage(mut self, closing_since: Duration) {
-        let (upkeep, parts) = self.upkeep_parts();
-        let read_by_all =
-            parts.slowest_durable().filter(|_| upkeep.is_read_by_all(&parts) && parts.base.may_trim());
+        let (upkeep, mut parts) = self.upkeep_parts();
+        let read_by_all = parts
+            .apply_decision()
+            .needed_after()
+            .filter(|_| upkeep.is_read_by_all(&parts) && parts.base.may_trim());
         // Closing deletes the current ledger only if it is the topic's only ledger.
         let read_by_all = read_by_all.filter(|slowest| {
             let ml = self.base.log.stored().ok().filter(|ml| ml.ledgers().len() == 1);
@@ -324,7 +331,9 @@ pub async fn delete_unloaded(
     if let Some(at) = cursors.iter().position(|cursor| cursor.name == compaction::CURSOR) {
         compaction::delete_unloaded(&env, &name, ml.ledgers(), cursors.remove(at), &conditions).await?;
     }
-    delete_log(&env, ml, cursors).await
+    delete_log(&env, ml, cursors).await?;
+    env.storage_quotas.meter(&name).note_change();
+    Ok(())
 }
 
 /// Deletes the listed cursors, and then the managed ledger.

@@ -10,7 +10,7 @@ use super::delivery::ReadDone;
 use super::mailbox::Request;
 use super::request::Name;
 use super::subscription::{CursorWriteReady, DeadLetterDone};
-use super::upkeep::{AgeCheckDone, GroupsAnswer, ReviewDone};
+use super::upkeep::{AgeCheckDone, FoundGroups, ReviewDone};
 use crate::transactions;
 
 /// A result reported by a background task. The number of queued events is bounded by the work that may be in
@@ -27,9 +27,9 @@ pub(super) enum Event {
     DeadLetterDone(Box<DeadLetterDone>),
     /// The job that prepares entries for this subscription has finished.
     Prepared(Name),
-    /// The cluster's format version allows ledgers to be deleted from the middle of a log.
-    HolesAllowed,
-    GroupsAnswer(Box<GroupsAnswer>),
+    /// Whether the cluster's format version allows ledgers to be deleted from the middle of a log.
+    HolesAllowed(bool),
+    GroupsAnswer(Box<FoundGroups>),
     Transaction(Box<transactions::Event>),
 }
 

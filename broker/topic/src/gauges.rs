@@ -184,7 +184,7 @@ impl Topic {
     fn sample(&self) -> Sample {
         let mut sample = Sample::default();
         sample.gauges.storage_bytes = self.base.log.stored().map_or(0, |ml| ml.size_bytes());
-        sample.gauges.is_over_quota = self.upkeep.breach().is_some();
+        sample.gauges.is_over_quota = self.upkeep.breach().is_some() || self.base.storage_breach().is_some();
         self.publishing.sample(&mut sample);
         self.subscriptions.sample(&mut sample, self.base.log.ledgers());
         if let Some(index) = &self.base.index {

@@ -240,10 +240,20 @@ impl Handle {
         if let CloseReason::Inactive { before } = reason {
             let question = self.run_sync(move |topic| {
                 let (upkeep, parts) = topic.upkeep_parts();
-                upkeep.check_deletable(before, &parts)?;
-                Ok(topic.base.check_groups_allow_deletion())
+                upkeep.check_deletable(before, &parts, Vec::new())?;
+                Ok(topic.base.ask_groups())
             });
-            question.await?.await?;
+            if let Some(request) = question.await? {
+                let (record, groups) = request.await.map_err(|error| {
+        TopicError::InUse(format!("the topic cannot be deleted as inactive: the offsets of its groups are unknown: {error}"))
+    })?;
+                let check = self.run_sync(move |topic| {
+                    topic.base.set_record(record);
+                    let (upkeep, parts) = topic.upkeep_parts();
+                    upkeep.check_deletable(before, &parts, groups)
+                });
+                check.await?;
+            }
         }
         match self.ask(|reply| Message::Close(reason, mark.map(Box::new), reply)).await {
             Err(TopicError::NotReady(_))

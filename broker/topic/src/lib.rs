@@ -37,12 +37,15 @@ mod opening;
 mod operation;
 mod policy_changes;
 mod publishing;
+mod readers;
 mod reading;
 pub mod replication;
 mod request;
+pub mod retention;
 mod segment;
 mod snapshot;
 mod stats;
+pub mod storage_quota;
 mod subscription;
 mod termination;
 #[cfg(any(test, feature = "testing"))]
@@ -84,6 +87,7 @@ pub use magnetar_broker_policy::{accounts, policies};
 pub use opening::{Purpose, TopicEnv, TopicLimits, open, open_if, open_in_memory};
 pub use publishing::{Copies, ENCRYPTION_REQUIRED, PUBLISH_COST_BYTES, ProducerNames};
 pub use rates::{RateQuota, ResourceGroups};
+pub use readers::{GroupOffset, GroupsAnswer, ReaderRegistry};
 pub use request::{
     AccessMode, Acked, Acks, AddProducer, CloseReason, ConsumerKey, InitialPosition, KeySharedPolicy,
     LastMessageId, Origin, PeekedEntry, ProducerKey, ProducerReady, Publish, SeekTarget, StartPosition,
@@ -97,11 +101,11 @@ pub use subscription::{
     AckWaiter, ConsumerUsage, DeadLetterError, DeadLetterTarget, DeadLetterWriter, Depth, Exit, LengthLimit,
     NO_HOLDER, PullTerms, Pulled, PulledMessage, QueueCommand, QueueOpened, QueueOptions, QueueStatus,
     ResetEpoch, Returned, Settlement, Traits, check_subscription_name, dead_letter_notes, returned,
-    returned_within,
+    returned_within, saved_origin,
 };
 pub use timeline::Timeline;
 pub use timer::Timer;
-pub use upkeep::{AtRest, GroupOffsets, READER_GRACE_PERIOD};
+pub use upkeep::{AtRest, READER_GRACE_PERIOD};
 pub use validity::Validity;
 pub use why::Why;
 
@@ -131,12 +135,6 @@ impl SubscriptionFilters {
 
 /// The subscription whose backlog is the content of a durable AMQP queue.
 pub const AMQP_SUBSCRIPTION: &str = "amqp";
-
-/// Returns whether subscription expiry applies to this cursor. A replicator's subscription lasts as long as the
-/// replication, and an AMQP queue's as long as the queue.
-pub fn may_expire(name: &str) -> bool {
-    !is_internal_cursor(name) && !replication::is_replicator(name) && name != AMQP_SUBSCRIPTION
-}
 
 /// Returns whether the name belongs to an internal cursor (compaction, deduplication or transactions) and not to a
 /// subscription.

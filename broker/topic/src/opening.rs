@@ -4,7 +4,8 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{join, join3};
+use futures::future::join;
+use futures::future::{OptionFuture, join4};
 use magnetar_broker_log::cursor::{CursorStore, TakenOver};
 use magnetar_broker_log::managed_ledger::{Conditions, ManagedLedger, MlConfig, MlEnv};
 use magnetar_broker_log::offload::Tier;
@@ -37,9 +38,11 @@ use crate::dispatch::Limits;
 use crate::meters::Meters;
 use crate::policies::{PolicySource, TopicPolicies};
 use crate::replication::Replicators;
+use crate::retention::TopicRecord;
+use crate::storage_quota::StorageQuotas;
 use crate::termination::SEALED_PROPERTY;
 use crate::transactions::{self, Coordinators};
-use crate::{BackupHold, GroupOffsets};
+use crate::{BackupHold, ReaderRegistry};
 
 /// The memory that is charged for a loaded topic.
 const TOPIC_BYTES: usize = 32 << 10;
@@ -70,8 +73,9 @@ pub struct TopicEnv {
     pub coordinators: Option<Arc<dyn Coordinators>>,
     /// The broker's replicators. Without them, topics are not replicated.
     pub replicators: Option<Arc<dyn Replicators>>,
-    /// The offsets of consumer groups. Without them, groups hold no messages.
-    pub group_offsets: Option<Arc<dyn GroupOffsets>>,
+    /// The records of readers and the offsets of Kafka's groups. Without them, every reader is a subscription.
+    pub readers: Option<Arc<dyn ReaderRegistry>>,
+    pub storage_quotas: Arc<StorageQuotas>,
     pub backup_hold: Arc<BackupHold>,
     /// The time until which the topics may remove messages by the policies that they have.
     pub policies_validity: Arc<crate::Validity>,
@@ -143,6 +147,7 @@ pub async fn open_if(
 ) -> Result<Handle, TopicError> {
     let not_ready =
         |what: &str, error: &dyn Display| TopicError::NotReady(format!("could not {what}: {error}"));
+    let mut record = TopicRecord::default();
     let (log, policies, cursors) = if name.domain() == Domain::NonPersistent {
         check_non_persistent(&env, conditions).await?;
         let policies = env.policies.of(&name).await;
@@ -152,14 +157,18 @@ pub async fn open_if(
         let ml_name = name.managed_ledger_name();
         // These reads precede the takeover and run concurrently. They also reserve the next ledger's id if
         // the topic is loaded for publishing.
-        let (policies, found, cursors) = join3(
+        let (policies, read, found, cursors) = join4(
             env.policies.of(&name),
+            OptionFuture::from(env.readers.as_ref().map(|readers| readers.read(name.as_str()))),
             ManagedLedger::look(&env.managed_ledgers, &ml_name, purpose == Purpose::Publish),
             CursorStore::list(&env.managed_ledgers, &ml_name),
         )
         .await;
         let policies = policies.map_err(|error| not_ready("read the topic's policies", &error))?;
         let cursors = cursors.map_err(|error| not_ready("list the cursors", &error))?;
+        if let Some(read) = read {
+            record = read.map_err(|error| not_ready("read the record of the topic's readers", &error))?;
+        }
         let unopened = |error| not_ready("open the managed ledger", &error);
         let found = found.map_err(unopened)?;
         if !cursors.is_empty() {
@@ -184,7 +193,7 @@ pub async fn open_if(
         }
         (Log::Stored(Box::new(ml)), policies, cursors?)
     };
-    start(env, name, purpose, log, policies, cursors).await
+    start(env, name, purpose, log, policies, record, cursors).await
 }
 
 /// Starts a topic that keeps its entries in memory until its only subscription, a queue, has acknowledged them. No
@@ -205,6 +214,7 @@ pub async fn open_in_memory(mut env: TopicEnv, name: TopicName) -> Result<(Handl
         Purpose::Publish,
         Log::nothing(Some(kept.clone())),
         TopicPolicies::default(),
+        TopicRecord::default(),
         Vec::new(),
     )
     .await?;
@@ -217,6 +227,7 @@ async fn start(
     purpose: Purpose,
     log: Log,
     policies: TopicPolicies,
+    record: TopicRecord,
     cursors: Vec<TakenOver>,
 ) -> Result<Handle, TopicError> {
     let (sender, mailbox) = mailbox();
@@ -228,6 +239,8 @@ async fn start(
         partition: name.partition().and_then(|n| i32::try_from(n).ok()),
         cache: TailCache::new(env.limits.tail_cache_bytes, Arc::clone(&env.tail_budget)),
         policies: TopicPolicies::default(),
+        record: Box::new(record),
+        storage: log.is_stored().then(|| env.storage_quotas.meter(&name)),
         retention_pause: None,
         terminated: is_sealing || log.stored().is_ok_and(|ml| ml.terminated().is_some()),
         is_sealing,
@@ -246,7 +259,7 @@ async fn start(
         ages: StorageTimes::default(),
         events,
         // The previous owner may have stopped before it finished trimming.
-        due: PendingWork { trim: true, ..PendingWork::default() },
+        due: PendingWork { trim: true, expire_groups: true, ..PendingWork::default() },
         failed: None,
 
         quorums: env.config.quorums,
@@ -282,6 +295,10 @@ async fn start(
     if topic.base.terminated && !topic.base.is_sealing {
         let log = topic.base.log_snapshot()?;
         topic.base.cut_off = Box::pin(find_cut_off(&log, &topic.base.name)).await;
+    }
+    topic.measure_storage();
+    if let Some(storage) = &topic.base.storage {
+        storage.note_change();
     }
     topic.write_gauges(None);
     let handle = Handle::new(status, sender);

@@ -27,7 +27,6 @@ impl Topic {
         }
         let quorums = policies.quorums.unwrap_or(base.quorums);
         if let Log::Stored(ml) = &mut base.log {
-            ml.set_retention(policies.log_retention(self.subscriptions.has_durable_reader()));
             ml.set_isolation(policies.isolation.clone());
             ml.set_quorums(quorums);
         }
@@ -39,6 +38,7 @@ impl Topic {
         base.policies = policies;
         base.plan_replicators();
         base.due.trim = true;
+        self.upkeep_parts().1.apply_decision();
         self.set_rates();
         if let Some(deduplication) = self.publishing.deduplication_mut() {
             deduplication.set_snapshot_after(self.base.policies.deduplication_snapshot);

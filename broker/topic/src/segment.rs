@@ -3,10 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_proto_base::ids::LedgerId;
+
 use super::error::TopicError;
 use super::handle::Handle;
 use crate::operation::Subject;
 use crate::policies::{AutoScale, Traffic};
+use crate::retention::Keeper;
 
 /// Minimum time over which a newly loaded segment's traffic is averaged, so that its first few messages do
 /// not look like a high rate.
@@ -94,15 +97,15 @@ impl Handle {
 }
 
 impl crate::actor::Topic {
-    /// Returns whether the topic has no subscription, and its newest entry is within the retention of unread messages.
+    /// Returns whether the topic has a ledger with unread messages that is within the unread period.
     fn keeps_unread_messages(&self) -> bool {
-        let policies = &self.base.policies;
-        let retention = policies.log_retention(self.subscriptions.has_durable_reader());
+        let decision = self.decide();
         let list = self.base.log.ledgers();
-        let Some(last) = list.last_confirmed().filter(|last| list.holds(*last)) else { return false };
+        let is_unread = |id: &LedgerId| decision.is_unread(*id) && list.confirmed_count(*id) > 0;
+        let Some(newest) = list.iter().rev().map(|(id, _)| id).find(is_unread) else { return false };
         let now_ms = self.base.now_ms();
-        let age_ms = now_ms.saturating_sub(list.span(last.ledger_id).1.unwrap_or(now_ms));
-        retention != policies.retention
-            && retention.time.is_none_or(|time| u128::from(age_ms) < time.as_millis())
+        let age_ms = now_ms.saturating_sub(list.span(newest).1.unwrap_or(now_ms));
+        decision.keeper == Keeper::UnreadPeriod
+            && decision.retention.time.is_none_or(|time| u128::from(age_ms) < time.as_millis())
     }
 }

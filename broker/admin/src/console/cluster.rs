@@ -11,6 +11,7 @@ use super::layout::Content;
 use super::parts::{USAGE, cluster_head, rate, table, tiles, topic_table, usage_cells};
 use super::topics::summary;
 use super::visit::PageRequest;
+use crate::storage_quotas::{AccountUsage, State};
 use crate::survey::{Bookie, BookieState, Overview, Row};
 use crate::upgrade::UpgradeStatus;
 
@@ -175,15 +176,17 @@ pub(super) async fn tenants(visit: PageRequest) -> Content {
     let rows = html! {
         @for Row { name, usage } in tenants.iter().take(TENANTS_MAX) {
             @let limits = limits(&visit, name).await;
+            @let quotas = visit.get::<Vec<AccountUsage>>(&format!("/admin/v2/tenants/{name}/storage-quotas")).await.ok();
             tr {
                 th scope="row" { a href=(visit.link("topics", &[("in", name)])) { (name) } }
-                td { (count(usage.topics)) } (usage_cells(usage)) td { (count(usage.throttled)) } td { (limits) }
+                td { (count(usage.topics)) } (usage_cells(usage)) td { (count(usage.throttled)) } td { (storage_quotas(name, quotas)) }
+                td { (limits) }
             }
         }
     };
     Ok(html! {
         h1 { "Tenants" @if let Some(scope) = visit.parameter("in") { small { " in " (scope) } } }
-        (table("Tenants", &[&["Tenant", "Topics"][..], &USAGE, &["Throttled", "Limits"]].concat(), rows))
+        (table("Tenants", &[&["Tenant", "Topics"][..], &USAGE, &["Throttled", "Storage quota", "Limits"]].concat(), rows))
         @if tenants.len() > TENANTS_MAX { p.muted { "Showing the " (TENANTS_MAX) " tenants that store the most data." } }
     })
 }
@@ -197,6 +200,24 @@ async fn limits(visit: &PageRequest, tenant: &str) -> Markup {
             },
             Err(page_error) => span.muted title=(page_error.reason) {
                 @if page_error.status == StatusCode::NOT_FOUND { "none" } @else { "not shown" }
+            },
+        }
+    }
+}
+
+/// Shows the usage under the quotas of a tenant and its namespaces. `quotas` is `None` if the visitor may not see them.
+fn storage_quotas(tenant: &str, quotas: Option<Vec<AccountUsage>>) -> Markup {
+    html! {
+        @match quotas {
+            None => span.muted { "not shown" },
+            Some(quotas) if quotas.is_empty() => span.muted { "none" },
+            Some(quotas) => @for AccountUsage { name, quota_bytes, used_bytes, state } in quotas {
+                div {
+                    @if name != tenant { span.muted { (name) } " " }
+                    @match used_bytes { Some(used) => (size(used)), None => "unknown" }
+                    " of " (size(quota_bytes))
+                    @if state == State::Full { " " strong { "full" } }
+                }
             },
         }
     }

@@ -1,6 +1,7 @@
 //! Reports what each tenant or role holds on this broker.
 
 use magnetar_broker_core::protocol::Metric;
+use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::accounts::{Accounts, Limit, Owner, Purpose};
 
 /// Returns the metrics of the accounts. An amount of zero is left out.
@@ -41,6 +42,30 @@ pub(super) fn metrics(accounts: &Accounts) -> Vec<Metric> {
             name: "magnetar_account_objects",
             help: "Amount that counts against a tenant's limit",
             values: objects,
+        },
+    ]
+}
+
+/// Returns the storage quotas and the usage under them. Only the leader reports them, so that they can be summed.
+pub(super) fn storage_metrics(service: &BrokerService) -> Vec<Metric> {
+    let mut quotas = Vec::new();
+    let mut used = Vec::new();
+    for (account, usage) in service.storage_quotas.usage().into_iter().filter(|_| service.is_leader()) {
+        let kind = if account.contains('/') { "namespace" } else { "tenant" };
+        let labels = vec![("kind", kind.to_owned()), ("name", account)];
+        used.extend(usage.used_bytes.map(|bytes| (labels.clone(), bytes)));
+        quotas.push((labels, usage.quota_bytes));
+    }
+    vec![
+        Metric {
+            name: "magnetar_storage_quota_bytes",
+            help: "Bytes that a tenant or namespace may store on the bookies",
+            values: quotas,
+        },
+        Metric {
+            name: "magnetar_storage_quota_used_bytes",
+            help: "Bytes that a tenant or namespace with a quota stores on the bookies",
+            values: used,
         },
     ]
 }

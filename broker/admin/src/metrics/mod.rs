@@ -75,6 +75,7 @@ async fn register_broker(
     metrics.extend(storage);
     metrics.extend(backups);
     metrics.extend(accounts::metrics(&service.accounts));
+    metrics.extend(accounts::storage_metrics(service));
     health::register(registry, service, probe);
     if let Some(tier) = &service.tier {
         object_stores::register(registry, tier);

@@ -157,7 +157,7 @@ fn topic_alert(Row { name, usage }: &Row) -> Alert {
     if usage.over_quota > 0 {
         alert(
             format!("{name} is not accepting messages"),
-            "its backlog exceeds the quota; consume or clear the backlog, or raise the quota",
+            "a backlog quota or a storage quota is reached; `magnetar admin topics why` shows which",
         )
     } else if usage.throttled > 0 {
         alert(

@@ -88,11 +88,15 @@ impl calls::Message for Request {
 
 impl calls::Message for Command {
     fn payloads(&self) -> Vec<Bytes> {
-        if let Command::Publish(publish) = self { vec![publish.entry.clone()] } else { Vec::new() }
+        if let Command::Publish(publish) | Command::DeadLetter(publish) = self {
+            vec![publish.entry.clone()]
+        } else {
+            Vec::new()
+        }
     }
 
     fn restore(&mut self, payloads: &[Bytes]) -> Option<()> {
-        if let Command::Publish(publish) = self {
+        if let Command::Publish(publish) | Command::DeadLetter(publish) = self {
             publish.entry = payloads.first()?.clone();
         }
         Some(())

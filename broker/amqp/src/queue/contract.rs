@@ -76,6 +76,8 @@ pub(crate) enum Command {
     },
     /// Answered with [`Event::Reply`], after the link's earlier publishes are in the queue. A link has at most one open request.
     Request(Request),
+    /// Works like [`Self::Publish`]. It is sent only in a cluster with storage quotas, all of whose brokers know it.
+    DeadLetter(Publish),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -84,6 +86,15 @@ pub(crate) struct Publish {
     #[serde(skip)]
     pub(crate) entry: Bytes,
     pub(crate) claim: Option<Box<Claim>>,
+    /// Whether the entry may use the reserve of a storage quota. The command carries that between brokers.
+    #[serde(skip)]
+    pub(crate) is_dead_letter: bool,
+}
+
+impl Publish {
+    pub(crate) fn to_command(&self) -> Command {
+        if self.is_dead_letter { Command::DeadLetter(self.clone()) } else { Command::Publish(self.clone()) }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -153,7 +153,7 @@ impl Publisher {
                 && let Some((queue, entry, copy)) = self.unsent.pop_front()
             {
                 self.window_bytes += copy.bytes;
-                self.links.publish(&queue, entry, None, copy);
+                self.links.publish_dead_letter(&queue, entry, copy);
             }
         }
     }

@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 pub(crate) use self::contract::*;
-pub(crate) use self::log::lend_retention;
+pub(crate) use self::log::{lend_retention, registration};
 use crate::Amqp;
 use crate::topology::Queue;
 

@@ -116,15 +116,15 @@ impl Task {
         }
     }
 
-    fn write(&mut self, client: ClientId, Publish { number, entry, claim }: Publish) {
-        if self.has_room_for(entry.len()) {
-            return self.log.writer.push(client, number, entry, claim);
+    fn write(&mut self, client: ClientId, publish: Publish) {
+        if self.has_room_for(publish.entry.len()) {
+            return self.log.writer.push(client, publish);
         }
         let reason = format!(
             "{} is not durable, and its tenant's memory is full; consume, or use a durable queue",
             self.queue.describe()
         );
-        self.report(client, number, Outcome::Failed(Code::PreconditionFailed.because(reason)));
+        self.report(client, publish.number, Outcome::Failed(Code::PreconditionFailed.because(reason)));
     }
 
     /// Returns whether the queue may take an entry. Half of the tenant's share is for any queue in memory, and a further

@@ -41,7 +41,8 @@ pub(super) enum Purpose {
 }
 
 impl Task {
-    /// Begins each request whose client has no unconfirmed message.
+    /// Begins each request whose client has no unconfirmed message. It does not wait for the messages that a quota holds,
+    /// because the request may be what frees the space.
     pub(super) async fn begin_requests(&mut self) -> Result<(), Closed> {
         for (id, request) in std::mem::take(&mut self.requests) {
             let Some(client) = self.clients.get_mut(&id) else { continue };
@@ -52,7 +53,9 @@ impl Task {
                     started => self.reply(id, started.map(|offset| Reply::Consuming { offset })),
                 },
                 (Request::AcknowledgeIn { messages, claim }, _) => self.acknowledge_in(id, messages, *claim),
-                (request, _) if client.unconfirmed > 0 => self.requests.push((id, request)),
+                (request, _) if client.unconfirmed > 0 && !self.log.writer.is_held() => {
+                    self.requests.push((id, request))
+                }
                 (Request::Get | Request::Purge, None) => {
                     let reason = format!(
                         "{} is a stream, which supports neither basic.get nor a purge",

@@ -170,7 +170,7 @@ impl Task {
             tokio::select! {
                 biased;
                 () = timer.expired() => self.on_timer(),
-                written = self.log.writer.next() => self.on_written(written),
+                written = self.log.writer.next() => if let Some(written) = written { self.on_written(written) },
                 Some(input) = inbox.recv() => self.on_input(input).await?,
                 Some(event) = OptionFuture::from(events) => self.on_event(event).await?,
                 Some(answer) = self.answers.next() => Box::pin(self.on_answer_in_order(answer)).await?,
@@ -190,7 +190,7 @@ impl Task {
             self.on_input(input).await?;
         }
         for _ in 0..BATCH_MAX {
-            let Some(written) = self.log.writer.next().now_or_never() else { break };
+            let Some(Some(written)) = self.log.writer.next().now_or_never() else { break };
             self.on_written(written);
         }
         self.take_events().await?;
@@ -296,6 +296,9 @@ impl Task {
         let Some(client) = self.clients.get_mut(&id) else { return Ok(()) };
         match (command, &mut self.engine) {
             (Command::Publish(publish), _) => self.on_publish(id, publish),
+            (Command::DeadLetter(publish), _) => {
+                self.on_publish(id, Publish { is_dead_letter: true, ..publish })
+            }
             (Command::Request(request), _) => self.requests.push((id, request)),
             (Command::Credit { consumer, total, epoch }, engine) => {
                 if let Some(stream) = client.streams.get(&consumer) {

@@ -44,6 +44,7 @@ pub enum Route {
     Refusals,
     SegmentOrder,
     SlowestOffset,
+    StorageReport,
     Transactions,
 }
 
@@ -64,6 +65,7 @@ impl Route {
             Route::Refusals => "/admin/v2/broker-stats/refusals",
             Route::SegmentOrder => "/admin/v2/scalable/orders",
             Route::SlowestOffset => "/admin/v2/broker-stats/slowest-offset",
+            Route::StorageReport => "/admin/v2/broker-stats/storage-report",
             Route::Transactions => "/admin/v3/transactions/peer",
         }
     }

@@ -126,6 +126,7 @@ impl Attachment {
             epoch: incarnation.epoch,
             encrypted: options.is_encrypted,
             initial_subscription: options.subscription.clone(),
+            metadata: options.properties().collect(),
             ..AddProducer::shared(key, client)
         };
         // The `LocalProducer` is created before the request, so that its drop removes the producer if this

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use magnetar_broker_message::Format;
+use magnetar_broker_topic::storage_quota::DEAD_LETTERS_PROPERTY;
 use magnetar_broker_topic::transactions::Claim;
 use magnetar_broker_topic::{ConnectionId, Handle, Origin};
 use magnetar_common::budget::ByteBudget;
@@ -67,6 +68,15 @@ pub struct ProducerOptions {
     pub address: String,
     /// The client's protocol or library, for statistics.
     pub client_version: String,
+    /// Whether the entries are dead letters, which may use the reserve of a storage quota.
+    pub writes_dead_letters: bool,
+}
+
+impl ProducerOptions {
+    /// Returns the properties with which the producer is added to its topic.
+    pub(super) fn properties(&self) -> impl Iterator<Item = (String, String)> {
+        self.writes_dead_letters.then(|| (DEAD_LETTERS_PROPERTY.to_owned(), "true".to_owned())).into_iter()
+    }
 }
 
 /// The default options describe unencrypted entries in Pulsar's format without a schema.
@@ -80,6 +90,7 @@ impl Default for ProducerOptions {
             subscription: None,
             address: "broker".into(),
             client_version: String::new(),
+            writes_dead_letters: false,
         }
     }
 }

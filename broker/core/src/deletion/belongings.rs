@@ -11,10 +11,12 @@ use magnetar_common::metadata::{Expect, Op};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 
 use crate::namespace::{Mode, SCHEMAS, StoreError, TOPIC_POLICIES, Target, topic_policies_key};
+use crate::namespace::{TOPIC_RECORDS, topic_record_key};
 use crate::protocol::Deleted;
 use crate::records::{Area, topic_routing_key};
 use crate::schemas::schemas_key;
 use crate::service::BrokerService;
+use crate::storage_quotas::namespace_quota_key;
 
 #[derive(Clone, Copy, Debug)]
 enum Belonging {
@@ -25,20 +27,27 @@ enum Belonging {
     Schemas,
     /// Topic-level policies, which include Kafka's topic settings and topic id.
     TopicPolicies,
+    /// The record of a topic's role and readers.
+    TopicRecords,
     /// The records of protocols, such as AMQP's exchanges, queues and bindings.
     Records(Area),
     /// The records that hold partition counts.
     PartitionedTopics,
     /// The load that operators expect of a namespace's bundles.
     ResourceQuotas,
-    /// The resource group that holds a tenant's limits.
-    TenantLimits,
+    /// The resource groups that hold a tenant's limits and a namespace's storage quota.
+    Limits,
 }
 
 impl Belonging {
     fn all() -> impl Iterator<Item = Belonging> {
         let first = [Belonging::Groups, Belonging::Grants, Belonging::Schemas, Belonging::TopicPolicies];
-        let last = [Belonging::PartitionedTopics, Belonging::ResourceQuotas, Belonging::TenantLimits];
+        let last = [
+            Belonging::TopicRecords,
+            Belonging::PartitionedTopics,
+            Belonging::ResourceQuotas,
+            Belonging::Limits,
+        ];
         first.into_iter().chain(Area::ALL.map(Belonging::Records)).chain(last)
     }
 
@@ -48,10 +57,11 @@ impl Belonging {
         match self {
             Belonging::Schemas => Some(SCHEMAS),
             Belonging::TopicPolicies => Some(TOPIC_POLICIES),
+            Belonging::TopicRecords => Some(TOPIC_RECORDS),
             Belonging::Records(area) => Some(area.root()),
             Belonging::PartitionedTopics => Some(layout::PARTITIONED_TOPICS),
             Belonging::ResourceQuotas => Some(layout::RESOURCE_QUOTAS),
-            Belonging::Groups | Belonging::Grants | Belonging::TenantLimits => None,
+            Belonging::Groups | Belonging::Grants | Belonging::Limits => None,
         }
     }
 }
@@ -105,11 +115,17 @@ impl BrokerService {
             Belonging::Grants if mode == Mode::Inactive => Ok(()),
             Belonging::Grants => self.store.remove_grants(topic, fence).await,
             // A partition shares its schemas and policies with the rest of its topic.
-            Belonging::Schemas | Belonging::TopicPolicies if topic.partition().is_some() => Ok(()),
+            Belonging::Schemas | Belonging::TopicPolicies | Belonging::TopicRecords
+                if topic.partition().is_some() =>
+            {
+                Ok(())
+            }
             // The persistent topic of the same name shares the schemas, and its stored messages need them.
             Belonging::Schemas if topic.domain() == Domain::NonPersistent => Ok(()),
             Belonging::Schemas => self.store.remove_below(&schemas_key(topic), fence).await,
             Belonging::TopicPolicies => self.store.remove(&topic_policies_key(topic), fence).await,
+            Belonging::TopicRecords if topic.domain() == Domain::NonPersistent => Ok(()),
+            Belonging::TopicRecords => self.store.remove(&topic_record_key(topic), fence).await,
             Belonging::Records(Area::Routing) if topic.domain() == Domain::Persistent => {
                 let key = topic_routing_key(topic);
                 if self.metadata.get(&key).await?.is_some_and(|found| found.lease.is_some()) {
@@ -120,7 +136,7 @@ impl BrokerService {
             }
             // The partitioned topic's record is removed together with the mark.
             Belonging::PartitionedTopics => Ok(()),
-            Belonging::Records(_) | Belonging::ResourceQuotas | Belonging::TenantLimits => Ok(()),
+            Belonging::Records(_) | Belonging::ResourceQuotas | Belonging::Limits => Ok(()),
         }
     }
 
@@ -137,11 +153,13 @@ impl BrokerService {
             }
             Belonging::Schemas
             | Belonging::TopicPolicies
+            | Belonging::TopicRecords
             | Belonging::Records(_)
             | Belonging::PartitionedTopics
             | Belonging::ResourceQuotas => self.remove_records(belonging, namespace.as_str(), fence).await,
             // Grants are part of the namespace's record.
-            Belonging::Grants | Belonging::TenantLimits => Ok(()),
+            Belonging::Grants => Ok(()),
+            Belonging::Limits => self.store.remove(&namespace_quota_key(namespace), fence).await,
         }
     }
 
@@ -154,11 +172,12 @@ impl BrokerService {
         fence: &Op,
     ) -> Result<(), StoreError> {
         match belonging {
-            Belonging::TenantLimits => {
+            Belonging::Limits => {
                 self.store.remove(&layout::resource_group(&format!("tenant:{tenant}")), fence).await
             }
             Belonging::Schemas
             | Belonging::TopicPolicies
+            | Belonging::TopicRecords
             | Belonging::Records(_)
             | Belonging::PartitionedTopics
             | Belonging::ResourceQuotas => self.remove_records(belonging, tenant, fence).await,

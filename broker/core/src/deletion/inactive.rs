@@ -10,6 +10,8 @@ use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::TopicName;
 use tokio::sync::mpsc::UnboundedReceiver;
 
+use crate::namespace::StoreError;
+use crate::namespace::areas::topic_routing_key;
 use crate::namespace::{LoadError, Mode, Target, is_heartbeat, topic_list};
 use crate::service::BrokerService;
 
@@ -36,6 +38,16 @@ impl BrokerService {
         let rule = self.policies.of(topic).await?.inactive;
         if rule.is_some_and(|rule| rule.keeps == Keeps::Anything)
             && self.schemas.latest(topic).await?.is_some_and(|(_, record)| !is_of_bytes(&record.schema))
+        {
+            return Ok(false);
+        }
+        // A stream has no subscription, and no registration until the upgrade of its cluster is finalised.
+        if self
+            .metadata
+            .get(&topic_routing_key(topic))
+            .await
+            .map_err(StoreError::from)?
+            .is_some_and(|found| found.lease.is_none())
         {
             return Ok(false);
         }

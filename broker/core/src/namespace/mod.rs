@@ -30,6 +30,7 @@ mod topic_count;
 mod topic_feed;
 pub mod topic_list;
 mod topic_policies;
+mod topic_records;
 mod topic_watch;
 mod written;
 
@@ -58,6 +59,7 @@ pub use store::NamespaceStore;
 pub(crate) use topic_count::{is_missing, persistent_name};
 pub use topic_feed::{TopicFeed, TopicFeeds};
 pub use topic_policies::{TOPIC_POLICIES, topic_policies_key};
+pub use topic_records::{TOPIC_RECORDS, topic_record_key};
 pub use topic_watch::{TopicChange, TopicWatch};
 pub use written::{Written, recording};
 

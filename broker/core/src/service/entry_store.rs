@@ -7,10 +7,11 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use magnetar_broker_topic::replication::{LinkStatus, Replicators};
+use magnetar_broker_topic::retention::{ReaderChange, TopicRecord};
 use magnetar_broker_topic::transactions::{
     Claim, Coordinators, Participant, Status, TransactionError, TransactionId, TransactionInfo,
 };
-use magnetar_broker_topic::{DeadLetterWriter, GroupOffsets, Origin};
+use magnetar_broker_topic::{DeadLetterWriter, GroupsAnswer, Origin, ReaderRegistry};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_pulsar::message::summarize_entry;
 use parking_lot::Mutex;
@@ -22,6 +23,7 @@ use crate::client::{
     BatchWriter, ClientError, EntrySchema, Producer, ProducerEvent, ProducerOptions, partition_for,
 };
 use crate::loading::Purpose;
+use crate::readers;
 use crate::transactions;
 
 /// The subscription that retains the entries of a dead-letter topic. Without a subscription they would
@@ -79,14 +81,36 @@ impl Replicators for EntryStore {
     }
 }
 
-impl GroupOffsets for EntryStore {
-    fn slowest(&self, topic: &str) -> BoxFuture<'static, Result<Option<u64>, String>> {
-        let found = self.service.get().and_then(Weak::upgrade).zip(topic.parse().ok());
-        async move {
-            let (service, topic) = found.ok_or(STOPPING)?;
-            super::group_offsets::slowest(&service, &topic).await
-        }
-        .boxed()
+impl EntryStore {
+    fn with_topic(&self, topic: &str) -> Result<(Arc<BrokerService>, TopicName), String> {
+        let service = self.service.get().and_then(Weak::upgrade).ok_or(STOPPING)?;
+        Ok((service, topic.parse::<TopicName>().map_err(|error| error.to_string())?))
+    }
+}
+
+impl ReaderRegistry for EntryStore {
+    fn read(&self, topic: &str) -> BoxFuture<'static, Result<TopicRecord, String>> {
+        let found = self.with_topic(topic);
+        Box::pin(async move {
+            let (service, topic) = found?;
+            service.store.topic_record(&topic).await.map_err(|error| error.to_string())
+        })
+    }
+
+    fn change(&self, topic: &str, change: ReaderChange) -> BoxFuture<'static, Result<TopicRecord, String>> {
+        let found = self.with_topic(topic);
+        Box::pin(async move {
+            let (service, topic) = found?;
+            readers::change(&service, &topic, &[change]).await.map_err(|error| error.to_string())
+        })
+    }
+
+    fn groups(&self, topic: &str) -> BoxFuture<'static, Result<GroupsAnswer, String>> {
+        let found = self.with_topic(topic);
+        Box::pin(async move {
+            let (service, topic) = found?;
+            readers::groups::of_partition(&service, &topic).await
+        })
     }
 
     fn fastest_reported(&self, topic: &str) -> Option<u64> {
@@ -168,8 +192,14 @@ fn take_letters(waiting: &LetterQueues, topic: &TopicName) -> Option<Vec<Letter>
 
 /// Returns the options of a producer whose entries are copies of stored messages.
 fn copy_options(subscription: Option<&str>) -> ProducerOptions {
+    let writes_dead_letters = subscription == Some(DEAD_LETTER_SUBSCRIPTION);
     let subscription = subscription.map(str::to_owned);
-    ProducerOptions { schema: EntrySchema::Accepted, subscription, ..ProducerOptions::default() }
+    ProducerOptions {
+        schema: EntrySchema::Accepted,
+        subscription,
+        writes_dead_letters,
+        ..ProducerOptions::default()
+    }
 }
 
 impl BrokerService {

@@ -8,6 +8,7 @@ use super::BrokerService;
 use crate::balance::{BrokerRecord, Parts};
 use crate::calls::routes;
 use crate::jobs::Job;
+use crate::lookup::Owner;
 use crate::namespace::StoreError;
 use crate::ownership::Cluster;
 
@@ -46,10 +47,17 @@ async fn fetch_shares(
     if cluster.is_leader() {
         return Ok(service.divide_rates(cluster.id(), used));
     }
-    let failed = |reason: String| StoreError::Unplaced(reason);
-    let leader = cluster.current_leader().await?.ok_or_else(|| failed("there is no leader".into()))?;
-    let leader = cluster.directory().now().get(&leader).map(BrokerRecord::addresses);
-    let leader = leader.ok_or_else(|| failed("the leader is not registered".into()))?;
+    let leader = cluster.leader_addresses().await?;
     let answer = service.calls.call(&leader, &routes::divide_rates(cluster.id(), &used)).await;
-    answer.required().map_err(|error| failed(error.to_string()))
+    answer.required().map_err(|error| StoreError::Unplaced(error.to_string()))
+}
+
+impl Cluster {
+    /// Returns the addresses of the current leader.
+    pub(crate) async fn leader_addresses(&self) -> Result<Owner, StoreError> {
+        let failed = |reason: &str| StoreError::Unplaced(reason.into());
+        let leader = self.current_leader().await?.ok_or_else(|| failed("there is no leader"))?;
+        let leader = self.directory().now().get(&leader).map(BrokerRecord::addresses);
+        leader.ok_or_else(|| failed("the leader is not registered"))
+    }
 }

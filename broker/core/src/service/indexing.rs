@@ -1,6 +1,7 @@
 //! Indexes a partition on whichever broker serves it. Only an indexed partition keeps its messages for Kafka groups.
 
 use magnetar_broker_log::managed_ledger::StoredLedgers;
+use magnetar_broker_topic::{Handle, TopicError};
 use magnetar_common::layout;
 use magnetar_common::topic_name::TopicName;
 
@@ -11,12 +12,11 @@ use crate::namespace::StoreError;
 /// The request is the partition's name.
 pub const INDEX: Endpoint<String, ()> = Endpoint::new(Route::KafkaIndex);
 
-/// Indexes a partition unless it has an index. It creates a partition that was never used.
+/// Indexes a partition unless it has an index, and has it read the record of its readers. It creates a partition that was never used.
 #[magnetar_common::boxed]
 pub async fn index_at_owner(service: &BrokerService, partition: &TopicName) -> Result<(), CallError> {
     let here = || async {
-        service.topics.get_or_load(partition, false).await?.index().await?;
-        Ok::<_, CallError>(())
+        index_here(&service.topics.get_or_load(partition, false).await?).await.map_err(CallError::from)
     };
     match service.calls.call_owner(partition, &INDEX.call(&partition.to_string()), here).await.required() {
         // An owner of an earlier release does not have the route, but indexes a partition when a client uses it.
@@ -31,8 +31,14 @@ pub async fn index_at_owner(service: &BrokerService, partition: &TopicName) -> R
     }
 }
 
+/// Does the work of [`index_at_owner`] in a loaded partition.
+pub async fn index_here(partition: &Handle) -> Result<(), TopicError> {
+    partition.index().await?;
+    partition.refresh_record().await
+}
+
 /// Reads from a partition's record whether it has an index, without loading it.
-pub(super) async fn is_indexed(service: &BrokerService, partition: &TopicName) -> Result<bool, StoreError> {
+pub(crate) async fn is_indexed(service: &BrokerService, partition: &TopicName) -> Result<bool, StoreError> {
     let name = partition.managed_ledger_name();
     let key = layout::managed_ledger(&name);
     let Some(record) = service.metadata.get(&key).await? else { return Ok(false) };

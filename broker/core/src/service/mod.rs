@@ -11,7 +11,6 @@ pub mod clients;
 mod connections;
 mod entry_store;
 pub mod group_lag;
-pub mod group_offsets;
 pub mod group_rates;
 pub mod history;
 pub mod idle;
@@ -32,6 +31,7 @@ use std::sync::Arc;
 use magnetar_broker_message::schemas::is_of_bytes;
 use magnetar_broker_topic::accounts::Accounts;
 use magnetar_broker_topic::meters::Meters;
+use magnetar_broker_topic::storage_quota::StorageQuotas;
 use magnetar_broker_topic::{RateQuota, ResourceGroups};
 use magnetar_common::Environment;
 use magnetar_common::budget::ByteBudget;
@@ -135,6 +135,9 @@ pub struct BrokerService {
     pub request_memory: RequestMemory,
     /// The rates that the topics of tenants and resource groups share.
     pub resource_groups: Arc<ResourceGroups>,
+    pub storage_quotas: Arc<StorageQuotas>,
+    pub(crate) storage_leader: crate::storage_quotas::Leader,
+    pub(crate) registrations: crate::readers::Registrations,
     /// Caching a quota also preserves its overdraft while the tenant has no loaded topic.
     publish_quotas: Cache<NamespaceName, RateQuota>,
     outside_counts: outside_usage::Counts,
@@ -168,6 +171,7 @@ impl BrokerService {
         let records = Arc::new(RecordStore::new(store.clone(), accounts.clone()));
         let clock = Arc::clone(&environment.clock);
         let policies_validity = loader.environment().map(|env| Arc::clone(&env.policies_validity));
+        let storage_quotas = loader.environment().map(|env| Arc::clone(&env.storage_quotas));
         let topics = TopicRegistry::new(store.clone(), loader, auto_create, Arc::clone(&ownership));
         let reads = Reads::new(Arc::clone(&metadata), policies.changes().clone(), Arc::clone(&clock));
         let access =
@@ -220,6 +224,9 @@ impl BrokerService {
             lookups: Default::default(),
             shares: Default::default(),
             resource_groups: Arc::default(),
+            storage_quotas: storage_quotas.unwrap_or_default(),
+            storage_leader: Default::default(),
+            registrations: Default::default(),
             publish_quotas: Default::default(),
             outside_counts: Default::default(),
             limited_budgets: Default::default(),

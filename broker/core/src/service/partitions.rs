@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
+use magnetar_broker_topic::retention::groups_hold;
 use magnetar_broker_topic::{ConsumerUsage, IndexStats, StartPosition, TopicError, is_internal_cursor};
 use magnetar_common::topic_name::TopicName;
 use serde::Deserialize;
@@ -58,7 +59,7 @@ pub async fn grow(service: &BrokerService, topic: &TopicName, partitions: u32) -
             .await;
         // A broker of an earlier release cannot index on request, and a retention keeps the messages without an index.
         if let Err(error) = outcome {
-            if !service.policies.of(topic).await?.has_retention {
+            if groups_hold(&service.policies.of(topic).await?) {
                 return Err(error.into());
             }
             tracing::warn!(%topic, %error, "a new partition has no index until a Kafka client uses it");

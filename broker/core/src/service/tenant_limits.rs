@@ -1,4 +1,5 @@
-//! Copies the limits in the resource groups `tenant:NAME` and `cluster:NAME` into the accounts.
+//! Copies the limits in the resource groups `tenant:NAME` and `cluster:NAME` into the accounts, and the storage quotas in
+//! those and in `namespace:NAME` to the topics.
 //!
 //! No request waits for the metadata store to learn a limit. The last known limits stay in force during an outage.
 
@@ -13,6 +14,7 @@ use magnetar_common::shutdown::Signal;
 use serde_json::Value;
 
 use super::BrokerService;
+use crate::storage_quotas;
 
 const PAGE_RECORDS: usize = 256;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -26,7 +28,7 @@ pub async fn follow(service: Arc<BrokerService>, stop: Signal) -> impl Future<Ou
     let of_tenant = connections - connections / SPARE_CONNECTIONS_DIVISOR;
     service.accounts.change_limits(|limits| limits.set_default(Limit::Connections, of_tenant as u64));
     let watch = service.metadata.watch(&prefix());
-    let is_current = read_all(&service).await.is_ok();
+    let is_current = read_all(&service, true).await.is_ok();
     async move {
         tokio::select! {
             biased;
@@ -45,7 +47,7 @@ async fn run(service: &BrokerService, mut watch: Watch, mut is_current: bool) {
         let event = if is_current { watch.next().await } else { Some(WatchEvent::Resync) };
         let read = match event {
             None => return,
-            Some(WatchEvent::Resync) => read_all(service).await,
+            Some(WatchEvent::Resync) => read_all(service, false).await,
             Some(WatchEvent::Changed { key, .. } | WatchEvent::Deleted { key }) => {
                 read_one(service, &key).await
             }
@@ -60,24 +62,30 @@ async fn run(service: &BrokerService, mut watch: Watch, mut is_current: bool) {
 
 async fn read_one(service: &BrokerService, key: &str) -> Result<(), MetadataError> {
     let found = service.metadata.get(key).await?;
-    apply(service, key, found.as_ref().map(|value| &value.bytes[..]));
+    apply(service, key, found.as_ref().map(|value| &value.bytes[..]), false);
     Ok(())
 }
 
-async fn read_all(service: &BrokerService) -> Result<(), MetadataError> {
+async fn read_all(service: &BrokerService, is_starting: bool) -> Result<(), MetadataError> {
     let mut missing = BTreeSet::from([layout::resource_group(&service.store.cluster_group())]);
     service.accounts.change_limits(|limits| {
         missing.extend(
             limits.tenants().iter().map(|tenant| layout::resource_group(&format!("tenant:{tenant}"))),
         );
     });
+    for account in service.storage_quotas.limits().borrow().by_account.keys() {
+        missing.insert(match account.parse() {
+            Ok(namespace) => storage_quotas::namespace_quota_key(&namespace),
+            Err(_) => layout::resource_group(&format!("tenant:{account}")),
+        });
+    }
     let mut last = None;
     loop {
         let page = service.metadata.scan(&prefix(), last.as_deref(), PAGE_RECORDS).await?;
         let is_last_page = page.len() < PAGE_RECORDS;
         for (key, value) in page {
             missing.remove(&key);
-            apply(service, &key, Some(&value.bytes));
+            apply(service, &key, Some(&value.bytes), is_starting);
             last = Some(key);
         }
         if is_last_page {
@@ -85,12 +93,12 @@ async fn read_all(service: &BrokerService) -> Result<(), MetadataError> {
         }
     }
     for key in missing {
-        apply(service, &key, None);
+        apply(service, &key, None, is_starting);
     }
     Ok(())
 }
 
-fn apply(service: &BrokerService, key: &str, bytes: Option<&[u8]>) {
+fn apply(service: &BrokerService, key: &str, bytes: Option<&[u8]>, is_starting: bool) {
     let Some(name) = key.strip_prefix(&prefix()) else { return };
     let record = match bytes.map(serde_json::from_slice::<Value>).transpose() {
         Ok(record) => record.unwrap_or_default(),
@@ -103,6 +111,15 @@ fn apply(service: &BrokerService, key: &str, bytes: Option<&[u8]>) {
             limits.set_tenant(tenant, &record);
         } else if name == service.store.cluster_group() {
             limits.set_cluster(&record);
+        }
+    });
+    let quota = record[storage_quotas::QUOTA_FIELD].as_u64().filter(|bytes| *bytes > 0);
+    service.storage_quotas.change_limits(is_starting, |limits| {
+        match (storage_quotas::account_of(name), quota) {
+            (Some(account), Some(bytes)) => _ = limits.by_account.insert(account, bytes),
+            (Some(account), None) => _ = limits.by_account.remove(&account),
+            (None, _) if name == service.store.cluster_group() => limits.per_tenant = quota,
+            (None, _) => {}
         }
     });
 }

@@ -23,6 +23,7 @@ use std::time::Duration;
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_log::managed_ledger::MlError;
 use magnetar_broker_topic::policies::TopicPolicies;
+use magnetar_broker_topic::retention::TopicRecord;
 use magnetar_broker_topic::{AtRest, READER_GRACE_PERIOD};
 use magnetar_common::layout;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
@@ -37,7 +38,7 @@ pub use records::TopicRecords;
 use stored_topic::{RecordError, StoredTopic};
 
 use crate::jobs::Job;
-use crate::namespace::StoreError;
+use crate::namespace::{StoreError, topic_record_key};
 use crate::service::BrokerService;
 
 /// Interval between maintenance rounds.
@@ -139,6 +140,8 @@ async fn inspect_namespace(
     let Some(shared) = service.store.policies_in_force(namespace).await? else { return Ok(()) };
     let Ok(Value::Object(shared)) = serde_json::to_value(shared) else { return Ok(()) };
     let own = namespaces::own_policies(service, namespace).await?;
+    let topic_records = namespaces::topic_records(service, namespace).await?;
+    let no_record = TopicRecord::default();
     let default = TopicPolicies::new(&shared, &Map::new());
     for scheme in layout::STORED_SCHEMES {
         let mut pages = Pages::new(Arc::clone(&service.metadata), namespace.clone(), scheme);
@@ -149,10 +152,46 @@ async fn inspect_namespace(
                 if is_owned_and_unloaded(service, &topic) {
                     let own = own.get(&topic.whole()).map(|own| TopicPolicies::new(&shared, own));
                     let policies = own.unwrap_or_else(|| default.clone()).of(&topic);
-                    note(service, &topic, &records, &policies, None).await;
+                    let record = topic_records.get(&topic_record_key(&topic)).unwrap_or(&no_record);
+                    note(service, &topic, &records, (&policies, record), None).await;
                 }
             }
             pause_after_work(service, began).await;
+        }
+    }
+    Ok(())
+}
+
+/// Passes each stored topic of a namespace to `visit`, with the bytes that its record shows on the bookies, and whether
+/// those are all of its bytes.
+pub(crate) async fn stored_bytes(
+    service: &BrokerService,
+    namespace: &NamespaceName,
+    mut visit: impl FnMut(TopicName, u64, bool),
+) -> Result<(), StoreError> {
+    let default_copies = service.config.managed_ledgers().quorums.write;
+    for scheme in layout::STORED_SCHEMES {
+        let mut pages = Pages::new(Arc::clone(&service.metadata), namespace.clone(), scheme);
+        while let Some(topics) = pages.next().await? {
+            for (topic, records) in topics {
+                let Some(record) = &records.ledgers else { continue };
+                let name = topic.managed_ledger_name();
+                let quorums = match service.policies.of(&topic).await {
+                    Ok(policies) => policies.quorums,
+                    Err(StoreError::Corrupt { .. }) => None,
+                    Err(error) => return Err(error),
+                };
+                let copies = quorums.map_or(default_copies, |quorums| quorums.write);
+                let (bytes, is_exact) =
+                    match StoredTopic::read(&service.metadata, &name, record, &records.cursors).await {
+                        Ok(stored) => stored.bytes_on_bookies(copies.into()),
+                        Err(error @ RecordError::Ledgers(MlError::Metadata(_))) => {
+                            return Err(StoreError::Metadata(error.to_string()));
+                        }
+                        Err(_) => (0, false),
+                    };
+                visit(topic, bytes, is_exact);
+            }
         }
     }
     Ok(())
@@ -172,9 +211,11 @@ async fn inspect_topic(service: &Arc<BrokerService>, topic: &TopicName, visited:
         return service.unloaded.forget(topic);
     }
     let records = TopicRecords::read(&service.metadata, topic).await.map_err(StoreError::from);
-    match (records, service.policies.of(topic).await) {
-        (Ok(records), Ok(policies)) => note(service, topic, &records, &policies, visited).await,
-        (Err(error), _) | (_, Err(error)) => {
+    match (records, service.policies.of(topic).await, service.store.topic_record(topic).await) {
+        (Ok(records), Ok(policies), Ok(record)) => {
+            note(service, topic, &records, (&policies, &record), visited).await
+        }
+        (Err(error), ..) | (_, Err(error), _) | (.., Err(error)) => {
             let now = service.clock.now();
             let now_ms = service.clock.unix_ms();
             INSPECTION_FAILURES.failed(now, topic.as_str(), &error);
@@ -189,7 +230,7 @@ async fn note(
     service: &Arc<BrokerService>,
     topic: &TopicName,
     records: &TopicRecords,
-    policies: &TopicPolicies,
+    (policies, readers): (&TopicPolicies, &TopicRecord),
     visited: Option<VisitResult>,
 ) {
     let now = service.clock.now();
@@ -234,7 +275,10 @@ async fn note(
         .as_ref()
         .and_then(|_| stored.offload_ms(policies))
         .map(|at| if at <= now_ms { at.max(retry_ms) } else { at });
-    let due = stored.due(policies, oldest_ms, unused_ms, now_ms).earlier(compaction_ms).earlier(offload_ms);
+    let due = stored
+        .due(policies, readers, oldest_ms, unused_ms, now_ms)
+        .earlier(compaction_ms)
+        .earlier(offload_ms);
     // The first visit is delayed, because clients that lost their broker may be reconnecting, and the topic
     // is better loaded on their behalf.
     let back = later(now_ms, READER_GRACE_PERIOD);

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
+use magnetar_broker_topic::retention::TopicRecord;
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::topic_name::{NamespaceName, TopicName, decode};
 use serde_json::{Map, Value};
 
-use crate::namespace::{StoreError, TOPIC_POLICIES};
+use crate::namespace::{StoreError, TOPIC_POLICIES, TOPIC_RECORDS};
 use crate::service::BrokerService;
 
 /// Minimum interval between the rescans that policy changes trigger.
@@ -107,5 +108,21 @@ pub(super) async fn own_policies(
                 .map_err(|error| StoreError::Corrupt { key, reason: error.to_string() })?;
             own.insert(topic, policies);
         }
+    }
+}
+
+/// Reads the records of the readers of a namespace's topics in one scan, and returns them by their keys.
+pub(super) async fn topic_records(
+    service: &BrokerService,
+    namespace: &NamespaceName,
+) -> Result<HashMap<String, TopicRecord>, StoreError> {
+    let prefix = format!("{TOPIC_RECORDS}/{namespace}/");
+    let mut records = HashMap::new();
+    let mut after = None::<String>;
+    loop {
+        let page = service.metadata.scan(&prefix, after.as_deref(), PAGE_SIZE).await?;
+        let Some((last, _)) = page.last() else { return Ok(records) };
+        after = Some(last.clone());
+        records.extend(page.into_iter().map(|(key, value)| (key, TopicRecord::decode(&value.bytes))));
     }
 }

@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use magnetar_broker_log::cursor::{Cursor, CursorError, StoredCursor};
+use magnetar_broker_log::cursor::{Cursor, CursorError, CursorHoles, StoredCursor};
+use magnetar_broker_log::managed_ledger::closed_bytes_on_bookies;
 use magnetar_broker_log::managed_ledger::{MarkDelete, MlError, Retention, StoredLedgers};
-use magnetar_broker_topic::policies::{Keeps, QuotaAction, TopicPolicies};
-use magnetar_broker_topic::replication::{self, is_replicator};
-use magnetar_broker_topic::{COMPACTION_CURSOR, CompactionSummary, is_internal_cursor, may_expire};
+use magnetar_broker_topic::policies::{QuotaAction, TopicPolicies};
+use magnetar_broker_topic::replication;
+use magnetar_broker_topic::retention::{Decision, Facts, Reader, ReaderKind, TopicRecord, decide};
+use magnetar_broker_topic::{COMPACTION_CURSOR, CompactionSummary, is_internal_cursor, saved_origin};
 use magnetar_common::metadata::{SharedMetadata, Value};
 
 use super::figures::{Due, Figures, SubscriptionFigures};
@@ -25,9 +27,9 @@ pub(super) struct StoredTopic {
     ledgers: StoredLedgers,
     /// The cursors by name, each with its state if the metadata record contains it.
     cursors: Vec<(String, Option<Cursor>)>,
-    /// The last use of the subscription that has been unused longest, in ms since the Unix epoch. A cursor
-    /// without this time counts as 0, so that a maintenance visit starts its timer.
-    longest_unused_ms: Option<u64>,
+    /// The last use of each cursor, in ms since the Unix epoch. A cursor without this time counts as 0, so that a
+    /// maintenance visit starts its timer.
+    unused_since_ms: Vec<u64>,
     /// The clusters for which the topic has a replicator's subscription.
     replicated_to: BTreeSet<String>,
 }
@@ -41,15 +43,15 @@ impl StoredTopic {
     ) -> Result<StoredTopic, RecordError> {
         let ledgers = StoredLedgers::read(metadata, name, &record.bytes).await?;
         let state = |cursor: &StoredCursor| Ok((cursor.name.clone(), cursor.state(ledgers.list())?));
-        let subscriptions = cursors.iter().filter(|cursor| may_expire(&cursor.name));
+
         let replicated_to = cursors.iter().filter_map(|cursor| {
             let cluster = cursor.name.strip_prefix(replication::PREFIX)?;
             cursor.properties().contains_key(replication::OWN_PROPERTY).then(|| cluster.to_owned())
         });
         let replicated_to = replicated_to.collect();
-        let longest_unused_ms = subscriptions.map(|cursor| cursor.unused_since_ms().unwrap_or(0)).min();
+        let unused_since_ms = cursors.iter().map(|cursor| cursor.unused_since_ms().unwrap_or(0)).collect();
         let cursors = cursors.iter().map(state).collect::<Result<_, CursorError>>()?;
-        Ok(StoredTopic { ledgers, cursors, longest_unused_ms, replicated_to })
+        Ok(StoredTopic { ledgers, cursors, unused_since_ms, replicated_to })
     }
 
     /// Returns whether the topic must be loaded because a replicator may have a backlog, or its clusters have changed.
@@ -110,6 +112,7 @@ impl StoredTopic {
     pub(super) fn due(
         &self,
         policies: &TopicPolicies,
+        record: &TopicRecord,
         oldest_ms: Option<u64>,
         unused_ms: u64,
         now_ms: u64,
@@ -117,36 +120,37 @@ impl StoredTopic {
         if !self.has_complete_records() {
             return Due::Unknown;
         }
-        let trim = self.trim_ms(policies, now_ms);
+        let decision = self.decide(policies, record);
+        let trim = self.trim_ms(policies, &decision, now_ms);
         let oldest_ms = self.oldest_ms().map(|by_ledgers| oldest_ms.unwrap_or(0).max(by_ledgers));
         let expires =
             policies.expiry().zip(oldest_ms).map(|(age, since)| since.saturating_add(millis(age)) + 1);
         let quota = policies.storage_quota.filter(|quota| quota.action == QuotaAction::Evict);
         let backlog = self.slowest_subscription().map_or(0, |mark| self.ledgers.bytes_after(mark));
         let evicts = quota.filter(|quota| backlog > quota.bytes).map(|_| now_ms);
-        let unsubscribes = policies.subscription_expiry.zip(self.longest_unused_ms);
+        let last_uses = self.cursors.iter().zip(&self.unused_since_ms);
+        let expiring = last_uses.filter(|((name, _), _)| record.kind_of(name).may_expire());
+        let unsubscribes = policies.subscription_expiry.zip(expiring.map(|(_, since_ms)| *since_ms).min());
         let unsubscribes = unsubscribes.map(|(age, since)| since.saturating_add(millis(age)));
         let unused_ms = self.ledgers.unused_since_ms().unwrap_or(unused_ms);
-        let deletes = self.inactive_deletion_delay(policies).map(|age| unused_ms.saturating_add(millis(age)));
+        let deletes = decision.inactive_after.ok().map(|age| unused_ms.saturating_add(millis(age)));
         Due::Never.earlier(trim).earlier(expires).earlier(evicts).earlier(unsubscribes).earlier(deletes)
     }
 
     /// Returns when a ledger can next be deleted, in ms since the Unix epoch. Individual entries need no
     /// maintenance, because they expire when the topic is loaded.
-    fn trim_ms(&self, policies: &TopicPolicies, now_ms: u64) -> Option<u64> {
+    fn trim_ms(&self, policies: &TopicPolicies, decision: &Decision, now_ms: u64) -> Option<u64> {
         let list = self.ledgers.list();
         let cleanup = policies.cleanup;
         let limits = policies.retention_limits();
-        let holding = self.cursors.iter().filter(|(name, _)| {
-            name != COMPACTION_CURSOR || !(cleanup.expires_compacted && limits.is_some())
-        });
-        let slowest = holding.filter_map(|(_, cursor)| Some(cursor.as_ref()?.mark_delete())).min();
+        let expires_uncompacted = cleanup.expires_compacted && limits.is_some();
+        let slowest = decision.needed_by(|kind| kind != ReaderKind::Compaction || !expires_uncompacted);
         if self.compaction().is_none() && policies.compacts() && !cleanup.expires_compacted {
             return None;
         }
-        let last_may_go = self.slowest_subscription().is_some() || limits.is_some();
-        let retention = policies.log_retention(self.subscriptions().any(|(name, _)| !is_replicator(name)));
-        let log = self.ledgers.next_trim_of(slowest, retention, last_may_go, now_ms);
+        let last_may_go = decision.has_subscription || limits.is_some();
+        let log = self.ledgers.next_trim_of(slowest, decision.retention, last_may_go, now_ms);
+        let log = if decision.consumed_behind_unread(list).is_empty() { log } else { Some(now_ms) };
         let Some((mark, summary)) = self.compaction() else { return log };
         let replaced = summary.replaces_log_at_ms.filter(|_| {
             let slowest = slowest.map_or(mark, |slowest| slowest.min(mark));
@@ -188,25 +192,30 @@ impl StoredTopic {
         log.into_iter().chain(summary.tombstone_due_ms(&rules)).min()
     }
 
-    /// Returns how long the topic must be inactive before it is deleted, or `None` if it does not qualify.
-    /// The rule that deletes only empty topics is checked only when the topic is loaded for another reason.
-    fn inactive_deletion_delay(&self, policies: &TopicPolicies) -> Option<Duration> {
-        let rule = policies.inactive?;
-        let is_free = match rule.keeps {
-            Keeps::Backlogs => {
-                let list = self.ledgers.list();
-                let backlog = |cursor: &Cursor| {
-                    list.count_after(cursor.mark_delete()).saturating_sub(cursor.individually_acked())
-                };
-                self.subscriptions().all(|(_, cursor)| backlog(cursor) == 0)
-            }
-            Keeps::Subscriptions => {
-                self.cursors.iter().all(|(name, _)| is_internal_cursor(name) && name != COMPACTION_CURSOR)
-            }
-            Keeps::Anything => false,
-        };
-        let retained = policies.retention.time?;
-        is_free.then_some(rule.after.max(retained))
+    /// Decides as the topic would, but without Kafka's groups, about which it asks when it is loaded. The rule that deletes
+    /// only empty topics is checked only when the topic is loaded for another reason.
+    fn decide(&self, policies: &TopicPolicies, record: &TopicRecord) -> Decision {
+        let list = self.ledgers.list();
+        let mut readers = Vec::new();
+        for (name, cursor) in &self.cursors {
+            let Some(cursor) = cursor else { continue };
+            let reader = Reader::at(name.as_str(), record.kind_of(name), Some(cursor.mark_delete()));
+            readers.push(Reader {
+                origin: saved_origin(cursor),
+                has_backlog: reader.kind.has_backlog_in_cursor() && cursor.backlog(list) > 0,
+                ..reader
+            });
+        }
+        let compacted = self.compaction().filter(|(_, summary)| summary.bytes.is_some());
+        let compacted_through = compacted.map(|(mark, _)| mark);
+        decide(Facts { policies, record, ledgers: list, readers, compacted_through, has_state: true })
+    }
+
+    /// Returns the bytes of the topic's closed ledgers on the bookies, and whether all are closed. `copies` is its write quorum.
+    pub(super) fn bytes_on_bookies(&self, copies: u64) -> (u64, bool) {
+        let log = closed_bytes_on_bookies(self.ledgers.list(), copies);
+        let compacted = self.compaction().and_then(|(_, summary)| summary.bytes).unwrap_or(0);
+        (log + compacted * copies, self.has_complete_records())
     }
 }
 

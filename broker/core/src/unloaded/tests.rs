@@ -6,6 +6,7 @@ use magnetar_broker_log::cursor::{Cursor, CursorStore};
 use magnetar_broker_log::managed_ledger::test_cluster::{Cluster, NAME, append, small_ledgers};
 use magnetar_broker_log::managed_ledger::{MlConfig, Retention};
 use magnetar_broker_topic::policies::{AgeQuota, QuotaAction, StorageQuota, TopicPolicies};
+use magnetar_broker_topic::retention::TopicRecord;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::ids::Position;
 
@@ -62,7 +63,7 @@ async fn backlogs_and_due_times_are_derived_without_opening_ledgers() {
     let now_ms = cluster.env.clock.unix_ms();
     let kept = Retention { time: Some(HOUR), size_bytes: None };
     let quota = |bytes, action| Some(StorageQuota { bytes, action });
-    let due = |policies: TopicPolicies| stored.due(&policies, None, now_ms, now_ms);
+    let due = |policies: TopicPolicies| stored.due(&policies, &TopicRecord::default(), None, now_ms, now_ms);
     let soon =
         |due: Due| matches!(due, Due::At(at) if at > now_ms && at <= now_ms + HOUR.as_millis() as u64 + 1);
     assert_eq!(
@@ -96,7 +97,15 @@ async fn a_topic_without_subscriptions_is_kept_and_an_unclosed_one_must_be_loade
     let cluster = Cluster::start().await;
     let positions = topic(&cluster).await;
     let now_ms = cluster.env.clock.unix_ms();
-    let due = async || read_stored(&cluster).await.due(&TopicPolicies::default(), None, now_ms, now_ms);
+    let due = async || {
+        read_stored(&cluster).await.due(
+            &TopicPolicies::default(),
+            &TopicRecord::default(),
+            None,
+            now_ms,
+            now_ms,
+        )
+    };
     let mut ml = cluster.open(small_ledgers()).await;
     ml.trim(None);
     ml.close().await.expect("closed");
@@ -122,7 +131,9 @@ async fn retention_of_the_last_ledger_and_compaction_are_due_without_a_subscript
     let now_ms = cluster.env.clock.unix_ms();
     let kept =
         TopicPolicies { retention: Retention { time: Some(HOUR), size_bytes: None }, ..Default::default() };
-    assert!(matches!(stored.due(&kept, None, now_ms, now_ms), Due::At(at) if at > now_ms));
+    assert!(
+        matches!(stored.due(&kept, &TopicRecord::default(), None, now_ms, now_ms), Due::At(at) if at > now_ms)
+    );
 
     let threshold = |bytes| TopicPolicies { compaction_threshold: Some(bytes), ..Default::default() };
     assert_eq!([1, 1 << 20].map(|bytes| stored.compaction_ms(&threshold(bytes), None)), [Some(0), None]);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use magnetar_broker_core::coordinator::{self, Unavailable};
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_topic::GroupOffset;
 use magnetar_broker_topic::RateQuota;
 use magnetar_broker_topic::transactions::{Decision, TransactionId};
 use magnetar_common::shutdown::Signal;
@@ -345,9 +346,21 @@ impl Coordinator {
         .await
     }
 
-    /// Returns whether a group reads a topic of its tenant, or did so when it stopped, and has not committed there yet.
-    pub(crate) async fn has_reader_without_commit(&self, topic: TopicName) -> Result<bool, Code> {
-        self.call(move |table| Ok(table.groups.iter().any(|(name, group)| group.holds(name, &topic)))).await
+    /// Returns the groups that read a topic with this id, each with its place in the topic or in its partition `only`.
+    pub(crate) async fn readers(
+        &self,
+        topic: TopicName,
+        topic_id: u128,
+        only: Option<u32>,
+    ) -> Result<Vec<GroupOffset>, Code> {
+        self.call(move |table| {
+            Ok(table
+                .groups
+                .iter()
+                .filter_map(|(name, group)| group.place_in(name, &topic, topic_id, only))
+                .collect())
+        })
+        .await
     }
 
     /// Counts the subscriptions and consumers that the group `only`, or else all groups of this coordinator,

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use magnetar_broker_topic::GroupOffset;
 use magnetar_common::topic_name::TopicName;
 
 use super::GroupName;
@@ -17,13 +18,41 @@ use super::outbox::Outbox;
 pub(crate) const HOLD_PARTITION: i32 = -1;
 
 impl Group {
-    /// Returns whether the group needs all messages of a topic, because it reads it and has not committed there yet.
+    /// Returns whether the group needs all messages of a topic, because it commits, but has not done so in this topic yet.
     pub(super) fn holds(&self, name: &GroupName, topic: &TopicName) -> bool {
         name.namespace.tenant() == topic.namespace().tenant()
             && !self.has_offset_on(topic)
             && (self.offsets().contains_key(&(topic.clone(), HOLD_PARTITION))
                 || self.pending.partitions().any(|(pending, _)| pending == topic)
                 || self.committing_subscription(name).contains(topic))
+    }
+
+    /// Returns the group's place in a topic or in its partition `only`, or `None` if the group does not read the topic.
+    /// Offsets with another `topic_id` were committed for an earlier topic of the same name.
+    pub(super) fn place_in(
+        &self,
+        name: &GroupName,
+        topic: &TopicName,
+        topic_id: u128,
+        only: Option<u32>,
+    ) -> Option<GroupOffset> {
+        let mut lowest = None;
+        let mut has_committed = false;
+        for ((_, number), committed) in self.offsets().range((topic.clone(), 0)..=(topic.clone(), i32::MAX)) {
+            let Some(offset) =
+                u64::try_from(committed.offset).ok().filter(|_| committed.topic_id == topic_id)
+            else {
+                continue;
+            };
+            has_committed = true;
+            if only.is_none_or(|only| only == number.unsigned_abs()) {
+                lowest = Some(offset.min(lowest.unwrap_or(offset)));
+            }
+        }
+        // A group that reads the topic commits nothing in a partition that has been empty so far.
+        let offset = lowest.or((has_committed || self.holds(name, topic)).then_some(0));
+        let is_reading = offset.is_some() || self.topics(name).is_some_and(|topics| topics.contains(topic));
+        is_reading.then(|| GroupOffset { name: name.to_string(), offset })
     }
 
     /// Returns the topics of the members, or none if the group has never committed, because it may never do so.

@@ -213,12 +213,27 @@ impl Leases {
             () = &mut timeout => Err(late()),
         };
         match read {
-            Ok(stored) => Ok(self.hold(&pulled, &stored, until)),
+            Ok(stored) => {
+                let acquired = self.hold(&pulled, &stored, until);
+                if acquired.records == 0 {
+                    self.skip_deleted().await?;
+                }
+                Ok(acquired)
+            }
             Err(error) => {
                 self.queue.settle(pulled.iter().map(|message| message.id).collect(), Settlement::Release);
                 Err(error)
             }
         }
+    }
+
+    /// Moves the group past all records that DeleteRecords has removed, in one step.
+    async fn skip_deleted(&mut self) -> Result<(), KafkaError> {
+        let start = self.reader.bounds().ok_or_else(moved)?.start;
+        if self.last_entry.is_some_and(|(_, end)| end < start) {
+            self.queue.topic.skip_deleted(&self.queue.group).await?;
+        }
+        Ok(())
     }
 
     /// Reads the entries of pulled messages as Kafka's batches, because the engine delivers them in Pulsar's format. An entry

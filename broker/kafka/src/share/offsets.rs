@@ -97,9 +97,8 @@ async fn perform(
             return Ok(Some(Progress { start: start.max(first), lag: end.saturating_sub(start.max(first)) }));
         }
         Action::Reset(offset) => {
-            let mut reader = topic.index_reader().await?;
-            super::queue::check_start(&topic, offset).await?;
-            reader.advance_subscription(group, offset).await?;
+            topic.index().await?;
+            super::queue::start_at(&kafka.service, &topic, group, offset).await?;
             topic.reset_to_index(group, offset).await?;
         }
         Action::Delete => match topic.delete_subscription(group, true).await {

@@ -6,8 +6,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use magnetar_broker_core::keyed_locks::KeyedLocks;
+use magnetar_broker_core::readers;
+use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::accounts::Charge;
 use magnetar_broker_topic::dispatch::MessageId;
+use magnetar_broker_topic::retention::{ReaderChange, ReaderKind};
 use magnetar_broker_topic::{
     ConsumerKey, Handle, LengthLimit, NO_HOLDER, QueueCommand, QueueOptions, Settlement, TopicEvent, Traits,
     Why, client_with_callback,
@@ -174,8 +177,8 @@ async fn create_subscription(
 ) -> Result<(), KafkaError> {
     let service = &context.service;
     let mut reader = opened.handle.index_reader().await?;
-    if opened.handle.subscription_index(name).await?.is_some() {
-        return Ok(());
+    if let Some(offset) = opened.handle.subscription_index(name).await? {
+        return register(&opened.handle, name, offset).await;
     }
     if !service.may_create_subscription(&opened.topic).await? {
         let reason = format!(
@@ -195,13 +198,41 @@ async fn create_subscription(
             reader.first_since(since_ms).await?.map_or(end, |(offset, _)| offset)
         }
     };
-    check_start(&opened.handle, start).await?;
-    Ok(reader.advance_subscription(name, start).await?)
+    start_at(service, &opened.handle, name, start).await
 }
 
-/// Fails if a group that starts at `offset` would skip records, because the engine does not deliver compacted data.
-pub(super) async fn check_start(topic: &Handle, offset: u64) -> Result<(), KafkaError> {
-    let Some(first) = topic.compacted_only_until(offset).await? else { return Ok(()) };
-    let reason = format!("a share group cannot read compacted records; reset its offset to {first} or later");
-    Err(KafkaError::new(Code::InvalidRequest, reason))
+/// Creates a group's subscription at an offset, or moves it forward to it, and registers the group.
+pub(super) async fn start_at(
+    service: &BrokerService,
+    topic: &Handle,
+    name: &str,
+    offset: u64,
+) -> Result<(), KafkaError> {
+    let Some(first) = topic.compacted_only_until(offset).await? else {
+        topic.index_reader().await?.advance_subscription(name, offset).await?;
+        return register(topic, name, offset).await;
+    };
+    if !readers::are_recorded(service).await? {
+        let reason = format!(
+            "a share group reads compacted records only after the upgrade is finalised; reset its offset to {first} or later"
+        );
+        return Err(KafkaError::new(Code::InvalidRequest, reason));
+    }
+    topic.create_before_compacted(name).await?;
+    register(topic, name, offset).await?;
+    Ok(topic.reset_to_index(name, offset).await?)
+}
+
+/// Registers a group whose next offset is this one. Without a registration, it would hold its records beyond the retention,
+/// and skip those that only the compacted ledger has.
+async fn register(topic: &Handle, name: &str, offset: u64) -> Result<(), KafkaError> {
+    let Err(error) = topic.change_readers(ReaderChange::Add(ReaderKind::ShareGroup, name.into())).await
+    else {
+        return Ok(());
+    };
+    if topic.compacted_only_until(0).await?.is_some_and(|first| offset <= first) {
+        return Err(error.into());
+    }
+    tracing::warn!(topic = topic.name(), group = name, %error, "could not register a share group; its next member retries");
+    Ok(())
 }

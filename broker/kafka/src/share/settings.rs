@@ -37,7 +37,7 @@ const ITEM_BYTES: usize = 128;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ShareGroup {
-    pub(super) name: String,
+    pub(crate) name: String,
     settings: BTreeMap<String, String>,
     /// The short names of the topics that the group has subscribed to. It is `None` while only the settings exist.
     pub(crate) topics: Option<BTreeSet<String>>,

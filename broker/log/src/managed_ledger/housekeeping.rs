@@ -310,24 +310,19 @@ impl ManagedLedger {
 /// Deletes ledgers from the middle of a log.
 pub trait LogHoles {
     /// Returns the ledgers among `consumed` that retention does not keep.
-    fn releasable(&self, consumed: &[LedgerId]) -> Vec<LedgerId>;
+    fn releasable(&self, consumed: &[LedgerId], retention: Retention) -> Vec<LedgerId>;
 
     /// Deletes the ledgers among `consumed` that retention does not keep, from anywhere in the list. Every durable cursor
     /// must have acknowledged all their entries durably.
-    fn trim_consumed(&mut self, consumed: &[LedgerId]) -> usize;
+    fn trim_consumed(&mut self, consumed: &[LedgerId], retention: Retention) -> usize;
 }
 
 impl LogHoles for ManagedLedger {
-    fn releasable(&self, consumed: &[LedgerId]) -> Vec<LedgerId> {
-        trim::trimmable_behind_others(
-            self.ledgers(),
-            consumed,
-            self.config.retention,
-            self.env.clock.unix_ms(),
-        )
+    fn releasable(&self, consumed: &[LedgerId], retention: Retention) -> Vec<LedgerId> {
+        trim::trimmable_behind_others(self.ledgers(), consumed, retention, self.env.clock.unix_ms())
     }
 
-    fn trim_consumed(&mut self, consumed: &[LedgerId]) -> usize {
-        self.start_deleting(self.releasable(consumed))
+    fn trim_consumed(&mut self, consumed: &[LedgerId], retention: Retention) -> usize {
+        self.start_deleting(self.releasable(consumed, retention))
     }
 }

@@ -38,7 +38,7 @@ pub enum LedgerState {
 pub struct LedgerInfo {
     /// Whether the ledger is open, sealed or closed, and where it ends.
     pub state: LedgerState,
-    /// The ledger's properties, which are preserved but not interpreted.
+    /// The ledger's properties. Unknown ones are preserved.
     pub properties: Vec<(String, String)>,
     /// The ledger's objects in tiered storage, and how far their upload has come.
     pub offload: Option<OffloadContext>,
@@ -231,6 +231,12 @@ impl LedgerList {
             info.indexes = Some(indexes);
         }
         self.index_from(indexes.end);
+    }
+
+    pub(super) fn add_property(&mut self, id: LedgerId, key: &str, value: String) {
+        if let Some(info) = self.get_mut(id) {
+            info.properties.push((key.to_owned(), value));
+        }
     }
 
     /// Returns the number of confirmed entries in a ledger.

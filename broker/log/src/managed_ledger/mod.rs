@@ -28,6 +28,7 @@ mod offloading;
 mod open;
 mod ownership;
 mod pages;
+mod quota;
 mod reader;
 mod restore;
 mod rollover;
@@ -66,10 +67,11 @@ pub use offloading::OffloadStatus;
 pub use open::{Conditions, Found, exists};
 pub use ownership::Owner;
 pub use pages::PAGES;
+pub use quota::{LogQuota, closed_bytes_on_bookies};
 pub use reader::MlReader;
 pub use restore::{ImageSource, RESTORED_END_PROPERTY, RETENTION_PAUSE_PROPERTY, Restored};
 pub use shell::{ManagedLedger, MlEvent};
-pub use stored::StoredLedgers;
+pub use stored::{StoredLedgers, incarnation_of};
 
 /// The managed ledger property that stores the topic's epoch.
 pub const TOPIC_EPOCH_PROPERTY: &str = "pulsar.topic.epoch";

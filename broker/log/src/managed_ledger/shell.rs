@@ -21,6 +21,7 @@ use super::info_store::{InfoStore, Recorded};
 use super::ledger_list::{LedgerList, LedgerState};
 use super::mark_delete::MarkDelete;
 use super::offloading::{self, Offloader};
+use super::quota::LedgerLimit;
 use super::reader::{MlReader, Shared};
 use super::rollover::{self, LedgerUsage};
 use super::tail::{self, NextLedger, Tail, TailEvent};
@@ -91,6 +92,7 @@ pub struct ManagedLedger {
     /// Number of skipped entries that [`Self::take_skipped`] has not returned yet.
     pub(super) skipped_unreported: u64,
     pub(super) idle: Option<Idle>,
+    pub(super) ledger_limit: Option<Box<LedgerLimit>>,
     /// The state of offloading. It is `None` while the topic does not use an object store, and once it closes.
     pub(super) offloader: Option<Box<Offloader>>,
     /// The place after which offloaded entries must stay on the bookies.
@@ -114,6 +116,7 @@ pub(super) enum Step {
     Drafted(Result<Draft, LedgerError>),
     LedgerMissing(LedgerId),
     Offloaded(offloading::Outcome),
+    RolloverTimeout,
 }
 
 impl ManagedLedger {
@@ -135,6 +138,7 @@ impl ManagedLedger {
             trim_missed: false,
             skipped_unreported: 0,
             idle: None,
+            ledger_limit: None,
             offloader: None,
             kept_on_bookies: None,
             captures: Arc::default(),
@@ -193,6 +197,9 @@ impl ManagedLedger {
     ) -> Result<Position, AppendRefused> {
         if self.stopping || self.info.record().terminated.is_some() {
             return Err(AppendRefused { reason: AppendErrorKind::Terminated, entry });
+        }
+        if self.waits_for_rollover() {
+            return Err(AppendRefused { reason: AppendErrorKind::QueueFull, entry });
         }
         let position =
             self.tail.append(prefix, entry).map_err(|(reason, entry)| AppendRefused { reason, entry })?;
@@ -258,6 +265,7 @@ impl ManagedLedger {
     /// itself cancel-safe, and the caller handles the result without awaiting.
     pub(super) async fn step(&mut self) -> Step {
         let offloading = self.offloader.as_mut().and_then(|offloader| offloader.waiting_for.as_mut());
+        let rollover_timeout = self.ledger_limit.as_mut().and_then(|limit| limit.timeout.as_mut());
         tokio::select! {
             biased;
             drafted = or_pending(self.creating.as_mut()) => {
@@ -267,6 +275,12 @@ impl ManagedLedger {
             recorded = self.info.next(), if self.failed.is_none() => Step::Recorded(recorded),
             Some(ledger) = self.missing_ledgers.next() => Step::LedgerMissing(ledger),
             outcome = or_pending(offloading) => Step::Offloaded(outcome),
+            () = or_pending(rollover_timeout) => {
+                if let Some(limit) = &mut self.ledger_limit {
+                    limit.timeout = None;
+                }
+                Step::RolloverTimeout
+            }
             event = self.tail.next() => Step::Tail(event),
         }
     }
@@ -282,6 +296,8 @@ impl ManagedLedger {
             Step::Recorded(Err(error)) => self.fail(error),
             Step::LedgerMissing(ledger) => self.on_ledger_missing(ledger),
             Step::Offloaded(outcome) => self.on_offload_outcome(outcome),
+            // The event makes the owner retry the appends that were refused.
+            Step::RolloverTimeout => self.events.push_back(MlEvent::Trimmable),
         }
         self.info.announce(self.failed.as_ref());
     }
@@ -325,7 +341,8 @@ impl ManagedLedger {
         // The space of expired entries is freed only when their whole ledger is deleted, so that ledger must
         // stop growing.
         let has_expired = self.ledgers().expired().is_some_and(|last| last.ledger_id == id);
-        if (has_expired || makes_way || rollover::is_due(usage, &self.config))
+        let is_too_large = self.check_ledger_limit();
+        if (has_expired || makes_way || is_too_large || rollover::is_due(usage, &self.config))
             && self.prepared.is_none()
             && !self.stopping
             && now >= self.create_not_before

@@ -106,3 +106,8 @@ impl StoredLedgers {
         }
     }
 }
+
+/// Returns the number that distinguishes an open managed ledger from earlier ones of its name, if it has one.
+pub fn incarnation_of(log: &super::ManagedLedger) -> Option<u64> {
+    log.info.record().incarnation
+}

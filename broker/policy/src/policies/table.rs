@@ -89,7 +89,7 @@ policies! {
         /// Whether the retention is that of a stream which was declared on the existing topic. It deletes only whole
         /// ledgers, and none that a consumer group needs.
         is_retention_lent: bool = is_lent("retention_policies");
-        /// The retention that applies while a topic without a retention policy has no subscription.
+        /// The retention of the messages that nobody has consumed, in a topic without a retention policy.
         unread_retention: Option<Retention> = unread_retention(UNREAD_RETENTION);
         /// The message TTL. An older entry is acknowledged for every subscription and never delivered.
         message_ttl: Option<Duration> = seconds("message_ttl_in_seconds"), Count, "messageTTL", "messageTTL";
@@ -256,14 +256,6 @@ impl TopicPolicies {
     /// Returns whether the topic is compacted automatically.
     pub fn compacts(&self) -> bool {
         self.compaction_threshold.is_some() || self.cleanup.compaction.is_some()
-    }
-
-    /// Returns the retention of the entries that no durable cursor needs. A replicator's subscription does not count.
-    pub fn log_retention(&self, has_subscription: bool) -> Retention {
-        match self.unread_retention {
-            Some(unread) if !self.has_retention && !has_subscription => unread,
-            _ => self.retention,
-        }
     }
 
     /// Returns the retention policy if it has a limit at which individual entries expire. Without retention,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use magnetar_broker_topic::retention::{ReaderChange, ReaderKind};
 use magnetar_broker_topic::{ResetEpoch, TopicError};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -60,6 +61,7 @@ pub(super) struct Progress {
     is_pulling: bool,
     /// Whether the last pull has found the subscription paused.
     is_paused: bool,
+
     checked_at: Option<Duration>,
     used_at: Duration,
     /// The time until which the last pull or pop shows that a consumer is there.
@@ -181,7 +183,12 @@ impl Group {
                 _ = rocket.within(*timeout, self.wait_for_pull(rocket, partition, *offset)).await
             }
             GroupWork::Commit { offset } => {
-                self.progress.lock().commit(*offset);
+                // An offset beyond the end belongs to a deleted topic of this name, so the group starts anew or stays.
+                if *offset <= partition.bounds.borrow().end || *offset <= partition.log_end().await? {
+                    self.progress.lock().commit(*offset);
+                } else if partition.topic.subscription_index(&self.name).await?.is_none() {
+                    self.progress.lock().commit(0);
+                }
                 if self.progress.lock().is_dirty {
                     self.store(rocket, partition).await?;
                 }
@@ -217,6 +224,13 @@ impl Group {
         };
         if is_due && let Err(error) = self.store(rocket, partition).await {
             tracing::debug!(topic = %partition.name, group = self.name, %error, "could not store a RocketMQ group's offset; retrying");
+        }
+        let is_consuming = {
+            let progress = self.progress.lock();
+            progress.stored.is_some() && rocket.now() < progress.consumed_until
+        };
+        if is_due && is_consuming {
+            self.register(partition).await;
         }
         let first = self.progress.lock().stored.unwrap_or(0);
         if let Some(engine) = &*self.engine.lock() {
@@ -274,7 +288,8 @@ impl Group {
     ) -> Outcome {
         // If this call fails or is cancelled, the next one must not take the move for an operator's.
         let existed = self.progress.lock().stored.take().is_some();
-        if !existed && partition.topic.subscription_index(&self.name).await?.is_none() {
+        let is_new = !existed && partition.topic.subscription_index(&self.name).await?.is_none();
+        if is_new {
             // A retry topic is created by its first message, so no administrator can subscribe its group beforehand.
             let is_own_retries = names::group_of_retries(&partition.name) == Some(self.name.as_str());
             if !is_own_retries && !rocket.service.may_create_subscription(&partition.name).await? {
@@ -289,9 +304,20 @@ impl Group {
             reader.index.advance_subscription(&self.name, offset).await?;
         }
         partition.keep_reader(reader);
+        if is_new {
+            self.register(partition).await;
+        }
         let current = partition.topic.subscription_index(&self.name).await?;
         self.progress.lock().stored = current;
         Ok(())
+    }
+
+    /// Lists the group in the topic's record. Until that succeeds, it keeps its messages as any subscription does.
+    async fn register(&self, partition: &Partition) {
+        let change = ReaderChange::Add(ReaderKind::RocketMqGroup, self.name.clone());
+        if let Err(error) = partition.topic.change_readers(change).await {
+            tracing::debug!(topic = %partition.name, group = self.name, %error, "could not register a RocketMQ group; retrying");
+        }
     }
 
     /// Returns the group's offset, and creates its subscription at `start` if it has none.
@@ -355,6 +381,11 @@ impl Group {
         let mut bounds = partition.bounds();
         if pull.offset > bounds.end {
             bounds = partition.fresh_bounds().await?;
+        }
+        // An offset beyond the end was never in this queue. It may be from a deleted topic, so no message is skipped for it.
+        if pull.offset > partition.bounds.borrow().end {
+            let next = partition.topic.subscription_index(&self.name).await?.unwrap_or(0).max(bounds.start);
+            return Ok(Answer::Pulled { status: Pulled::Moved, next, bounds }.into());
         }
         // Only a group with consumers is compared with its subscription at each interval.
         let is_unchecked =
@@ -455,6 +486,11 @@ impl Group {
 }
 
 impl Partition {
+    /// Returns the offset after the last message whose receipt was sent, even if a transaction keeps it from consumers.
+    async fn log_end(&self) -> Outcome<u64> {
+        Ok(self.topic.index().await?.borrow().end)
+    }
+
     /// Returns the offset of a new group that has not asked for the oldest message.
     pub(super) async fn default_start(&self, rocket: &Rocket) -> Outcome<u64> {
         Ok(if self.is_young(rocket).await? { 0 } else { self.bounds().end })

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::request::{Request, Response, refusal, success};
+use crate::calls::Bounds;
 use crate::calls::{GroupWork, Pop, Pull, Pulled, Work};
 use crate::clients::{Member, Role, group_name};
 use crate::failure::{Kind, Outcome};
@@ -92,6 +93,20 @@ fn check_client_id(id: &str) -> Outcome {
     is_valid.then_some(()).ok_or_else(|| {
         Kind::Invalid.because(format_args!("the id of a client must have 1 to {CLIENT_ID_BYTES_MAX} bytes"))
     })
+}
+
+fn pull_response(status: Pulled, next: u64, bounds: Bounds) -> Command {
+    let (code, remark) = match status {
+        Pulled::Messages => (response::SUCCESS, "FOUND"),
+        Pulled::NothingNew => (response::NOTHING_NEW, "NO_NEW_MESSAGE"),
+        Pulled::Filtered => (response::PULL_AGAIN, "NO_MATCHED_MESSAGE"),
+        Pulled::Moved => (response::OFFSET_MOVED, "OFFSET_MOVED"),
+    };
+    refusal(code, remark)
+        .with("nextBeginOffset", next)
+        .with("minOffset", bounds.start)
+        .with("maxOffset", bounds.end)
+        .with("suggestWhichBrokerId", 0)
 }
 
 impl Request<'_> {
@@ -235,25 +250,27 @@ impl Request<'_> {
             filter,
             commit: self.unsigned("commitOffset")?.filter(|_| flags & COMMITS != 0),
         };
+        let positions = &self.shared.receiver.positions;
+        let incarnation = self.incarnation(&partition).await?;
+        if !positions.on_pull(&partition, group, incarnation, pull.offset) {
+            let bounds = self.rocket.ask(&partition, Work::Bounds).await?.bounds()?;
+            return Ok(pull_response(Pulled::Moved, bounds.start, bounds).into());
+        }
         let wait = if flags & MAY_WAIT == 0 { Duration::ZERO } else { self.millis("suspendTimeoutMillis")? };
         let (PullResult { status, next, bounds, messages }, turn) =
             self.shared.receiver.pull(self.client, &partition, group, pull, wait).await?;
-        let (code, remark) = match status {
-            Pulled::Messages => (response::SUCCESS, "FOUND"),
-            Pulled::NothingNew => (response::NOTHING_NEW, "NO_NEW_MESSAGE"),
-            Pulled::Filtered => (response::PULL_AGAIN, "NO_MATCHED_MESSAGE"),
-            Pulled::Moved => (response::OFFSET_MOVED, "OFFSET_MOVED"),
-        };
-        let command = refusal(code, remark)
-            .with("nextBeginOffset", if offset.is_some() { next } else { bounds.start })
-            .with("minOffset", bounds.start)
-            .with("maxOffset", bounds.end)
-            .with("suggestWhichBrokerId", 0);
+        let command = pull_response(status, if offset.is_some() { next } else { bounds.start }, bounds);
         Ok(Response { command: command.with_body(messages), turn: Some(turn) })
+    }
+
+    /// Returns the incarnation of a partition's topic. That of an implicit topic is unknown, and never changes.
+    async fn incarnation(&self, partition: &TopicName) -> Outcome<u64> {
+        Ok(self.rocket.describe(&partition.without_partition()).await?.incarnation.unwrap_or(0))
     }
 
     pub(super) async fn get_offset(&self) -> Outcome<Command> {
         let (partition, group) = self.consumed_queue().await?;
+        self.shared.receiver.positions.on_query(&partition, group, self.incarnation(&partition).await?);
         let starts_young = self.command.field("setZeroIfNotFound") != Some("false");
         Ok(success().with(
             "offset",
@@ -263,7 +280,10 @@ impl Request<'_> {
 
     pub(super) async fn store_offset(&self) -> Outcome<Command> {
         let (partition, group) = self.consumed_queue().await?;
-        if let Some(offset) = self.unsigned("commitOffset")? {
+        let incarnation = self.incarnation(&partition).await?;
+        if let Some(offset) = self.unsigned("commitOffset")?
+            && self.shared.receiver.positions.allows_commit(&partition, group, incarnation, offset)
+        {
             self.rocket.ask_for(&partition, group, GroupWork::Commit { offset }).await?;
         }
         Ok(success())

@@ -13,7 +13,7 @@ pub use backlog::Backlog;
 pub(super) use backlog::peeked;
 pub(super) use finder::Finder;
 pub use history::History;
-pub(super) use reads::{ReadAhead, ReadDone, Reads, Source, after};
+pub(super) use reads::{ReadAhead, ReadDone, Reads, Source, after, parse_all};
 pub(super) use runs::{RunRequest, RunSlice, Runs};
 pub(super) use shared_reads::{CatchUp, ReadRange, SharedReads};
 pub use tail_cache::TailBudget;

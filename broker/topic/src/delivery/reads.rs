@@ -81,7 +81,11 @@ impl Entries {
             Entries::Shared(reader, catch_up) => {
                 Ok(catch_up.read(reader, ReadRange { from, up_to, entries_max, bytes_max }).await?)
             }
-            Entries::Compacted(compacted) => Ok(compacted.read(from, entries_max, bytes_max).await?),
+            Entries::Compacted(compacted) => {
+                let mut entries = compacted.read(from, entries_max, bytes_max).await?;
+                entries.retain(|(position, _)| *position <= up_to);
+                Ok(entries)
+            }
             Entries::Memory(log) => Ok(log.read(from, entries_max, bytes_max, up_to)),
             Entries::Nothing => Ok(Vec::new()),
         }

@@ -463,19 +463,22 @@ impl Topic {
         if let Some(index) = &mut self.base.index {
             index.move_start(ml, None, Some(start));
         }
-        // The current ledger is never trimmed here, because more entries may be appended before it could be
-        // closed.
-        let passed = ml.ledgers().iter().rev().find_map(|(id, info)| {
-            let last = info
-                .entries()
-                .filter(|_| info.indexes.is_some_and(|indexes| indexes.end <= start))?
-                .checked_sub(1)?;
-            Some(Position::new(id, magnetar_proto_base::ids::EntryId(last)))
-        });
-        if let Some(last) = passed {
+        if let Some(last) = self.last_deleted_record() {
             self.upkeep.truncate(last);
             self.base.due.trim = true;
+            self.base.due.expire_groups = true;
         }
         Ok(())
+    }
+
+    /// Returns the end of the last ledger that has only messages before the start index. The current ledger never counts,
+    /// because more entries may be appended before it could be closed.
+    pub(crate) fn last_deleted_record(&self) -> Option<Position> {
+        let start = self.base.index.as_ref()?.deleted_before;
+        self.base.log.ledgers().iter().rev().find_map(|(id, info)| {
+            let entries =
+                info.entries().filter(|_| info.indexes.is_some_and(|indexes| indexes.end <= start))?;
+            Some(Position::new(id, magnetar_proto_base::ids::EntryId(entries.checked_sub(1)?)))
+        })
     }
 }

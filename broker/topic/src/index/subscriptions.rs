@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use magnetar_broker_log::managed_ledger::incarnation_of;
 use magnetar_broker_message::Entry;
 use magnetar_proto_base::ids::Position;
 use tokio::sync::oneshot;
@@ -13,9 +14,11 @@ use tokio::sync::oneshot;
 use super::{EntryIndex, IndexReader, Locator, Read};
 use crate::actor::Topic;
 use crate::delivery::after;
+use crate::delivery::parse_all;
 use crate::dispatch::MessageId;
 use crate::operation::Subject;
 use crate::request::{Acked, Acks, Name, SeekTarget, StartPosition};
+use crate::retention::ReaderKind;
 use crate::subscription::{Movement, ResetEpoch, Subscriptions, Way};
 use crate::{AckError, AckWaiter, Handle, TopicError};
 
@@ -43,6 +46,9 @@ impl Handle {
     #[magnetar_common::boxed]
     pub async fn subscription_index(&self, subscription: &str) -> Result<Option<u64>, TopicError> {
         let name = Name::from(subscription);
+        if let Some(index) = self.index_in_compacted(name.clone()).await? {
+            return Ok(Some(index));
+        }
         let used = name.clone();
         let look = move |topic: &mut Topic| {
             let Some(first) = topic.subscriptions.use_without_consumer(&used, &topic.base) else {
@@ -51,6 +57,12 @@ impl Handle {
             let last = topic.base.log.ledgers().previous(first);
             let known = match last {
                 None => Some(topic.log_from(0)?),
+                // Ledgers between the two entries may have been deleted.
+                Some(last) if last.ledger_id != first.ledger_id => {
+                    let end = topic.index()?.range().1;
+                    let mut later = topic.base.log.ledgers().iter().filter(|(id, _)| *id >= first.ledger_id);
+                    Some(later.find_map(|(_, info)| info.indexes).map_or(end, |indexes| indexes.first))
+                }
                 Some(last) => topic.base.cache.get(last).map(|entry| entry.end_index()),
             };
             let locator = if known.is_none() { Locator::new(topic.base.log.stored()?) } else { None };
@@ -80,6 +92,24 @@ impl Handle {
         Ok(Some(of_entry + within_batch))
     }
 
+    /// Returns the index of a share group's next message, if only the compacted ledger has it.
+    async fn index_in_compacted(&self, name: Name) -> Result<Option<u64>, TopicError> {
+        let look = self.run_sync(move |topic| {
+            let is_share_group = topic.base.record.kind_of(&name) == ReaderKind::ShareGroup;
+            let from = topic.subscriptions.mark_delete(&name).map(|mark| mark.next_position());
+            let list = topic.base.log.ledgers();
+            let first_in_log = list.next_after(list.earliest());
+            let from = from.filter(|from| is_share_group && *from < first_in_log);
+            let Some((from, compacted)) = from.zip(topic.compacted()) else { return Ok(None) };
+            topic.subscriptions.use_without_consumer(&name, &topic.base);
+            Ok(Some((compacted, from, first_in_log)))
+        });
+        let Some((compacted, from, first_in_log)) = look.await? else { return Ok(None) };
+        let read =
+            compacted.read(from, 1, 1).await.map_err(|error| TopicError::Persistence(error.to_string()))?;
+        Ok(parse_all(read).first().filter(|entry| entry.position < first_in_log).map(|entry| entry.index))
+    }
+
     /// Returns the index of the first message of a delivered entry, which lacks it if it was stored before the topic was
     /// indexed. `earlier` is the position of the entry before and the index after it, which shortens the search.
     pub async fn first_index_of(
@@ -92,8 +122,18 @@ impl Handle {
             _ if entry.index > 0 => entry.index,
             Some((position, end)) if position == entry.position => end - size,
             Some((position, end)) if after(position) == entry.position => end,
+            _ if self.is_compacted_only(entry.position).await? => entry.index,
             _ => self.end_index_of(entry.position, earlier).await? - size,
         })
+    }
+
+    /// Returns whether an entry was read from the compacted ledger, in which every entry has its index.
+    async fn is_compacted_only(&self, position: Position) -> Result<bool, TopicError> {
+        self.run_sync(move |topic| {
+            let list = topic.base.log.ledgers();
+            Ok(topic.compacted().is_some() && position < list.next_after(list.earliest()))
+        })
+        .await
     }
 
     #[magnetar_common::boxed]
@@ -126,16 +166,40 @@ impl Handle {
         }
     }
 
-    /// Returns the first index that a Shared subscription can get, if some messages from `index` on lie before it. They exist
+    /// Returns the number that distinguishes the partition from earlier ones of its name, if it has one.
+    pub async fn incarnation(&self) -> Result<Option<u64>, TopicError> {
+        self.run_sync(|topic| topic.base.log.stored().map(incarnation_of)).await
+    }
+
+    /// Returns the first index that the log has, if some messages from `index` on lie before it. They exist
     /// only in the compacted ledger.
     pub async fn compacted_only_until(&self, index: u64) -> Result<Option<u64>, TopicError> {
         self.run_sync(move |topic| {
-            let (start, end) = topic.index()?.range();
-            let first_ledger = topic.base.log.ledgers().iter().find_map(|(_, info)| info.indexes);
-            let first_stored = first_ledger.map_or(end, |indexes| indexes.first);
+            let start = topic.index()?.start();
+            let first_stored = topic.log_from(0)?;
             Ok((index.max(start) < first_stored).then_some(first_stored))
         })
         .await
+    }
+
+    /// Acknowledges the entries of the log that have only messages before the start index.
+    #[magnetar_common::boxed]
+    pub async fn skip_deleted(&self, subscription: &str) -> Result<(), TopicError> {
+        let mut reader = self.index_reader().await?;
+        let start = reader.bounds().ok_or_else(TopicError::closed)?.start;
+        let first_kept = match reader.peek(start, 1).await? {
+            Read::Entries(entries) => entries.first().map(|entry| entry.position),
+            Read::Gap(_) | Read::Wait(_) => None,
+        };
+        let choose = self.run_sync(move |topic| {
+            let is_all = topic.index()?.stable_end() <= start;
+            Ok(match first_kept {
+                Some(first) => topic.base.log.ledgers().previous(first),
+                None => topic.base.readable_up_to().filter(|_| is_all),
+            })
+        });
+        let last = choose.await?.map(|position| Acked { position, remaining: Vec::new(), batch_size: None });
+        self.acknowledge_for(subscription, Acks { cumulative: true, entries: Vec::from_iter(last) }).await
     }
 
     /// Moves a subscription to the message at `index`, and forgets all its leases and its later acknowledgements.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use bytes::BytesMut;
+use magnetar_broker_log::managed_ledger::LogQuota;
 use magnetar_broker_log::managed_ledger::{AppendErrorKind, AppendRefused};
 use magnetar_broker_message::entry::with_checksum;
 use magnetar_broker_message::marker::{GAP, TRANSACTION_MARKERS};
@@ -289,6 +290,14 @@ impl Publishing {
                 Some(last) => (last.position, repeats, Kind::Duplicate),
                 None => return producer.client.receipt(duplicate_receipt(&publish, repeats)),
             },
+            // The client resends the message, and learns the reason when it reconnects.
+            Verdict::Store(..) if let Some(breach) = base.storage_breach_of(&producer.metadata) => {
+                // A closing producer must not be told that all its messages are stored.
+                producer.closing = None;
+                // A producer that waits for exclusive access must not take the place of this one.
+                self.producers.refuse_waiting(&breach);
+                return self.interrupt(publish.key, Interruption::Forbidden);
+            }
             Verdict::Store(entry, identity) => {
                 match store(&entry, &summary, batch.as_ref(), transaction.map(|id| stamp_of(id, None)), base)
                 {
@@ -490,7 +499,7 @@ pub(super) fn store(
     base: &mut Base,
 ) -> Result<(Position, Option<u64>), AppendRefused> {
     let clock = &base.env.environment.clock;
-    match (&mut base.index, &mut base.log, transaction) {
+    let appended = match (&mut base.index, &mut base.log, transaction) {
         (Some(index), Log::Stored(ml), _) => {
             let appended = index.append(ml, entry, summary, batch, transaction, clock.unix_ms());
             appended.map(|(position, first)| (position, Some(first)))
@@ -502,7 +511,12 @@ pub(super) fn store(
             ml.append_prefixed(prefix.freeze(), with_checksum(entry.clone())).map(|position| (position, None))
         }
         (_, log, _) => log.append(entry.clone()).map(|position| (position, None)),
+    };
+    if let (Ok((position, _)), Some(storage), Log::Stored(ml)) = (&appended, &base.storage, &mut base.log) {
+        let copies = ml.apply_quota(position.ledger_id, storage.lowest_quota());
+        storage.spend(entry.len() as u64 * copies);
     }
+    appended
 }
 
 /// Returns the stamp of a transaction's entry or, with an outcome, of its marker.

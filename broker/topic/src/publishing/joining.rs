@@ -70,7 +70,8 @@ impl Topic {
                 "the topic mirrors a Kafka topic, and accepts no messages before `magnetar migrate finish`";
             return Err(TopicError::NotAllowed(reason.into()));
         }
-        if let Some(breach) = self.upkeep.breach() {
+        if let Some(breach) = self.upkeep.breach().or_else(|| self.base.storage_breach_of(&request.metadata))
+        {
             return Err(breach);
         }
         self.publishing.check_policies(request, origin, &self.base)

@@ -73,7 +73,13 @@ impl Topic {
             base.terminated.then_some(TopicError::Terminated),
             base.policies.encryption_required.then(encryption_required),
         ];
-        refusals.into_iter().flatten().next().or_else(|| self.upkeep.breach()).map_or(Ok(()), Err)
+        refusals
+            .into_iter()
+            .flatten()
+            .next()
+            .or_else(|| self.upkeep.breach())
+            .or_else(|| self.base.storage_breach())
+            .map_or(Ok(()), Err)
     }
 
     fn append_copies(&mut self, copies: &Copies) -> Result<u64, TopicError> {
@@ -134,7 +140,7 @@ impl Publishing {
         header: Option<&Header>,
         base: &mut Base,
     ) -> Result<bool, TopicError> {
-        if self.is_paused || !self.may_publish(base.now()) {
+        if self.is_paused || !self.may_publish(base.now()) || base.storage_breach().is_some() {
             return Ok(false);
         }
         let (format, summary) = match header {

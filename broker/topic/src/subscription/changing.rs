@@ -17,6 +17,8 @@ use crate::error::TopicError;
 use crate::operation::{Operation, Subject};
 use crate::replication::is_replicator;
 use crate::request::{Name, SubscriptionType};
+use crate::retention::ReaderChange;
+use crate::retention::TopicRecord;
 
 type Properties = BTreeMap<String, String>;
 
@@ -66,7 +68,7 @@ impl Operation {
             subscriptions.check_hard_limit()?;
             Ok(base.now_ms())
         });
-        let state = saved::first_record(check.await?);
+        let state = saved::first_record(check.await?, mark);
         let mut first = Cursor::new(mark);
         first.set_attachment(state.clone());
         let added = self.add_cursor(&name, &first, properties).await?;
@@ -106,6 +108,12 @@ impl Operation {
         });
         let Some(deletion) = begin.await? else { return Ok(false) };
         deletion.wait().await?;
+        // A registration that stays is removed by the first consumer of a later subscription of this name.
+        let listed = name.clone();
+        let is_listed = move |record: &TopicRecord| record.subscriptions.contains_key(&*listed);
+        if let Err(error) = self.unregister(ReaderChange::RemoveDeleted(name.to_string()), is_listed).await {
+            tracing::warn!(subscription = %name, %error, "a deleted subscription stays in the record of its topic's readers");
+        }
         Ok(true)
     }
 
@@ -189,6 +197,7 @@ impl Subscriptions {
     pub(super) fn forget(&mut self, name: &str, base: &mut Base) {
         if self.contains(name) {
             self.disconnect_consumers(name, &base.context(None));
+            self.pass_on_origin(name, base);
             self.by_name.remove(name);
             base.due.release = true;
             base.due.trim = true;

@@ -210,7 +210,13 @@ impl Subscription {
                     positions[n..].iter().filter(missing).copied().filter(|later| *later >= position),
                 );
                 wanted.sort_unstable();
-                self.reads.read_replay(wanted, source);
+                match self.compacted_part(cx).filter(|compacted| position <= compacted.up_to) {
+                    Some(compacted) => {
+                        wanted.retain(|later| *later <= compacted.up_to);
+                        self.reads.read_replay(wanted, &compacted);
+                    }
+                    None => self.reads.read_replay(wanted, source),
+                }
                 return progress;
             };
             if self.dispatch_entry(&entry, cx) == Outcome::Refused {
@@ -228,6 +234,14 @@ impl Subscription {
     pub(super) fn dispatch_new(&mut self, cx: &Context<'_>, runs: &mut Runs) -> bool {
         let mut progress = false;
         while !self.is_throttled() {
+            if let Some(source) = self.compacted_part(cx).filter(|source| self.read_position <= source.up_to)
+            {
+                if !self.offer_compacted(&source, cx) {
+                    return progress;
+                }
+                progress = true;
+                continue;
+            }
             if let Some(compacted) = cx.compacted.as_ref().filter(|c| self.reads_from(c)) {
                 if self.dispatch_compacted(compacted, cx) {
                     progress = true
@@ -284,6 +298,7 @@ impl Subscription {
             if entry.position > source.up_to || self.dispatch_entry(&entry, cx) == Outcome::Refused {
                 return progress;
             }
+            self.note_passed(entry.position);
             self.read_position = after(entry.position);
             progress = true;
         }
@@ -355,7 +370,7 @@ impl Subscription {
     }
 
     fn reads_from(&self, compacted: &Source<'_>) -> bool {
-        self.read_compacted && self.read_position <= compacted.up_to
+        self.read_compacted && self.queue.is_none() && self.read_position <= compacted.up_to
     }
 
     /// Dispatches the next entry of the compacted ledger. Returns false if no progress is possible now.
@@ -383,7 +398,9 @@ impl Subscription {
     /// moved back can be before them.
     fn skip_expired(&mut self, last: Position, cx: &Context<'_>) {
         if self.read_compacted {
-            self.skip_compacted_out(after(last), cx);
+            if self.queue.is_none() {
+                self.skip_compacted_out(after(last), cx);
+            }
             self.read_position = after(last);
         } else {
             self.skip_through(last, cx.ledgers());
@@ -407,7 +424,7 @@ impl Subscription {
         }
     }
 
-    fn dispatch_entry(&mut self, entry: &Entry, cx: &Context<'_>) -> Outcome {
+    pub(super) fn dispatch_entry(&mut self, entry: &Entry, cx: &Context<'_>) -> Outcome {
         let position = entry.position;
         if self.cursor.is_acked(position) {
             return Outcome::Handled;

@@ -85,7 +85,7 @@ impl Subscriptions {
     pub(crate) fn next_unused_for(&self, age: Duration, now: Duration, base: &Base) -> Option<Duration> {
         let now_ms = base.now_ms();
         let left = |subscription: &Subscription| {
-            let unused = Duration::from_millis(now_ms.saturating_sub(subscription.unused_since_ms()?));
+            let unused = Duration::from_millis(now_ms.saturating_sub(subscription.unused_since_ms(base)?));
             let is_recorded = subscription.durability.as_ref()?.is_recorded_as_unused();
             Some(now + if is_recorded { age } else { age / UNUSED_RECORD_DIVISOR }.saturating_sub(unused))
         };
@@ -96,7 +96,8 @@ impl Subscriptions {
     pub(crate) fn newly_unused(&self, age: Duration, base: &Base) -> Vec<Name> {
         let now_ms = base.now_ms();
         let is_due = |subscription: &&Subscription| {
-            let unused_ms = subscription.unused_since_ms().map(|since_ms| now_ms.saturating_sub(since_ms));
+            let unused_ms =
+                subscription.unused_since_ms(base).map(|since_ms| now_ms.saturating_sub(since_ms));
             unused_ms.is_some_and(|ms| (millis(age / UNUSED_RECORD_DIVISOR)..millis(age)).contains(&ms))
                 && subscription.durability.as_ref().is_some_and(|found| !found.is_recorded_as_unused())
         };
@@ -104,8 +105,8 @@ impl Subscriptions {
     }
 
     /// Persists the start of a subscription's idle time, if it is still unused.
-    pub(crate) fn record_unused(&mut self, name: &str) -> PendingWrite {
-        match self.by_name.get(name).and_then(Subscription::unused_since_ms) {
+    pub(crate) fn record_unused(&mut self, name: &str, base: &Base) -> PendingWrite {
+        match self.by_name.get(name).and_then(|found| found.unused_since_ms(base)) {
             Some(since_ms) => self.change_record(name, RecordChange::Unused(Some(since_ms))),
             None => PendingWrite::NONE,
         }
@@ -126,13 +127,8 @@ impl Subscriptions {
     }
 
     pub(crate) fn is_unused_for(&self, name: &str, age: Duration, base: &Base) -> bool {
-        let since_ms = self.by_name.get(name).and_then(Subscription::unused_since_ms);
+        let since_ms = self.by_name.get(name).and_then(|found| found.unused_since_ms(base));
         since_ms.is_some_and(|since_ms| u128::from(base.now_ms().saturating_sub(since_ms)) >= age.as_millis())
-    }
-
-    /// Returns whether any subscription has a backlog.
-    pub(crate) fn have_backlog(&self, list: &LedgerList) -> bool {
-        self.by_name.values().any(|subscription| subscription.backlog(list) > 0)
     }
 }
 

@@ -13,6 +13,7 @@ mod expiry;
 mod filter;
 mod jms_expiry;
 mod name;
+mod needs;
 mod pausing;
 mod pending_acks;
 mod preparing;
@@ -49,6 +50,7 @@ pub use queue::{
     DeadLetterTarget, Exit, LengthLimit, NO_HOLDER, PullTerms, Pulled, PulledMessage, QueueCommand,
     QueueOpened, QueueOptions, QueueStatus, Settlement, Traits,
 };
+pub use saved::saved_origin;
 pub(crate) use seek::Movement;
 pub use seek::ResetEpoch;
 use state::Subscription;
@@ -151,10 +153,6 @@ impl Subscriptions {
     /// Returns whether any consumer is connected.
     pub(super) fn is_used(&self) -> bool {
         !self.consumers.is_empty()
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.by_name.len() == 0
     }
 
     pub(super) fn contains(&self, name: &str) -> bool {
@@ -327,21 +325,6 @@ impl Subscriptions {
             }
         }
         clients
-    }
-
-    /// Returns the place after which the durable subscriptions need the log, or `None` if there are none. A cursor that
-    /// has moved back needs its entries before that move is durable.
-    pub(super) fn slowest_durable(&self) -> Option<MarkDelete> {
-        let needed =
-            |s: &Subscription| Some(s.durability.as_ref()?.durable_mark_delete().min(s.cursor.mark_delete()));
-        self.by_name.values().filter_map(needed).min()
-    }
-
-    /// Returns whether a durable subscription exists that is not a replicator's.
-    pub(super) fn has_durable_reader(&self) -> bool {
-        self.by_name
-            .values()
-            .any(|found| found.durability.is_some() && !crate::replication::is_replicator(&found.name))
     }
 
     /// Returns whether the durable cursors alone determine which entries are needed: at least one exists, and

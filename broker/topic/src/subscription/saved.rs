@@ -1,5 +1,5 @@
 //! Defines the one record in which a subscription saves its state beside its acknowledgements: which messages were
-//! delivered, how often, until when they are invisible and whether they were rejected, when its TTL began, and the state
+//! delivered, how often, until when they are invisible and whether they were rejected, where it and its TTL began, and the state
 //! of its protocol.
 //!
 //! The record is part of each write of the cursor, so it causes no write for a message. A message that a queue's client
@@ -9,6 +9,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use magnetar_broker_log::cursor::Cursor;
 use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete};
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use prost::Message;
@@ -71,6 +72,11 @@ struct Stored {
     protocol_state: Bytes,
     #[prost(bool, tag = "11")]
     refuses_when_full: bool,
+    /// The ledger and the entry of the origin, as on the wire. Without them, the subscription has consumed all earlier messages.
+    #[prost(int64, optional, tag = "12")]
+    origin_ledger: Option<i64>,
+    #[prost(int64, tag = "13")]
+    origin_entry: i64,
 }
 
 /// Consecutive entries in the same state. If `batch_size` is not 0, they are consecutive messages of one entry instead.
@@ -121,9 +127,30 @@ impl Run {
     }
 }
 
-/// Returns the record of a subscription that is created at this time.
-pub(super) fn first_record(now_ms: u64) -> Bytes {
-    Stored { version: VERSION, set_at_ms: now_ms, ..Stored::default() }.encode_to_vec().into()
+impl Stored {
+    fn decode_known(cursor: &Cursor) -> Option<Stored> {
+        Stored::decode(cursor.attachment().clone()).ok().filter(|stored| stored.version <= VERSION)
+    }
+
+    fn origin(&self) -> Option<MarkDelete> {
+        MarkDelete::from_wire(self.origin_ledger?, self.origin_entry)
+    }
+
+    fn with_origin(self, origin: Option<MarkDelete>) -> Stored {
+        let (origin_ledger, origin_entry) = origin.map(MarkDelete::to_wire).unzip();
+        Stored { origin_ledger, origin_entry: origin_entry.unwrap_or(0), ..self }
+    }
+}
+
+/// Returns the record of a subscription that is created at this time and place.
+pub(super) fn first_record(now_ms: u64, origin: MarkDelete) -> Bytes {
+    let stored = Stored { version: VERSION, set_at_ms: now_ms, ..Stored::default() };
+    stored.with_origin(Some(origin)).encode_to_vec().into()
+}
+
+/// Returns the place after which a stored cursor's subscription has received every message, or `None` for the topic's start.
+pub fn saved_origin(cursor: &Cursor) -> Option<MarkDelete> {
+    Stored::decode_known(cursor)?.origin()
 }
 
 impl Subscriptions {
@@ -166,6 +193,7 @@ impl Subscription {
             version: VERSION,
             set_at_ms: self.set_at_ms,
             protocol_state: self.protocol_state.clone(),
+            ..Stored::default().with_origin(self.origin)
         };
         if let Some(queue) = &self.queue {
             stored.is_incomplete = queue.has_opened();
@@ -205,8 +233,7 @@ impl Subscription {
 
     /// Reads the record of a cursor that was just loaded. Without a readable one, the counts start again.
     pub(super) fn restore_saved_state(&mut self, ledgers: &LedgerList) {
-        let stored = Stored::decode(self.cursor.attachment().clone());
-        let Some(stored) = stored.ok().filter(|stored| stored.version <= VERSION) else { return };
+        let Some(stored) = Stored::decode_known(&self.cursor) else { return };
         self.set_at_ms = stored.set_at_ms;
         self.protocol_state = stored.protocol_state;
         let mut deadlines = Deadlines::default();

@@ -16,6 +16,7 @@ use crate::error::TopicError;
 use crate::handle::Handle;
 use crate::operation::Subject;
 use crate::request::{ConsumerKey, Name, SeekTarget, StartPosition};
+use crate::retention::ReaderKind;
 use crate::upkeep::millis;
 
 /// How long a non-durable subscription is kept for its reader to reconnect after a seek. Clients normally
@@ -134,7 +135,10 @@ impl Handle {
             SeekTarget::PublishTime(unix_ms) => unix_ms,
         };
         let snapshot = self.run_sync(move |topic| {
-            let compacted = topic.compacted().filter(|_| topic.subscriptions.reads_compacted(&subscription));
+            let compacted = topic.compacted().filter(|_| {
+                topic.base.record.kind_of(&subscription) == ReaderKind::ShareGroup
+                    || topic.subscriptions.reads_compacted(&subscription)
+            });
             Ok((topic.base.log_snapshot()?, compacted))
         });
         let (log, compacted) = snapshot.await?;
@@ -199,8 +203,10 @@ impl Subscriptions {
         if movement == Movement::Commit && self.pending_reset(name).is_some() {
             return Ok(PendingWrite::NONE);
         }
+        let is_share_group = base.record.kind_of(name) == ReaderKind::ShareGroup;
+        let compacted = compacted.filter(|_| is_share_group || self.reads_compacted(name));
         let mut cursor = match place {
-            Place::At(start) => cursor_at(base, &start, compacted.filter(|_| self.reads_compacted(name))),
+            Place::At(start) => cursor_at(base, &start, compacted),
             Place::After(mark) => cursor_after(base, mark),
         };
         self.disconnect_consumers(name, &base.context(None));
@@ -212,6 +218,7 @@ impl Subscriptions {
         }
         // The commit of a cumulative acknowledgement would skip all messages that a rewind is meant to replay.
         *cursor.pending_mut() = subscription.cursor.pending().without_cumulative();
+        subscription.move_origin(cursor.mark_delete(), base.log.ledgers());
         subscription.cursor = cursor;
         subscription.dispatcher = dispatcher(subscription.kind, &subscription.key_shared, base);
         subscription.dead_letters.clear();

@@ -115,6 +115,8 @@ pub(super) struct Subscription {
     pub(super) protocol_state: Bytes,
     /// The subscription's initial mark-delete position, if it was created since the topic was loaded.
     pub(super) began_at: Option<MarkDelete>,
+    /// The place after which the subscription has received every message, or `None` if that is the start of the topic.
+    pub(super) origin: Option<MarkDelete>,
     /// Whether an entry that exists only in the compacted ledger was dispatched since the last rewind.
     pub(super) has_sent_compacted_only: bool,
     /// Whether dispatch must run, because an event may have unblocked it.
@@ -286,8 +288,8 @@ impl Subscription {
 
     /// Returns the time since which the subscription has had no consumer, in ms since 1970. Returns `None` if
     /// it has a consumer, is not durable, or never expires.
-    pub(super) fn unused_since_ms(&self) -> Option<u64> {
-        let is_unused = !self.is_used() && crate::may_expire(&self.name);
+    pub(super) fn unused_since_ms(&self, base: &Base) -> Option<u64> {
+        let is_unused = !self.is_used() && base.record.kind_of(&self.name).may_expire();
         self.durability.as_ref().filter(|_| is_unused).map(Durability::last_active_ms)
     }
 

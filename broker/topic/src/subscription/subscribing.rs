@@ -31,6 +31,8 @@ use crate::replication::is_replicator;
 use crate::request::{
     ConsumerKey, InitialPosition, KeySharedPolicy, Name, StartPosition, Subscribe, SubscriptionType,
 };
+use crate::retention::ReaderChange;
+use crate::retention::TopicRecord;
 use crate::timestamp::iso8601;
 
 /// The memory that is charged for a subscription, and for each of its properties, besides their texts.
@@ -96,7 +98,8 @@ impl Topic {
         };
         let name = Name::from(request.subscription.as_str());
         let is_missing = request.durable && !self.subscriptions.contains(&name);
-        if !is_missing && !self.subscriptions.is_changing(&name, &self.base) {
+        let is_of_group = request.durable && is_registered_group(&self.base.record, &name);
+        if !is_missing && !is_of_group && !self.subscriptions.is_changing(&name, &self.base) {
             return asked.answer(self.join(&name, *request, wish, rolled_back));
         }
         let creation = request.durable.then(|| Creation {
@@ -116,6 +119,12 @@ impl Topic {
         let properties = request.properties.clone();
         let kind = request.kind;
         let prepare = async move |operation: Operation| {
+            // The consumer expects its backlog to outlast the retention.
+            if is_of_group {
+                let listed = prepared.clone();
+                let change = ReaderChange::RemoveSubscription(listed.to_string());
+                operation.unregister(change, move |record| is_registered_group(record, &listed)).await?;
+            }
             if let Some(creation) = creation
                 && let Some(mark) = operation.step(move |topic| creation.plan(topic)).await?
             {
@@ -332,6 +341,7 @@ impl Subscriptions {
         throttle.set(base.policies.dispatch_rate_of(name));
         let subscription = Subscription {
             began_at: Some(cursor.mark_delete()),
+            origin: super::saved_origin(&cursor),
             name: name.clone(),
             kind,
             read_compacted: false,
@@ -395,8 +405,10 @@ impl Subscriptions {
         fit(subscription, &request)?;
         subscription.check_wish(&wish, request.kind)?;
         let list = base.log.ledgers();
-        subscription.read_compacted =
-            request.read_compacted && (subscription.read_compacted || subscription.consumers.is_empty());
+        if subscription.queue.is_none() {
+            subscription.read_compacted =
+                request.read_compacted && (subscription.read_compacted || subscription.consumers.is_empty());
+        }
         let same_policy = subscription.key_shared.routing == request.key_shared.routing
             && subscription.key_shared.out_of_order == request.key_shared.out_of_order;
         if !subscription.is_used() && (subscription.kind != request.kind || !same_policy) {
@@ -456,6 +468,10 @@ impl Subscriptions {
         self.forget(name, base);
         base.due.release = true;
     }
+}
+
+fn is_registered_group(record: &TopicRecord, name: &str) -> bool {
+    record.kind_of(name).is_group_with_cursor()
 }
 
 fn initial_position(request: &Subscribe) -> StartPosition {
@@ -531,12 +547,19 @@ pub(super) fn cursor_at(base: &Base, start: &StartPosition, compacted: Option<&C
             let horizon = compacted.map(|compacted| MarkDelete::after(compacted.horizon()));
             Cursor::new(horizon.map_or(base.stable_mark(), |horizon| horizon.max(base.stable_mark())))
         }
+        // An empty log does not show where its last ledger has ended, whose entries the compacted ledger may still have.
+        StartPosition::At { position, .. }
+            if list.is_empty() && list.last_confirmed().is_some_and(|last| last < *position) =>
+        {
+            Cursor::new(list.latest())
+        }
         StartPosition::At { position, ack_set } => {
             let mark = match only_compacted(*position) {
                 true => MarkDelete { ledger_id: position.ledger_id, entry: position.entry_id.prev() },
                 false if compacted.is_some() => list.clamp(list.mark_before(*position)),
                 false => list.skip_expired(list.clamp(list.mark_before(*position))),
             };
+
             let mut cursor = Cursor::new(mark);
             let is_next = list.next_after(mark) == *position || only_compacted(*position);
             if !ack_set.is_empty() && is_next {

@@ -349,7 +349,7 @@ async fn a_new_subscription_of_any_type_advances_although_its_start_is_before_al
         let sent = Peer::producing(&topic).await.send_all(["a"]).await;
         consumer.message().await;
         consumer.ack(0, &sent).await;
-        let mark = topic.run_sync(|topic| Ok(topic.subscriptions.slowest_durable())).await.unwrap();
+        let mark = topic.run_sync(|topic| Ok(topic.decide().needed_after())).await.unwrap();
         assert_eq!(mark, Some(sent[0].into()), "{kind:?}");
     }
 }

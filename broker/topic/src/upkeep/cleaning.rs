@@ -28,7 +28,7 @@ use crate::compaction::{Compacted, Compaction, Summary};
 use crate::error::TopicError;
 use crate::index::Locator;
 use crate::operation::{Operation, Subject};
-use crate::publishing::Deduplication;
+use crate::retention::ReaderKind;
 use crate::validity;
 
 /// Minimum interval between retention reviews. The interval is a tenth of the retention time, clamped to this
@@ -428,7 +428,7 @@ impl Topic {
         self.upkeep.cleaning.needs_plan = true;
     }
 
-    fn has_compaction_work(&self) -> bool {
+    pub(crate) fn has_compaction_work(&self) -> bool {
         self.is_compacting() || self.base.operations.has(&Subject::Compaction)
     }
 
@@ -444,16 +444,7 @@ impl Topic {
     /// Returns the last entry up to `last` that no durable cursor needs. The compaction cursor is ignored,
     /// because an uncompacted entry is only passed here if it expires regardless of compaction.
     fn consumed(&self, last: Position) -> Option<Position> {
-        let deduplication = self.publishing.deduplication().map(Deduplication::durable_mark_delete);
-        match self
-            .subscriptions
-            .slowest_durable()
-            .into_iter()
-            .chain(deduplication)
-            .chain(self.base.transactions_mark())
-            .chain(self.base.replicators_mark(&self.subscriptions))
-            .min()
-        {
+        match self.decide().needed_by(|kind| kind != ReaderKind::Compaction && !kind.is_at_coordinator()) {
             Some(slowest) if !slowest.covers(last) => {
                 slowest.position().or_else(|| self.base.log.ledgers().previous(slowest.next_position()))
             }
@@ -481,15 +472,32 @@ impl Topic {
         self.releasable() != (None, None) || log_start.is_some_and(|start| Some(start) < end_index)
     }
 
+    /// Moves the share groups and RocketMQ's groups past the entries that Kafka's consumers can no longer read.
+    pub(crate) fn expire_groups(&mut self) {
+        if self.base.record.subscriptions.is_empty()
+            || !self.base.has_current_policies()
+            || self.base.is_held_for_backup()
+        {
+            return;
+        }
+        let is_compacted = self.compaction.is_some() || self.base.policies.compacts();
+        let keeps_keys = is_compacted && !self.base.policies.cleanup.expires_compacted;
+        let expired = self.upkeep.cleaning.expired.filter(|_| !keeps_keys).map(|last| last.position);
+        if let Some(last) = expired.max(self.last_deleted_record()) {
+            self.subscriptions.skip_groups_through(last, is_compacted, &self.base);
+        }
+    }
+
     /// Hides the entries that are known to have expired or to be replaced by the compacted ledger.
     fn release(&mut self) {
         if !self.base.has_current_policies() {
             self.upkeep.cleaning.needs_plan = true;
             return;
         }
+        self.expire_groups();
         // While a backup holds the log, the next check releases these entries.
         let (log, compacted) = if self.base.is_held_for_backup() { (None, None) } else { self.releasable() };
-        let start = self.base.unread_start(&self.subscriptions);
+        let start = self.base.unread_start(&self.decide());
         let log_start = self.unwanted().and_then(|last| last.end_index);
         let expired = self.upkeep.cleaning.expired.filter(|_| self.base.policies.cleanup.expires_compacted);
         let is_compacted = self.compacted().is_some();

@@ -1,4 +1,4 @@
-//! Keeps the ledgers that a consumer group has not read, in a topic without a retention policy.
+//! Learns the positions of Kafka's groups, in a topic whose retention lets them hold messages.
 //!
 //! A group's offsets are at its coordinator. The topic asks for them whenever it could otherwise delete a ledger, and
 //! deletes nothing without a recent answer. It stores no copy of them, so none can outlive its group.
@@ -15,32 +15,23 @@ use crate::base::Base;
 use crate::error::TopicError;
 use crate::event::Event;
 use crate::handle::Handle;
-use crate::policies::Keeps;
+use crate::readers::GroupOffset;
+use crate::retention::{Decision, Reader, ReaderKind, TopicRecord, groups_hold};
 
 /// Time for which an answer counts. A group may commit its first offset, or move back, at any time.
 const ANSWER_LIFETIME: Duration = Duration::from_secs(5);
-
 /// The delay before the next question. It doubles while the groups release no ledger.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(5 * 60));
 
 static FAILURES: FailureLog = FailureLog::new("read the offsets of groups before ledgers are deleted");
 
-/// A topic's access to the offsets that consumer groups have committed in it.
-pub trait GroupOffsets: Send + Sync {
-    /// Asks all coordinators for the lowest offset. Returns `None` if no group has one. The future has its own timeout.
-    fn slowest(&self, topic: &str) -> BoxFuture<'static, Result<Option<u64>, String>>;
-
-    /// Returns the highest offset that running coordinators have reported lately. It is only good for statistics.
-    fn fastest_reported(&self, topic: &str) -> Option<u64>;
-}
-
-/// The place up to which all groups have read, or the reason why it is unknown.
-pub(crate) type GroupsAnswer = Result<MarkDelete, String>;
+/// The topic's record and the groups that decide what it keeps, or the reason why they are unknown.
+pub(crate) type FoundGroups = Result<(TopicRecord, Vec<Reader>), String>;
 
 /// The knowledge of an indexed topic about its groups.
 pub(crate) struct Groups {
     /// The last answer, with the time of its arrival.
-    answer: Option<(MarkDelete, Duration)>,
+    answer: Option<(Vec<Reader>, Duration)>,
     is_asking: bool,
     next_question: Duration,
     /// Whether a question has been postponed until `next_question`.
@@ -61,42 +52,46 @@ impl Default for Groups {
 }
 
 impl Base {
-    /// Returns the state of the groups, if they hold this topic's messages.
+    /// Returns the state of the groups, if their positions can decide about this topic's messages.
     fn holding_groups(&self) -> Option<&Groups> {
-        let has_own_retention = self.policies.has_retention && !self.policies.is_retention_lent;
-        let is_held = !has_own_retention && self.env.group_offsets.is_some();
-        self.index.as_ref().filter(|_| is_held).map(|index| &index.groups)
+        let is_held = groups_hold(&self.policies);
+        self.index.as_ref().filter(|_| is_held && self.env.readers.is_some()).map(|index| &index.groups)
     }
 
-    /// Returns the position after which groups may need the log, or `None` if they hold none of it.
-    pub(super) fn groups_mark(&self) -> Option<MarkDelete> {
-        match self.holding_groups()?.answer {
-            Some((mark, at)) if self.now() < at + ANSWER_LIFETIME => Some(mark),
-            _ => Some(self.log.ledgers().earliest()),
+    pub(crate) fn are_groups_holding(&self) -> bool {
+        self.holding_groups().is_some()
+    }
+
+    /// Returns the groups of a recent answer. Without one, they need the whole log.
+    pub(super) fn known_groups(&self) -> Vec<Reader> {
+        let Some(groups) = self.holding_groups() else { return Vec::new() };
+        match &groups.answer {
+            Some((readers, at)) if self.now() < *at + ANSWER_LIFETIME => readers.clone(),
+            _ => vec![Reader::at("", ReaderKind::UnknownGroups, Some(self.log.ledgers().earliest()))],
         }
     }
 
-    /// Checks that no group keeps the topic from being deleted as inactive. A group counts as a subscription does.
-    pub(crate) fn check_groups_allow_deletion(&self) -> BoxFuture<'static, Result<(), TopicError>> {
-        // A group outlives one deleted partition, and needs that partition's index if the retention is removed.
-        let index =
-            self.index.as_ref().filter(|_| self.partition.is_some() || self.holding_groups().is_some());
-        let (Some(index), Some(offsets), Some(rule)) =
-            (index, &self.env.group_offsets, self.policies.inactive)
-        else {
-            return Box::pin(async { Ok(()) });
-        };
-        let end = index.range().1;
-        let request = offsets.slowest(&self.name);
-        Box::pin(async move {
-            let reason = match request.await {
-                Ok(None) => return Ok(()),
-                Ok(Some(offset)) if offset >= end && rule.keeps == Keeps::Backlogs => return Ok(()),
-                Ok(Some(_)) => "a Kafka group uses it".to_owned(),
-                Err(error) => format!("the offsets of its groups are unknown: {error}"),
+    /// Starts to ask the coordinators. Returns `None` if the topic is not indexed, and so has no groups.
+    pub(crate) fn ask_groups(&self) -> Option<BoxFuture<'static, FoundGroups>> {
+        let index = self.index.as_ref()?;
+        let request = self.env.readers.as_ref()?.groups(&self.name);
+        let list = self.log.ledgers().clone();
+        let (start, end) = index.range();
+        let messages_end = index.range_of_messages().1;
+        Some(Box::pin(async move {
+            let answer = request.await?;
+            let as_reader = |group: &GroupOffset| {
+                let next = group.offset.map(|offset| offset.max(start));
+                let position = next.map(|next| if next < end { mark_of(&list, next) } else { list.latest() });
+                let has_backlog = next.unwrap_or(start) < messages_end;
+                Reader { has_backlog, ..Reader::at(group.name.as_str(), ReaderKind::KafkaGroup, position) }
             };
-            Err(TopicError::InUse(format!("the topic cannot be deleted as inactive: {reason}")))
-        })
+            let committed = answer.groups.iter().filter(|group| group.offset.is_some());
+            let slowest = committed.min_by_key(|group| group.offset);
+            let uncommitted = answer.groups.iter().find(|group| group.offset.is_none());
+            let readers = slowest.into_iter().chain(uncommitted).map(as_reader).collect();
+            Ok((answer.record, readers))
+        }))
     }
 
     pub(super) fn is_asking_groups(&self) -> bool {
@@ -116,19 +111,25 @@ impl Base {
         is_due
     }
 
-    pub(crate) fn on_groups_answer(&mut self, answer: GroupsAnswer) {
+    pub(crate) fn on_groups_answer(&mut self, answer: FoundGroups) {
         let now = self.now();
+        let readers = answer.map(|(record, readers)| {
+            self.set_record(record);
+            readers
+        });
         let Some(index) = &mut self.index else { return };
         let groups = &mut index.groups;
         groups.is_asking = false;
-        match answer {
-            Ok(mark) => {
+        match readers {
+            Ok(readers) => {
                 FAILURES.succeeded();
-                let has_advanced = groups.answer.is_none_or(|(before, _)| before != mark);
+                let slowest = |readers: &[Reader]| readers.iter().filter_map(|reader| reader.position).min();
+                let has_advanced =
+                    groups.answer.as_ref().is_none_or(|(before, _)| slowest(before) != slowest(&readers));
                 if has_advanced {
                     groups.backoff.reset();
                 }
-                groups.answer = Some((mark, now));
+                groups.answer = Some((readers, now));
             }
             Err(error) => FAILURES.failed(now, &self.name, &error),
         }
@@ -138,20 +139,17 @@ impl Base {
 }
 
 impl Handle {
-    /// Returns whether a group has committed an offset before the last stored message, whatever the retention policy.
-    /// Only an indexed topic can have groups, so no other topic asks the coordinators.
+    /// Returns whether a group has yet to read a stored message, whatever the retention policy. Only an indexed topic can
+    /// have groups, so no other topic asks the coordinators.
     pub async fn has_group_backlog(&self) -> Result<bool, TopicError> {
         let question = self.run_sync(|topic| {
-            let base = &topic.base;
-            let (Some(index), Some(offsets)) = (&base.index, &base.env.group_offsets) else {
-                return Ok(None);
-            };
-            let (start, end) = index.range_of_messages();
-            Ok((start < end).then(|| (offsets.slowest(&base.name), end)))
+            let range = topic.base.index.as_ref().map(|index| index.range_of_messages());
+            let has_messages = range.is_some_and(|(start, end)| start < end);
+            Ok(if has_messages { topic.base.ask_groups() } else { None })
         });
-        let Some((request, end)) = question.await? else { return Ok(false) };
+        let Some(request) = question.await? else { return Ok(false) };
         match request.await {
-            Ok(slowest) => Ok(slowest.is_some_and(|offset| offset < end)),
+            Ok((_, groups)) => Ok(groups.iter().any(|group| group.has_backlog)),
             Err(error) => {
                 Err(TopicError::NotReady(format!("the offsets of the topic's groups are unknown: {error}")))
             }
@@ -161,36 +159,36 @@ impl Handle {
 
 impl TopicParts<'_> {
     /// Asks for the groups' offsets in the background, if only the groups can still need a ledger. It runs after each trim.
-    pub(super) fn ask_groups_if_due(&mut self, is_read_by_all: bool) {
+    pub(super) fn ask_groups_if_due(&mut self, decision: &Decision, is_read_by_all: bool) {
         if self.base.holding_groups().is_none() {
             return;
         }
         let now = self.base.now();
-        let slowest = self.slowest_cursor();
+        let slowest = decision.needed_by(|kind| !kind.is_at_coordinator());
         let Ok(ml) = self.base.log.stored() else { return };
         let list = ml.ledgers();
         let newest = list.iter().next_back().map(|(id, _)| id);
         let may_delete =
             ml.last_trimmable(slowest).is_some_and(|last| is_read_by_all || Some(last) != newest)
                 || ml.tidy_deadline(slowest, is_read_by_all).is_some_and(|at| at <= now)
-                || !self.subscriptions.consumed_ledgers(list).is_empty();
-        let question = may_delete.then(|| list.clone());
-        let (Some(index), Some(offsets)) = (&mut self.base.index, &self.base.env.group_offsets) else {
-            return;
-        };
-        let start = index.start();
+                || !self.hole_candidates(decision).is_empty();
+        // A group that appears after the question needs the entries that are stored from now on.
+        let later_groups = Reader::at("", ReaderKind::UnknownGroups, Some(list.latest()));
+        let Some(index) = &mut self.base.index else { return };
         let groups = &mut index.groups;
         groups.is_postponed = may_delete && !groups.is_asking && now < groups.next_question;
-        let Some(list) = question.filter(|_| !groups.is_asking && !groups.is_postponed) else { return };
+        if !may_delete || groups.is_asking || groups.is_postponed {
+            return;
+        }
         groups.is_asking = true;
-        let end = index.range().1;
-        let request = offsets.slowest(&self.base.name);
+        let request =
+            self.base.ask_groups().expect("a topic with holding groups has an index and a registry");
         let events = self.base.events.clone();
         tokio::spawn(async move {
-            let answer = request.await.map(|offset| match offset {
-                Some(offset) if offset < end => mark_of(&list, offset.max(start)),
-                _ => list.latest(),
-            });
+            let mut answer = request.await;
+            if let Ok((_, readers)) = &mut answer {
+                readers.push(later_groups);
+            }
             events.send(Event::GroupsAnswer(Box::new(answer)));
         });
     }

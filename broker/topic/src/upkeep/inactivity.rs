@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use magnetar_broker_log::managed_ledger::{ManagedLedger, Retention, SKIPPED_PROPERTY, Unused};
+use magnetar_broker_log::managed_ledger::Unused;
 
 use super::age::millis;
 use super::{READER_GRACE_PERIOD, TopicParts, Upkeep};
@@ -12,6 +12,7 @@ use crate::base::Base;
 use crate::error::TopicError;
 use crate::operation::{Operation, Subject};
 use crate::policies::Keeps;
+use crate::retention::Reader;
 use crate::subscription::Subscriptions;
 use crate::validity;
 
@@ -81,9 +82,6 @@ pub(crate) fn with_grace_period(unused: Unused, age: Duration, now_ms: u64) -> u
     unused.since_ms.max((now_ms + back_ms).saturating_sub(age_ms))
 }
 
-/// The properties that only describe the past of a topic's messages, and are no reason to keep it.
-const NOTES: [&str; 3] = [super::unread::PROPERTY, SKIPPED_PROPERTY, crate::transactions::ACKS_PROPERTY];
-
 impl Upkeep {
     /// Returns the next time at which the topic or one of its subscriptions may have been unused for long
     /// enough to be deleted.
@@ -142,7 +140,7 @@ impl Upkeep {
         let Some(rule) = &parts.base.policies.inactive else { return };
         if self.inactivity.unused_for(parts.base).is_some_and(|unused| unused >= rule.after) {
             self.inactivity.checked_at = Some(now);
-            if self.check_deletable(Duration::ZERO, parts).is_ok() {
+            if self.check_deletable(Duration::ZERO, parts, Vec::new()).is_ok() {
                 // The send fails on a broker that does not delete inactive topics, which is harmless.
                 let _ = parts.base.env.unused.send(parts.base.name.clone());
             }
@@ -175,16 +173,22 @@ impl Upkeep {
     }
 
     /// Checks that the inactive-topic policy allows deleting the topic. `before` is how long the topic had
-    /// been unused when it was loaded.
-    pub(crate) fn check_deletable(&self, before: Duration, parts: &TopicParts<'_>) -> Result<(), TopicError> {
+    /// been unused when it was loaded, and `groups` are its Kafka groups.
+    pub(crate) fn check_deletable(
+        &self,
+        before: Duration,
+        parts: &TopicParts<'_>,
+        groups: Vec<Reader>,
+    ) -> Result<(), TopicError> {
         let kept =
             |why: &str| Err(TopicError::InUse(format!("the topic cannot be deleted as inactive: {why}")));
         let base = &*parts.base;
-        let subscriptions = &*parts.subscriptions;
-        let Some(rule) = &base.policies.inactive else {
-            return kept("its policies do not enable the deletion of inactive topics");
+        let after = match parts.decide_with(groups).inactive_after {
+            Ok(after) => after,
+            Err(reason) => return kept(reason),
         };
-        let Some(since) = self.inactivity.unused_since.filter(|_| !parts.is_used()) else {
+        let is_used = parts.is_used() || parts.subscriptions.has_non_durable();
+        let Some(since) = self.inactivity.unused_since.filter(|_| !is_used) else {
             return kept("it has producers or consumers connected");
         };
         if !base.has_current_policies() {
@@ -196,30 +200,10 @@ impl Upkeep {
         let before = if self.inactivity.was_used { Duration::ZERO } else { before };
         let unused = base.now().saturating_sub(since) + before;
         let unused = unused.max(self.inactivity.unused_for(base).unwrap_or_default());
-        let is_retained = match base.policies.retention {
-            Retention { time: None, .. } => true,
-            Retention { time: Some(time), .. } => unused < time,
-        };
-        if unused < rule.after || is_retained {
+        if unused < after {
             return kept("it was used within its inactivity duration or retention time");
         }
-        let list = base.log.ledgers();
-        let has_properties =
-            |ml: &ManagedLedger| ml.properties().keys().any(|key| !NOTES.contains(&key.as_str()));
-        let is_marked = || base.terminated || base.log.stored().is_ok_and(has_properties);
-        let holds_nothing = || {
-            // A topic that ever assigned offsets is kept, because the offsets that consumers have committed
-            // must stay valid.
-            let has_entries = list.count_after(list.earliest()) > 0 || list.next_index() > Some(0);
-            !is_marked() && parts.publishing.deduplication().is_none() && !has_entries
-        };
-        let is_alone = subscriptions.is_empty() && parts.compaction.is_none();
-        let is_free = match rule.keeps {
-            Keeps::Backlogs => !subscriptions.have_backlog(list),
-            Keeps::Subscriptions => is_alone,
-            Keeps::Anything => is_alone && holds_nothing(),
-        };
-        if is_free { Ok(()) } else { kept("it has subscriptions or messages") }
+        Ok(())
     }
 
     /// Returns when the next subscription expires or must record that it is unused. Returns `now` if that is
@@ -247,7 +231,10 @@ impl Operation {
             self.check_owner().await?;
         }
         for name in unused {
-            self.step(move |topic| Ok(topic.subscriptions.record_unused(&name))).await?.wait().await?;
+            self.step(move |topic| Ok(topic.subscriptions.record_unused(&name, &topic.base)))
+                .await?
+                .wait()
+                .await?;
         }
         for name in expired {
             let checked = name.clone();

@@ -7,6 +7,7 @@ mod age;
 mod age_search;
 mod cleaning;
 mod expiry;
+mod facts;
 mod groups;
 mod holes;
 mod inactivity;
@@ -19,15 +20,13 @@ mod unread;
 use std::time::Duration;
 
 use magnetar_broker_log::failure_log::FailureLog;
-use magnetar_broker_log::managed_ledger::MarkDelete;
 use magnetar_proto_base::ids::{LedgerId, Position};
 
 pub(super) use age::{StorageTimes, millis};
 use cleaning::Cleaning;
 pub(super) use cleaning::ReviewDone;
 pub(super) use expiry::AgeCheckDone;
-pub use groups::GroupOffsets;
-pub(super) use groups::{Groups, GroupsAnswer};
+pub(super) use groups::{FoundGroups, Groups};
 use inactivity::Inactivity;
 pub(super) use inactivity::with_grace_period;
 pub(super) use measure::measure;
@@ -38,8 +37,9 @@ use super::compaction::Compaction;
 use super::error::TopicError;
 use super::opening::Purpose;
 use super::operation::{Operation, Subject};
-use super::publishing::{Deduplication, Publishing};
+use super::publishing::Publishing;
 use super::subscription::Subscriptions;
+use crate::retention::Decision;
 
 /// Minimum interval between timer-driven ledger trims. A trim that failed, for example because a bookie was
 /// unavailable, is retried after this time.
@@ -82,30 +82,13 @@ pub(super) struct TopicParts<'a> {
 }
 
 impl TopicParts<'_> {
-    /// Returns the place after which a durable cursor or a consumer group needs the log, or `None` if there is neither.
-    pub(super) fn slowest_durable(&self) -> Option<MarkDelete> {
-        self.slowest_cursor().into_iter().chain(self.base.groups_mark()).min()
-    }
-
-    /// Returns the lowest durable mark-delete position of all cursors that prevent trimming.
-    fn slowest_cursor(&self) -> Option<MarkDelete> {
-        self.subscriptions.slowest_durable().into_iter().chain(self.slowest_internal()).min()
-    }
-
-    /// Works like [`Self::slowest_cursor`] for the topic's own cursors.
-    fn slowest_internal(&self) -> Option<MarkDelete> {
-        let deduplication = self.publishing.deduplication().map(Deduplication::durable_mark_delete);
-        // The whole log is also kept if the policies require compaction and its cursor could not be created
-        // yet.
-        let wanted = || self.base.policies.compacts().then(|| self.base.log.ledgers().earliest());
-        let compaction = self.compaction.map(Compaction::durable_mark_delete).or_else(wanted);
-        let replicators = self.base.replicators_mark(self.subscriptions);
-        deduplication
-            .into_iter()
-            .chain(compaction)
-            .chain(self.base.transactions_mark())
-            .chain(replicators)
-            .min()
+    /// Decides what the topic keeps, and passes the retention of its oldest ledger to the log.
+    pub(super) fn apply_decision(&mut self) -> Decision {
+        let decision = self.decide();
+        if let Ok(ml) = self.base.log.stored_mut() {
+            ml.set_retention(decision.retention);
+        }
+        decision
     }
 
     pub(super) fn is_used(&self) -> bool {
@@ -282,6 +265,7 @@ impl Upkeep {
             || is_compacting
             || !parts.base.operations.is_idle()
             || parts.base.is_asking_groups()
+            || self.is_checking_format()
             || self.cleaning.is_busy(now)
             || !ml.is_at_rest();
         let is_at_rest = !is_busy && parts.subscriptions.is_settled();
@@ -300,12 +284,9 @@ impl Upkeep {
             self.quota_due |= parts.base.policies.storage_quota.is_some();
         }
         if std::mem::take(&mut parts.base.due.trim) {
-            let retention = parts.base.policies.log_retention(parts.subscriptions.has_durable_reader());
-            if let Ok(ml) = parts.base.log.stored_mut() {
-                ml.set_retention(retention);
-            }
-            if self.prepare_trim(parts) {
-                self.trim(parts);
+            let decision = parts.apply_decision();
+            if self.prepare_trim(parts, &decision) {
+                self.trim(parts, &decision);
             }
         }
         self.plan(parts);
@@ -318,11 +299,12 @@ impl Upkeep {
             self.quota_checked_at = Some(parts.base.now());
             self.check_storage_quota(parts);
         }
-        if std::mem::take(&mut self.plan_due)
-            && let Ok(ml) = parts.base.log.stored()
-        {
+        if std::mem::take(&mut self.plan_due) {
+            // A trim may have uncovered a ledger to which another retention applies.
+            let slowest = parts.apply_decision().needed_by(|kind| !kind.is_at_coordinator());
+            let Ok(ml) = parts.base.log.stored() else { return };
             let earliest = self.tidied_at.map_or(Duration::ZERO, |at| at + TRIM_INTERVAL);
-            let due = ml.tidy_deadline(parts.slowest_cursor(), self.is_read_by_all(parts));
+            let due = ml.tidy_deadline(slowest, self.is_read_by_all(parts));
             let due = due.map(|due| due.max(earliest));
             let back = Some(self.reader_grace_end).filter(|_| self.waits_for_readers(parts.base));
             self.tidy_at = due.into_iter().chain(back).min();
@@ -345,7 +327,7 @@ impl Upkeep {
     }
 
     /// Saves the idempotent producers before their ledgers are trimmed. Returns whether the trim may proceed.
-    fn prepare_trim(&mut self, parts: &mut TopicParts<'_>) -> bool {
+    fn prepare_trim(&mut self, parts: &mut TopicParts<'_>, decision: &Decision) -> bool {
         // An operation may be reading the ledgers. A trim follows the end of the pause.
         if parts.publishing.is_paused() {
             self.tidy_at = None;
@@ -361,8 +343,8 @@ impl Upkeep {
         }
         let Some(ml) = parts.base.index.as_ref().and(parts.base.log.stored().ok()) else { return true };
         let truncated = self.truncate.map(|last| last.ledger_id);
-        let consumed = self.consumed_ledgers(parts).pop();
-        let Some(leaving) = ml.last_trimmable(parts.slowest_durable()).max(truncated).max(consumed) else {
+        let consumed = self.consumed_ledgers(parts, decision).pop();
+        let Some(leaving) = ml.last_trimmable(decision.needed_after()).max(truncated).max(consumed) else {
             return true;
         };
         let may_trim = if self.trim_not_before.is_some() {
@@ -402,12 +384,12 @@ impl Upkeep {
     }
 
     /// Deletes the ledgers that are not needed, including the current ledger if it is old or idle.
-    fn trim(&mut self, parts: &mut TopicParts<'_>) {
-        let slowest = parts.slowest_durable();
+    fn trim(&mut self, parts: &mut TopicParts<'_>, decision: &Decision) {
+        let slowest = decision.needed_after();
         let is_read_by_all = self.is_read_by_all(parts);
         let waits = self.waits_for_readers(parts.base) && parts.base.log.ledgers().expired().is_none();
-        let slowest_cursor = parts.slowest_cursor();
-        let start = parts.base.unread_start(parts.subscriptions).filter(|_| self.truncate.is_none());
+        let slowest_cursor = decision.needed_by(|kind| !kind.is_at_coordinator());
+        let start = parts.base.unread_start(decision).filter(|_| self.truncate.is_none());
         let Ok(ml) = parts.base.log.stored_mut() else { return };
         match self.truncate {
             Some(up_to) => {
@@ -427,8 +409,8 @@ impl Upkeep {
             }
         }
         parts.base.note_retention(start);
-        self.make_holes(parts);
-        parts.ask_groups_if_due(is_read_by_all);
+        self.make_holes(parts, decision);
+        parts.ask_groups_if_due(decision, is_read_by_all);
         self.plan_due = true;
     }
 }

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use magnetar_broker_log::managed_ledger::SKIPPED_PROPERTY;
+use magnetar_proto_base::ids::Position;
 
 use super::millis;
 use crate::Why;
 use crate::base::Base;
-use crate::subscription::Subscriptions;
+use crate::retention::{Decision, Role};
 use crate::timestamp::iso8601;
 
 /// The topic property that stores the number of such messages and the time of the last removal, as `count ms`.
@@ -21,15 +22,21 @@ const REPORT_TIME: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 pub(crate) enum LogStart {
     Index(u64),
     EntriesAfter(u64),
+    /// The number of entries up to the place at which the first subscription has started.
+    EntriesUpTo(Position, u64),
 }
 
 impl Base {
-    /// Returns the start of the log if no subscription can have read it. Compaction removes only replaced values.
-    pub(crate) fn unread_start(&self, subscriptions: &Subscriptions) -> Option<LogStart> {
-        if subscriptions.has_durable_reader() || self.policies.compacts() {
+    /// Returns the start of the log if no subscription has read it. Compaction removes only replaced values.
+    pub(crate) fn unread_start(&self, decision: &Decision) -> Option<LogStart> {
+        if self.policies.compacts() {
             return None;
         }
         let list = self.log.ledgers();
+        if decision.unread_through <= list.latest() {
+            let last = decision.unread_through.position().filter(|_| self.record.role != Role::Stream)?;
+            return Some(LogStart::EntriesUpTo(last, list.count_between(list.earliest(), last)));
+        }
         Some(match &self.index {
             Some(index) => LogStart::Index(index.first_in_log(list)),
             None => LogStart::EntriesAfter(list.count_after(list.earliest())),
@@ -41,12 +48,14 @@ impl Base {
         let list = self.log.ledgers();
         let removed = match (before, &self.index) {
             (Some(LogStart::Index(first)), Some(index)) => {
-                let read =
-                    self.env.group_offsets.as_ref().and_then(|offsets| offsets.fastest_reported(&self.name));
+                let read = self.env.readers.as_ref().and_then(|readers| readers.fastest_reported(&self.name));
                 index.first_in_log(list).saturating_sub(first.max(read.unwrap_or(0)))
             }
             (Some(LogStart::EntriesAfter(entries)), _) => {
                 entries.saturating_sub(list.count_after(list.earliest()))
+            }
+            (Some(LogStart::EntriesUpTo(last, entries)), _) => {
+                entries.saturating_sub(list.count_between(list.earliest(), last))
             }
             _ => 0,
         };

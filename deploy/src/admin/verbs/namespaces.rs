@@ -4,11 +4,18 @@ use anyhow::Result;
 use serde_json::{Value, json};
 
 use super::{NAMESPACE, TENANT};
+use crate::admin::convert;
 use crate::admin::verb::{Arg, Values, Verb, delete, flag, get, option, post, put};
 
 const BUNDLE: Arg = option("bundle", Some('b'), "Range of a single bundle, e.g. 0x00000000_0x40000000");
 const PROPERTY_KEY: Arg = option("key", Some('k'), "Name of the property").required();
 const SUBSCRIPTION: Arg = option("sub", Some('s'), "Name of the subscription");
+
+const STORAGE_QUOTA: &str = "/namespaces/{namespace}/storageQuota";
+
+fn storage_limit(values: &Values) -> Result<Option<Value>> {
+    Ok(Some(convert::bytes(values.get("limit")?)?.into()))
+}
 
 fn bundles(values: &Values) -> Result<Option<Value>> {
     Ok(match values.find("bundles") {
@@ -21,6 +28,9 @@ pub(super) const VERBS: &[Verb] = &[
     get("list", "/namespaces/{tenant}", &[TENANT], "List the namespaces of a tenant"),
     get("topics", "/namespaces/{namespace}/topics", &[NAMESPACE], "List the topics of a namespace"),
     get("policies", "/namespaces/{namespace}", &[NAMESPACE], "Show all policies of a namespace"),
+get("get-storage-quota", STORAGE_QUOTA, &[NAMESPACE], "Show the storage quotas of a namespace and its tenant, with their usage"),
+post("set-storage-quota", STORAGE_QUOTA, &[NAMESPACE, option("limit", Some('l'), "Maximum size of all copies of the messages on the bookies, such as 500G").required()], "Hold the producers of a namespace while it stores more than a limit").body(storage_limit),
+delete("remove-storage-quota", STORAGE_QUOTA, &[NAMESPACE], "Remove the storage quota of a namespace"),
     put(
         "create",
         "/namespaces/{namespace}",

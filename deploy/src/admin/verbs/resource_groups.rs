@@ -5,14 +5,16 @@ use anyhow::Result;
 use serde_json::{Map, Value};
 
 use super::TENANT;
+use crate::admin::convert;
 use crate::admin::verb::{Arg, Values, Verb, delete, get, option, positional, put};
 
 const GROUP: Arg = positional("group", "Name of the resource group");
 
 const CLUSTER: Arg = positional("cluster", "Name of the cluster");
+const STORAGE: &str = "max-storage-bytes";
 /// The configurable limits, each as (option name, JSON field, help text).
 #[rustfmt::skip]
-const LIMITS: [(&str, &str, &str); 16] = [
+const LIMITS: [(&str, &str, &str); 17] = [
     ("msg-publish-rate", "publishRateInMsgs", "Maximum messages published per second, over all of the namespaces; -1 means no limit"),
     ("byte-publish-rate", "publishRateInBytes", "Maximum bytes published per second, over all of the namespaces; -1 means no limit"),
     ("msg-dispatch-rate", "dispatchRateInMsgs", "Maximum messages delivered per second, over all of the namespaces; -1 means no limit"),
@@ -29,6 +31,7 @@ const LIMITS: [(&str, &str, &str); 16] = [
     ("max-exchanges", "maxExchangesPerTenant", "Maximum number of AMQP exchanges per tenant; 0 or -1 restores the default"),
     ("max-bindings", "maxBindingsPerTenant", "Maximum number of AMQP bindings per tenant; 0 or -1 restores the default"),
     ("max-metadata-bytes", "maxMetadataBytesPerTenant", "Maximum size of a tenant's stored schemas, exchanges, queues, bindings and group settings; 0 or -1 restores the default"),
+    (STORAGE, "maxStorageBytes", "Maximum size of all copies of a tenant's messages on the bookies, such as 500G; 0 or -1 means no limit"),
 ];
 const ARGS: &[Arg] = &limits_of(GROUP);
 
@@ -44,8 +47,11 @@ const fn limits_of(owner: Arg) -> [Arg; LIMITS.len() + 1] {
 
 fn limits(values: &Values) -> Result<Option<Value>> {
     let given = LIMITS.iter().filter(|(option, ..)| values.find(option).is_some());
-    let limits =
-        given.map(|(option, property, _)| Ok(((*property).to_owned(), values.count(option)?.into())));
+    let limits = given.map(|(option, property, _)| {
+        let limit =
+            if *option == STORAGE { convert::bytes(values.get(option)?)? } else { values.count(option)? };
+        Ok(((*property).to_owned(), limit.into()))
+    });
     Ok(Some(Value::Object(limits.collect::<Result<Map<_, _>>>()?)))
 }
 
@@ -76,6 +82,12 @@ pub(super) const VERBS: &[Verb] = &[
 
 pub(super) const TENANT_VERBS: &[Verb] = &[
     get(
+        "storage",
+        "/tenants/{tenant}/storage-quotas",
+        &[TENANT],
+        "Show the storage quotas of a tenant and its namespaces, with their usage",
+    ),
+    get(
         "get-limits",
         "/resourcegroups/tenant:{tenant}",
         &[TENANT],
@@ -92,6 +104,7 @@ pub(super) const TENANT_VERBS: &[Verb] = &[
 ];
 
 pub(super) const CLUSTER_VERBS: &[Verb] = &[
+    get("storage", "/storage-quotas", &[], "Show all storage quotas, with their usage"),
     get(
         "get-limits",
         "/resourcegroups/cluster:{cluster}",

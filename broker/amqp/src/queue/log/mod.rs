@@ -1,6 +1,7 @@
 //! Opens and deletes the topic of a queue, and decodes its entries.
 
 mod writer;
+mod writers;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,11 +10,14 @@ use magnetar_broker_core::client::ClientError;
 use magnetar_broker_core::namespace::{LoadError, StoreError};
 use magnetar_broker_message::Expansion;
 use magnetar_broker_topic::policies::LENT_RETENTION;
+use magnetar_broker_topic::retention::{ReaderChange, ReaderKind};
 use magnetar_broker_topic::{Converter, Handle, MemoryLog, TopicError};
 use magnetar_common::topic_name::TopicName;
 use serde_json::{Map, Value, json};
 
-pub(super) use self::writer::{Writer, Written};
+use self::writer::Writer;
+pub(super) use self::writer::Written;
+use self::writers::Writers;
 use super::Closed;
 use crate::Amqp;
 use crate::message::{self, Decoded};
@@ -34,7 +38,7 @@ const GROUPS_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Log {
     pub(super) topic: Handle,
-    pub(super) writer: Writer,
+    pub(super) writer: Writers,
     /// The entries of a queue that is not durable.
     pub(super) memory: Option<MemoryLog>,
     /// The count of policy changes when a queue in memory last read its policies, and the earliest time of the next read.
@@ -82,7 +86,13 @@ impl Log {
         if queue.settings.kind == QueueKind::Stream {
             topic.index().await?;
         }
-        let writer = Writer::new(service, queue, topic.clone());
+        if memory.is_none()
+            && let Err(error) = topic.change_readers(registration(queue)).await
+        {
+            // The subscription and the queue's own record keep the messages and the topic meanwhile.
+            tracing::warn!(topic = %queue.topic, %error, "could not register an AMQP queue in its topic; its next start retries");
+        }
+        let writer = Writers::new(Writer::new(service, queue, topic.clone()));
         Ok(Log { topic, writer, memory, policy_changes: None, policies_retry_at: Duration::ZERO })
     }
 
@@ -132,9 +142,20 @@ impl Log {
             take_retention_back(amqp, &queue.topic).await?;
         }
         match self.topic.delete_subscription(SUBSCRIPTION, true).await {
-            Ok(()) | Err(TopicError::SubscriptionNotFound(_)) => Ok(()),
+            Ok(()) | Err(TopicError::SubscriptionNotFound(_)) => {
+                Ok(self.topic.change_readers(ReaderChange::RemoveSubscription(SUBSCRIPTION.into())).await?)
+            }
             Err(error) => Err(error.into()),
         }
+    }
+}
+
+/// Returns the change that registers a stored queue in its topic.
+pub(crate) fn registration(queue: &Queue) -> ReaderChange {
+    match (queue.settings.kind, &queue.record.home) {
+        (QueueKind::Stream, _) => ReaderChange::Add(ReaderKind::AmqpStream, SUBSCRIPTION.into()),
+        (_, Home::Topic) => ReaderChange::AddOwningQueue(SUBSCRIPTION.into()),
+        _ => ReaderChange::Add(ReaderKind::Queue, SUBSCRIPTION.into()),
     }
 }
 

@@ -17,6 +17,7 @@ use magnetar_broker_topic::{Handle, TopicError};
 use tokio::sync::mpsc;
 
 use crate::queue::ClientId;
+use crate::queue::Publish;
 use crate::topology::Queue;
 
 /// Delay before the writer attaches again after the topic has detached it or made it wait.
@@ -46,7 +47,7 @@ enum State {
     Refused(ClientError, usize),
 }
 
-pub(in crate::queue) struct Writer {
+pub(super) struct Writer {
     service: Arc<BrokerService>,
     queue: Arc<Queue>,
     topic: Handle,
@@ -56,6 +57,8 @@ pub(in crate::queue) struct Writer {
     /// Number of pending entries that the current producer has sent.
     sent: usize,
     pending_bytes: usize,
+    is_held: bool,
+    writes_dead_letters: bool,
 }
 
 impl Writer {
@@ -68,44 +71,58 @@ impl Writer {
             pending: VecDeque::new(),
             sent: 0,
             pending_bytes: 0,
+            is_held: false,
+            writes_dead_letters: false,
         }
     }
 
-    pub(in crate::queue) fn push(
-        &mut self,
-        client: ClientId,
-        number: u64,
-        entry: Bytes,
-        claim: Option<Box<Claim>>,
-    ) {
+    /// Returns a second writer to the same topic, for dead letters.
+    pub(super) fn for_dead_letters(&self) -> Writer {
+        Writer { writes_dead_letters: true, ..Writer::new(&self.service, &self.queue, self.topic.clone()) }
+    }
+
+    pub(super) fn push(&mut self, client: ClientId, Publish { number, entry, claim, .. }: Publish) {
         self.pending_bytes += entry.len();
         self.pending.push_back(Pending { client, number, entry, claim });
     }
 
-    pub(in crate::queue) fn pending_bytes(&self) -> usize {
+    pub(super) fn pending_bytes(&self) -> usize {
         self.pending_bytes
     }
 
-    pub(in crate::queue) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.pending.is_empty()
     }
 
-    /// Sends the pending entries, and returns the next outcome. Cancel-safe.
-    pub(in crate::queue) async fn next(&mut self) -> Written {
+    /// Returns whether a quota holds the pending entries until consumers have freed space.
+    pub(super) fn is_held(&self) -> bool {
+        self.is_held
+    }
+
+    /// Sends the pending entries, and returns the next outcome, or `None` when a quota begins to hold them. Cancel-safe.
+    pub(super) async fn next(&mut self) -> Option<Written> {
         loop {
             match &mut self.state {
                 State::Idle if self.pending.is_empty() => return std::future::pending().await,
                 State::Idle => self.attach(Duration::ZERO),
-                State::Attaching(attaching) => match attaching.await {
-                    Ok(attached) => self.state = State::Attached(attached),
-                    Err(error) if is_temporary(&error) => self.attach(RETRY_DELAY),
-                    Err(error) => self.state = State::Refused(error, self.pending.len()),
-                },
+                State::Attaching(attaching) => {
+                    let outcome = attaching.await;
+                    let was_held =
+                        std::mem::replace(&mut self.is_held, outcome.as_ref().is_err_and(is_quota));
+                    match outcome {
+                        Ok(attached) => self.state = State::Attached(attached),
+                        Err(error) if is_temporary(&error) => self.attach(RETRY_DELAY),
+                        Err(error) => self.state = State::Refused(error, self.pending.len()),
+                    }
+                    if self.is_held && !was_held {
+                        return None;
+                    }
+                }
                 State::Refused(_, 0) => self.state = State::Idle,
                 State::Refused(error, left) => {
                     *left -= 1;
                     let error = error.clone();
-                    return self.finish(Err(error));
+                    return Some(self.finish(Err(error)));
                 }
                 State::Attached((producer, events)) => {
                     let unsent =
@@ -120,7 +137,7 @@ impl Writer {
                     tokio::select! {
                         biased;
                         () = send => self.sent += 1,
-                        event = events.recv() => if let Some(written) = self.on_event(event) { return written },
+                        event = events.recv() => if let Some(written) = self.on_event(event) { return Some(written) },
                     }
                 }
             }
@@ -128,7 +145,7 @@ impl Writer {
     }
 
     /// Returns the next outcome of the entries that were sent, or `None` if no more can come. It sends nothing.
-    pub(in crate::queue) async fn drain(&mut self) -> Option<Written> {
+    pub(super) async fn drain(&mut self) -> Option<Written> {
         let State::Attached((_, events)) = &mut self.state else { return None };
         let event = if self.sent > 0 { events.recv().await } else { None };
         self.on_event(event)
@@ -167,14 +184,19 @@ impl Writer {
         let service = Arc::clone(&self.service);
         let queue = Arc::clone(&self.queue);
         let topic = self.topic.clone();
+        let writes_dead_letters = self.writes_dead_letters;
         let attach = async move {
             if !delay.is_zero() {
                 service.clock.sleep(delay).await;
             }
             // No other protocol reads a queue in memory, so it has no schema.
             let schema = if queue.is_stored() { EntrySchema::Absent } else { EntrySchema::Accepted };
-            let options =
-                ProducerOptions { client_version: "AMQP 0-9-1".into(), schema, ..ProducerOptions::default() };
+            let options = ProducerOptions {
+                client_version: "AMQP 0-9-1".into(),
+                schema,
+                writes_dead_letters,
+                ..ProducerOptions::default()
+            };
             let (sender, events) = mpsc::unbounded_channel();
             Ok((Producer::attach(&service, &queue.topic, topic, &options, sender).await?, events))
         };
@@ -182,14 +204,12 @@ impl Writer {
     }
 }
 
+fn is_quota(error: &ClientError) -> bool {
+    matches!(error, ClientError::Topic(TopicError::BacklogFull { hold: true, .. }))
+}
+
 fn is_temporary(error: &ClientError) -> bool {
     error.is_retriable()
-        || matches!(
-            error,
-            ClientError::Topic(
-                TopicError::BacklogFull { hold: true, .. }
-                    | TopicError::Persistence(_)
-                    | TopicError::Metadata(_)
-            )
-        )
+        || is_quota(error)
+        || matches!(error, ClientError::Topic(TopicError::Persistence(_) | TopicError::Metadata(_)))
 }

@@ -56,6 +56,7 @@ impl RemoteProducer {
                 epoch: Some(incarnation.epoch),
                 encrypted: Some(options.is_encrypted),
                 schema,
+                metadata: options.properties().map(|(key, value)| api::KeyValue { key, value }).collect(),
                 initial_subscription_name: options.subscription.clone().filter(|_| !needs_admin_call),
                 ..Default::default()
             })

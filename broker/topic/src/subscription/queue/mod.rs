@@ -5,6 +5,7 @@
 //! positions and never payloads. It must never know the protocol, which supplies a message's [`Traits`] and its dead letters.
 
 mod commands;
+mod compacted;
 mod contract;
 mod offering;
 mod prefetch;
@@ -34,6 +35,7 @@ use crate::handle::Handle;
 use crate::mailbox::Message;
 use crate::operation::{Operation, Requester, Subject};
 use crate::request::{Acked, ConsumerKey, KeySharedPolicy, Name, StartPosition, SubscriptionType};
+use crate::retention::ReaderKind;
 
 /// Maximum time for which a queue waits for the clients of its previous owner. They retry twice a second.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(2);
@@ -72,6 +74,8 @@ pub(super) struct Queue {
     leaving: BTreeMap<MessageId, Exit>,
     /// The entries of those messages in the order in which they left, mixed with some that are gone.
     leaving_order: VecDeque<Position>,
+    /// The entries that a queue which reads the compacted ledger has passed, from the first unacknowledged one on.
+    passed: VecDeque<Position>,
     /// The sizes of the batches whose messages are handed out one by one.
     split: BTreeMap<Position, u32>,
     /// The position before which the markers of transactions are acknowledged.
@@ -240,10 +244,12 @@ impl Handle {
                 let is_missing = topic.base.log.is_stored() && !topic.subscriptions.contains(&name);
                 let is_ready = !is_missing && !topic.subscriptions.is_changing(&name, &topic.base);
                 let prepared = name.clone();
-                let attach = move |Topic { subscriptions, base, .. }: &mut Topic,
-                                   outcome: Result<(), TopicError>| {
-                    let opened =
-                        outcome.and_then(|()| subscriptions.attach_queue(&name, key, client, options, base));
+                let attach = move |topic: &mut Topic, outcome: Result<(), TopicError>| {
+                    let is_compacted = topic.compacted().is_some();
+                    let Topic { subscriptions, base, .. } = topic;
+                    let opened = outcome.and_then(|()| {
+                        subscriptions.attach_queue(&name, key, client, options, is_compacted, base)
+                    });
                     drop(reply.send(opened));
                 };
                 if is_ready {
@@ -286,6 +292,7 @@ impl Subscriptions {
         key: ConsumerKey,
         client: Arc<dyn Client>,
         options: QueueOptions,
+        is_compacted: bool,
         base: &mut Base,
     ) -> Result<QueueOpened, TopicError> {
         if !self.contains(name) && !base.log.is_stored() {
@@ -299,6 +306,9 @@ impl Subscriptions {
             return Err(TopicError::NotReady(format!(
                 "subscription '{name}' is still in use as a queue; retry"
             )));
+        }
+        if subscription.consumers.is_empty() {
+            subscription.read_compacted = is_compacted && base.record.kind_of(name) == ReaderKind::ShareGroup;
         }
         if subscription.kind != SubscriptionType::Shared {
             if !subscription.consumers.is_empty() {
@@ -342,6 +352,7 @@ impl Subscriptions {
             stage: Stage::Delivering,
             leaving: BTreeMap::new(),
             leaving_order: VecDeque::new(),
+            passed: VecDeque::new(),
             split: BTreeMap::new(),
             cleared_before: None,
             has_seen_head: false,
@@ -424,6 +435,7 @@ impl Subscription {
                 Vec::from_iter(queue.succession.awaited.iter().copied())
             };
         }
+        self.read_compacted &= self.consumers.is_empty();
         self.restart_dispatch(cx.topic);
         self.note_active(cx.now_ms);
         if queue.has_opened() {

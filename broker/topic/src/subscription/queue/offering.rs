@@ -55,6 +55,7 @@ impl Subscription {
             + self.queue().leaving.len();
         let queue = self.queue_mut();
         queue.charge.set(LEASE_BYTES * leases + queue.ranking.as_ref().map_or(0, Ranking::memory_bytes));
+        self.close_gaps(cx);
         self.answer(is_opening, cx);
         self.wake_for_next_deadline(cx);
     }
@@ -188,6 +189,9 @@ impl Subscription {
         let traits = (self.queue().options.describe)(entry);
         let size = entry.summary.num_messages;
         let is_batch = entry.summary.is_batch && size > 1 && !entry.summary.is_encrypted;
+        if is_batch && self.read_compacted && self.skip_compacted_parts(entry, cx) {
+            return Outcome::Handled;
+        }
         let parts = if is_batch { self.ready_parts(position, size) } else { Vec::new() };
         let mut left = if is_batch { count_parts(&parts) } else { 1 };
         if self.queue().stage == Stage::Ranking {

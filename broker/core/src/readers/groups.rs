@@ -1,0 +1,161 @@
+//! Finds the consumer groups that read a partition, and makes the topic's record list exactly those.
+//!
+//! Every shard of the groups must answer, because a missing answer would let the topic delete unread messages. The
+//! coordinators have the last word, so a registration that is missing or was lost with a restore of etcd costs no message.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use magnetar_broker_topic::retention::{ReaderChange, ReaderKind};
+use magnetar_broker_topic::{GroupOffset, GroupsAnswer};
+use magnetar_common::topic_name::TopicName;
+use serde::{Deserialize, Serialize};
+
+use crate::calls::{CallError, Endpoint, Route};
+use crate::jobs::within;
+use crate::lookup::Owner;
+use crate::namespace::StoreError;
+use crate::service::BrokerService;
+
+pub const GROUPS: Endpoint<Question, Reply> = Endpoint::new(Route::SlowestOffset);
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for which a registration stays although no coordinator knows its group, which may be about to join.
+const JOIN_TIME_MS: u64 = 60_000;
+/// A registration removes the groups that have gone whenever their number is a multiple of this. A topic with a retention
+/// policy has no other reason to ask for them.
+const GROUPS_PER_REVIEW: usize = 32;
+
+/// A question to the broker that coordinates these shards of a protocol's groups.
+#[derive(Serialize, Deserialize)]
+pub struct Question {
+    protocol: String,
+    shards: Vec<u32>,
+    topic: String,
+    /// Whether the caller understands [`Reply::Groups`]. Release bb1f8bf0 does not.
+    #[serde(default)]
+    wants_groups: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum Reply {
+    Groups(Vec<GroupOffset>),
+    /// The lowest offset of all groups.
+    Slowest(Option<u64>),
+}
+
+/// Registers a group that is about to join or to commit.
+pub async fn register(
+    service: &Arc<BrokerService>,
+    topic: &TopicName,
+    group: String,
+) -> Result<(), StoreError> {
+    let record = super::change(service, topic, &[ReaderChange::Add(ReaderKind::KafkaGroup, group)]).await?;
+    let groups = record.kafka_groups.len();
+    if groups > 0 && groups.is_multiple_of(GROUPS_PER_REVIEW) {
+        let service = Arc::clone(service);
+        let topic = topic.clone();
+        tokio::spawn(async move {
+            if let Err(error) = of_partition(&service, &topic).await {
+                tracing::debug!(%topic, error, "could not remove the groups that have gone from the topic's record");
+            }
+        });
+    }
+    Ok(())
+}
+
+/// Returns the groups that read a partition or a topic without partitions, and the topic's record.
+pub(crate) async fn of_partition(
+    service: &Arc<BrokerService>,
+    topic: &TopicName,
+) -> Result<GroupsAnswer, String> {
+    let outcome = within(&service.clock, TIMEOUT, Box::pin(review(service, topic))).await;
+    outcome.unwrap_or_else(|| Err("the groups' coordinators did not respond in time".into()))
+}
+
+async fn review(service: &Arc<BrokerService>, topic: &TopicName) -> Result<GroupsAnswer, String> {
+    let stale_ms = service.clock.unix_ms().saturating_sub(JOIN_TIME_MS);
+    let mut groups = ask_all(service, topic).await?;
+    let mut record = service.store.topic_record(topic).await.map_err(|error| error.to_string())?;
+    // A member can name any topic. Only an offset or a registration shows that it may read another tenant's.
+    groups.retain(|group| {
+        let is_of_tenant = group.name.split('/').next() == Some(topic.namespace().tenant());
+        group.offset.is_some() || is_of_tenant || record.kafka_groups.contains_key(&group.name)
+    });
+    let found = BTreeSet::from_iter(groups.iter().map(|group| &group.name).filter(|name| !name.is_empty()));
+    let mut changes = Vec::new();
+    for (name, since_ms) in &record.kafka_groups {
+        if *since_ms <= stale_ms && !found.contains(name) {
+            changes.push(ReaderChange::RemoveKafkaGroup(name.clone(), stale_ms));
+        }
+    }
+    for name in found.into_iter().filter(|name| !record.kafka_groups.contains_key(*name)) {
+        changes.push(ReaderChange::Add(ReaderKind::KafkaGroup, name.clone()));
+    }
+    if !changes.is_empty() {
+        record = super::change(service, topic, &changes).await.map_err(|error| error.to_string())?;
+    }
+    Ok(GroupsAnswer { record, groups })
+}
+
+async fn ask_all(service: &Arc<BrokerService>, topic: &TopicName) -> Result<Vec<GroupOffset>, String> {
+    let mut found = Vec::new();
+    for protocol in &service.protocols {
+        let Some(groups) = protocol.groups() else { continue };
+        for (owner, shards) in used_shards(service, groups.shards()).await? {
+            let question = Question {
+                protocol: protocol.name().into(),
+                shards,
+                topic: topic.to_string(),
+                wants_groups: true,
+            };
+            let reply = if owner == service.advertised {
+                answer(service, question).await
+            } else {
+                service.calls.call(&owner, &GROUPS.call(&question)).await.required()
+            };
+            match reply.map_err(|error| error.to_string())? {
+                Reply::Groups(groups) => found.extend(groups),
+                Reply::Slowest(None) => {}
+                Reply::Slowest(offset) => found.push(GroupOffset { name: String::new(), offset }),
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the numbers of the shards that have ever been used, by their broker.
+async fn used_shards(
+    service: &BrokerService,
+    shards: Vec<TopicName>,
+) -> Result<Vec<(Owner, Vec<u32>)>, String> {
+    let mut by_owner = Vec::<(Owner, Vec<u32>)>::new();
+    for (number, shard) in (0..).zip(shards) {
+        if !service.store.topic_exists(&shard).await.map_err(|error| error.to_string())? {
+            continue;
+        }
+        let owner = service.calls.serving(&shard).await.ok_or_else(|| format!("no broker serves {shard}"))?;
+        match by_owner.iter_mut().find(|(known, _)| *known == owner) {
+            Some((_, numbers)) => numbers.push(number),
+            None => by_owner.push((owner, vec![number])),
+        }
+    }
+    Ok(by_owner)
+}
+
+/// Fails unless this broker coordinates all shards of the question.
+pub async fn answer(service: &Arc<BrokerService>, question: Question) -> Result<Reply, CallError> {
+    let unknown = || CallError::unavailable("this broker does not know the protocol's groups");
+    let groups = service.groups_of(&question.protocol).ok_or_else(unknown)?;
+    if question.shards.iter().any(|shard| *shard as usize >= groups.shards().len()) {
+        return Err(CallError::unavailable("the groups have no such shard"));
+    }
+    let topic = question.topic.parse::<TopicName>().map_err(CallError::unavailable)?;
+    let found = groups.readers(service, question.shards, &topic).await.map_err(CallError::unavailable)?;
+    if question.wants_groups {
+        return Ok(Reply::Groups(found));
+    }
+    Ok(Reply::Slowest(found.iter().filter_map(|group| group.offset).min()))
+}
