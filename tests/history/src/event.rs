@@ -166,6 +166,8 @@ pub enum Event {
     Answered { request: RequestId, outcome: Outcome, has_unanswered_attempt: bool },
     /// A read that began at `began` returned this value.
     Read { register: Register, value: Option<i64>, began: Duration },
+    /// A Kafka group has committed an offset in the reader's topic, with a request that was sent at `began`.
+    Registered { reader: ClientId, began: Duration },
     /// There has been no fault since `quiet_since`, and no request from before that time is still on its way.
     Healed { quiet_since: Duration },
     /// A client or an inspection saw something that is wrong by itself.

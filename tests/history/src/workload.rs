@@ -38,6 +38,8 @@ pub enum Retention {
     Time(Duration),
     /// The message is kept for this long, and possibly longer.
     AtLeast(Duration),
+    /// The message is kept for this long unless a subscription has consumed it. It is kept even then for a Kafka group.
+    UntilConsumed(Duration),
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

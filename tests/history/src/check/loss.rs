@@ -9,6 +9,7 @@ use crate::{
     Change, ClientId, Compaction, Event, Message, Order, Position, Retention, Rule, Session, Source,
     Violation,
 };
+use crate::{Entry, TopicId};
 
 /// The messages that a reader has received and acknowledged so far.
 #[derive(Default)]
@@ -150,7 +151,13 @@ pub(super) fn may_be_removed(
     let topic = model.topic(reader.topic);
     let lifetime = match (reader.source, topic.retention) {
         (Source::Subscription, _) => topic.message_ttl,
-        (_, Retention::Time(time) | Retention::AtLeast(time)) => Some(time),
+        (_, Retention::UntilConsumed(_))
+            if may_be_consumed(model, reader.topic, message, time)
+                && !is_held_for_group(model, reader_id, message, time) =>
+        {
+            return true;
+        }
+        (_, Retention::Time(time) | Retention::AtLeast(time) | Retention::UntilConsumed(time)) => Some(time),
         (_, Retention::Unlimited) => None,
     };
     let sent = model.messages[&message].sent;
@@ -165,4 +172,37 @@ pub(super) fn may_be_removed(
         || lifetime.is_some_and(|lifetime| sent + lifetime <= time + model.clock_error())
         || model.may_change(sent, time, |change| removals.contains(change))
         || model.may_be_deleted(message, time)
+}
+
+/// Returns whether a subscription can have received the message by `time`, or a policy or a request has removed it for one.
+fn may_be_consumed(model: &Model<'_>, topic: TopicId, message: Message, time: Duration) -> bool {
+    let is_subscription = |reader: ClientId| {
+        model
+            .workload
+            .readers
+            .get(&reader)
+            .is_some_and(|reader| reader.topic == topic && reader.source == Source::Subscription)
+    };
+    let is_delivery = |(at, event): &Entry| matches!(event, Event::Delivered { session, message: delivered, .. } if *delivered == message && *at <= time && is_subscription(session.reader));
+    let expires_at = model.topic(topic).message_ttl.map(|ttl| model.messages[&message].sent + ttl);
+    expires_at.is_some_and(|at| at <= time + model.clock_error())
+        || model.history.iter().any(is_delivery)
+        || model
+            .workload
+            .readers
+            .keys()
+            .any(|reader| is_subscription(*reader) && may_be_removed(model, *reader, message, time))
+}
+
+/// Returns whether the reader is a Kafka group that had committed before the message was sent, and still has that offset.
+fn is_held_for_group(model: &Model<'_>, reader: ClientId, message: Message, time: Duration) -> bool {
+    const OFFSET_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+    let own = model.workload.readers[&reader].topic;
+    let is_deletion = |change: &Change| matches!(*change, Change::Delete { topic, .. } | Change::Reconfigure { topic } if topic == own);
+    model.history.iter().any(|(at, event)| {
+        matches!(*event, Event::Registered { reader: group, began } if group == reader
+            && *at <= model.messages[&message].sent
+            && time + model.clock_error() < began + OFFSET_RETENTION
+            && !model.may_change(began, time, is_deletion))
+    })
 }

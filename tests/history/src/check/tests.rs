@@ -190,6 +190,21 @@ fn a_ttl_or_a_retention_excuses_only_a_message_that_was_old_when_the_reader_pass
 }
 
 #[test]
+fn without_a_retention_only_a_consumed_message_may_go_and_none_that_a_group_needs() {
+    let mut story = story().with(|story| {
+        story.topic.retention = Retention::UntilConsumed(seconds(1_000));
+        story.reader.source = Source::Offsets;
+    });
+    let missed = |story: &Story| story.clone().store(0, 0).wait(30).store(1, 1).consume(1, 1).violated_rule();
+    assert_eq!(missed(&story), Some(Rule::NothingLost));
+    // The TTL acknowledges the message for a subscription.
+    story.topic.message_ttl = Some(seconds(20));
+    assert_eq!(missed(&story), None);
+    let registered = story.then(Event::Registered { reader: READER, began: Duration::ZERO });
+    assert_eq!(missed(&registered), Some(Rule::NothingLost));
+}
+
+#[test]
 fn compaction_may_remove_only_a_message_that_has_a_successor() {
     let compacted = |source| {
         let story = story().with(|story| story.topic.compaction = Compaction::KeepsLog);

@@ -15,6 +15,7 @@ mod plan;
 mod progress;
 mod recovery;
 mod reload;
+mod retention;
 mod run;
 mod scale;
 mod scenario;
@@ -88,6 +89,8 @@ enum Command {
     Damage(SeedOptions),
     /// Runs one seed in which topics are idle, grow and move, and checks that their readers keep their places.
     Lifecycle(SeedOptions),
+    /// Runs one seed in which readers consume, start late or stay away, and checks what their topics keep and free.
+    Retention(SeedOptions),
     /// Runs one seed with users, and checks that a revocation holds during a fault of the metadata store.
     Access(SeedOptions),
     /// Runs one script with and without unloads and kills, and checks that all responses are the same.
@@ -130,6 +133,7 @@ fn main() -> ExitCode {
         Command::Progress { seed, fault, log } => run::run_progress(seed, fault, log),
         Command::Damage(SeedOptions { seed, log }) => run::run_routes(seed, RouteScenario::Damage, log),
         Command::Lifecycle(SeedOptions { seed, log }) => run::run_routes(seed, RouteScenario::Lifecycle, log),
+        Command::Retention(SeedOptions { seed, log }) => run::run_routes(seed, RouteScenario::Retention, log),
         Command::Access(SeedOptions { seed, log }) => run::run_routes(seed, RouteScenario::Access, log),
         Command::Reload(SeedOptions { seed, log }) => run::run_routes(seed, RouteScenario::Reload, log),
         Command::Shrink { seed } => search::shrink(seed),

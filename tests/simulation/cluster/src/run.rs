@@ -124,6 +124,7 @@ pub(crate) fn run_progress(seed: u64, fault: Option<LastingFault>, log: Targets)
 pub(crate) enum RouteScenario {
     Damage,
     Lifecycle,
+    Retention,
     Access,
     Reload,
 }
@@ -132,7 +133,7 @@ pub(crate) enum RouteScenario {
 pub(crate) fn run_routes(seed: u64, scenario: RouteScenario, log: Targets) -> ExitCode {
     let mut plan = Plan::generate(seed);
     plan.cluster.has_all_protocols = true;
-    if matches!(scenario, RouteScenario::Access | RouteScenario::Reload) {
+    if matches!(scenario, RouteScenario::Access | RouteScenario::Reload | RouteScenario::Retention) {
         plan.cluster.exclude_stalling_disks();
     }
     if scenario == RouteScenario::Access {
@@ -149,6 +150,7 @@ pub(crate) fn run_routes(seed: u64, scenario: RouteScenario, log: Targets) -> Ex
             match scenario {
                 RouteScenario::Damage => damage::run(&context, dice).await,
                 RouteScenario::Lifecycle => lifecycle::run(&context, dice).await,
+                RouteScenario::Retention => crate::retention::run(&context, dice).await,
                 RouteScenario::Access => access::run(&context, dice).await,
                 RouteScenario::Reload => reload::run(&context, dice).await,
             }

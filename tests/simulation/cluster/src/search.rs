@@ -29,6 +29,7 @@ pub(crate) enum Scenario {
     Progress,
     Damage,
     Lifecycle,
+    Retention,
     Access,
     Reload,
 }
@@ -36,8 +37,11 @@ pub(crate) enum Scenario {
 impl Scenario {
     /// The length of the rotation has no factor in common with the number of lasting faults, so each of those occurs.
     fn of_seed(seed: u64) -> Self {
-        use Scenario::{Access, Damage, Lifecycle, Progress, Reload, Run};
-        let turns = [Run, Progress, Damage, Run, Lifecycle, Progress, Run, Access, Progress, Run, Reload];
+        use Scenario::{Access, Damage, Lifecycle, Progress, Reload, Retention, Run};
+        let turns = [
+            Run, Progress, Damage, Run, Lifecycle, Progress, Run, Access, Progress, Run, Reload, Retention,
+            Run,
+        ];
         turns[(seed % turns.len() as u64) as usize]
     }
 

@@ -55,6 +55,11 @@ fn readers_keep_their_places_while_topics_are_idle_grow_or_move() {
 }
 
 #[test]
+fn topics_keep_what_readers_need_and_free_the_rest_in_time() {
+    search("retention", 2, 100);
+}
+
+#[test]
 fn a_reload_at_any_step_changes_no_response() {
     search("reload", 2, 100);
 }

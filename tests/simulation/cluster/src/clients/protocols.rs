@@ -28,6 +28,10 @@ pub(crate) enum Protocol {
 
 impl Protocol {
     pub(crate) const ALL: [Self; 5] = [Self::Pulsar, Self::Kafka, Self::Share, Self::Amqp, Self::RocketMq];
+
+    pub(crate) fn is_group(self) -> bool {
+        matches!(self, Self::Kafka | Self::Share | Self::RocketMq)
+    }
 }
 
 pub(crate) struct AnyRoute<'a> {
@@ -63,25 +67,46 @@ impl<'a> AnyRoute<'a> {
         format!("persistent/{}/{}", self.namespace, self.name)
     }
 
-    /// Creates the topic or the queue, and registers its reader.
+    /// Creates the topic or the queue, and registers its reader. Kafka's topic gets an unlimited retention.
     pub(crate) async fn set_up(&self) {
-        let context = self.context;
+        self.create().await;
+        if self.protocol == Protocol::Kafka {
+            self.set_retention(-1).await;
+        }
+        self.add_reader().await;
+    }
+
+    /// Creates the topic, or the queue with its binding.
+    pub(crate) async fn create(&self) {
         let path = self.path();
         match self.protocol {
             Protocol::Amqp => {
                 self.amqp().declare().await;
-                return self.amqp().bind().await;
+                self.amqp().bind().await;
             }
-            Protocol::Pulsar => context.demand("PUT", &path, &Value::Null).await,
-            _ => context.demand("PUT", &format!("{path}/partitions"), &json!(1)).await,
-        };
-        if self.protocol == Protocol::Kafka {
-            let retention = json!({ "retentionTimeInMinutes": -1, "retentionSizeInMB": -1 });
-            context.demand("POST", &format!("{path}/retention"), &retention).await;
-            self.kafka().commit_start().await;
-        } else {
-            context.demand("PUT", &format!("{path}/subscription/{SUBSCRIPTION}"), &Value::Null).await;
+            Protocol::Pulsar => _ = self.context.demand("PUT", &path, &Value::Null).await,
+            _ => _ = self.context.demand("PUT", &format!("{path}/partitions"), &json!(1)).await,
         }
+    }
+
+    pub(crate) async fn add_reader(&self) {
+        let subscription = format!("{}/subscription/{SUBSCRIPTION}", self.path());
+        match self.protocol {
+            Protocol::Amqp => {}
+            Protocol::Kafka => self.kafka().commit_start().await,
+            _ => _ = self.context.demand("PUT", &subscription, &Value::Null).await,
+        }
+    }
+
+    pub(crate) async fn set_retention(&self, minutes: i64) {
+        let retention = json!({ "retentionTimeInMinutes": minutes, "retentionSizeInMB": -1 });
+        self.context.demand("POST", &format!("{}/retention", self.path()), &retention).await;
+    }
+
+    /// Returns the name of the topic that stores the route's messages, as `tenant/namespace/topic`.
+    pub(crate) fn stored_name(&self) -> String {
+        let is_partitioned = !matches!(self.protocol, Protocol::Pulsar | Protocol::Amqp);
+        format!("{}/{}{}", self.namespace, self.name, if is_partitioned { "-partition-0" } else { "" })
     }
 
     fn pulsar(&self) -> PulsarRoute<'a> {

@@ -8,19 +8,17 @@ use magnetar_test_history::{
 };
 
 use super::{
-    Action, CLOCK_SKEW_MAX, CompactionPlan, ConsumeMode, Operation, Plan, ProducerClient, ProducerPlan,
-    PulsarProducer, ReaderClient, Recovery, RetentionPlan, TopicId, TopicKind, TopicPlan,
+    Action, CLOCK_SKEW_MAX, CompactionPlan, ConsumeMode, Plan, ProducerClient, ProducerPlan, PulsarProducer,
+    ReaderClient, Recovery, RetentionPlan, TopicKind, TopicPlan,
 };
 
-/// The time for which a new cluster keeps the messages of a topic without a subscription.
+/// The time for which a new cluster keeps the messages that nobody has consumed.
 const UNREAD_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 impl Plan {
     pub(crate) fn workload(&self) -> Workload {
         Workload {
-            topics: (0..self.topics.len())
-                .map(|id| topic(&self.topics[id], self.has_subscription(id)))
-                .collect(),
+            topics: self.topics.iter().map(topic).collect(),
             producers: self.producers().map(|(step, producer)| (step, self.producer(producer))).collect(),
             readers: self
                 .steps
@@ -34,14 +32,6 @@ impl Plan {
                 .collect(),
             clock_skew_max: CLOCK_SKEW_MAX,
         }
-    }
-
-    /// Returns whether the topic can have a durable subscription at any time of the run.
-    fn has_subscription(&self, topic: TopicId) -> bool {
-        self.topics[topic].is_queue
-            || self.topics[topic].expires_subscriptions
-            || self.subscriptions().any(|(_, plan)| plan.topic == topic)
-            || self.has_operation(topic, |operation| matches!(operation, Operation::Visit))
     }
 
     fn producer(&self, plan: &ProducerPlan) -> Producer {
@@ -115,7 +105,7 @@ impl Plan {
     }
 }
 
-fn topic(plan: &TopicPlan, has_subscription: bool) -> Topic {
+fn topic(plan: &TopicPlan) -> Topic {
     let compaction = match plan.compaction {
         CompactionPlan::None => Compaction::Never,
         CompactionPlan::Manual | CompactionPlan::Threshold(_) => Compaction::KeepsLog,
@@ -126,38 +116,11 @@ fn topic(plan: &TopicPlan, has_subscription: bool) -> Topic {
     let retention = match plan.retention {
         RetentionPlan::Unlimited => Retention::Unlimited,
         RetentionPlan::None if matches!(compaction, Compaction::ReplacesLog { .. }) => Retention::Unlimited,
-        RetentionPlan::None if !has_subscription => Retention::AtLeast(UNREAD_RETENTION),
-        RetentionPlan::None | RetentionPlan::KafkaBytes(_) => Retention::AtLeast(Duration::ZERO),
+        RetentionPlan::None => Retention::UntilConsumed(UNREAD_RETENTION),
+        RetentionPlan::KafkaBytes(_) => Retention::AtLeast(Duration::ZERO),
         RetentionPlan::OneMinute => finite(Duration::from_secs(60)),
         RetentionPlan::KafkaTime(time) => finite(time),
     };
     let is_non_persistent = plan.kind == TopicKind::NonPersistent;
     Topic { is_non_persistent, message_ttl: plan.message_ttl, retention, compaction }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::plan::{Stage, Step};
-
-    /// Returns the retention of a topic without policies and readers, on which only this operation runs.
-    fn retention_with(operation: Operation) -> Retention {
-        let mut plan = Plan::generate(0);
-        let topic = &mut plan.topics[0];
-        topic.retention = RetentionPlan::None;
-        topic.compaction = CompactionPlan::None;
-        topic.is_queue = false;
-        topic.expires_subscriptions = false;
-        let action = Action::Operate { topic: 0, operation };
-        plan.steps = vec![Step { id: 0, seed: 0, stage: Stage::Turbulence, at: Duration::ZERO, action }];
-        plan.workload().topics[0].retention
-    }
-
-    #[test]
-    fn only_an_operation_that_subscribes_ends_the_retention_of_unread_messages() {
-        assert_eq!(retention_with(Operation::Visit), Retention::AtLeast(Duration::ZERO));
-        for operation in [Operation::Trim, Operation::Compact, Operation::Inspect, Operation::BackUp] {
-            assert_eq!(retention_with(operation), Retention::AtLeast(UNREAD_RETENTION));
-        }
-    }
 }

@@ -174,9 +174,11 @@ impl Fetcher<'_> {
 
     async fn commit(&self, coordinator: &mut Connection, offset: i64) -> Result<(), Retry> {
         let history = &self.context.history;
+        let began = now();
         let request = history.request(Change::Write { register: self.register(), value: offset });
         succeeded(coordinator.commit(self.step, None, &self.topic_name(), self.partition, offset).await?)?;
         history.answer(request, Outcome::Applied);
+        history.record(Event::Registered { reader: self.step, began });
         Ok(())
     }
 }

@@ -1,6 +1,7 @@
 //! A member of a group with Kafka's consumer protocol. It takes and releases partitions, and sometimes leaves or
 //! vanishes.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use kacrab_protocol::generated::consumer_group_heartbeat_request::{
@@ -151,4 +152,28 @@ async fn send(
     let write = ConsumerGroupHeartbeatRequestData::write;
     let read = ConsumerGroupHeartbeatResponseData::read;
     coordinator.request(Api::ConsumerGroupHeartbeat, request, write, read).await
+}
+
+/// Keeps a member of a group subscribed to a topic. It neither fetches nor commits.
+pub(crate) async fn stay_subscribed(
+    context: &Context,
+    group: StepId,
+    topic: &str,
+) -> Result<Infallible, Retry> {
+    let mut coordinator = Connection::to_coordinator(context, group).await?;
+    let mut request = ConsumerGroupHeartbeatRequestData {
+        group_id: text(group_name(group)),
+        member_id: text(format!("member-{}", context.cluster.world.dice.seed())),
+        member_epoch: 0,
+        rebalance_timeout_ms: REBALANCE_TIMEOUT_MS,
+        subscribed_topic_names: Some(vec![text(topic)]),
+        topic_partitions: Some(Vec::new()),
+        ..Default::default()
+    };
+    loop {
+        let response = send(&mut coordinator, &request).await?;
+        succeeded(response.error_code)?;
+        request.member_epoch = response.member_epoch;
+        sleep(Duration::from_millis(response.heartbeat_interval_ms as u64)).await;
+    }
 }
