@@ -68,6 +68,21 @@ class Standalone(Case):
             consumer.close()
             wait_for(lambda line=f"admin topics {verb} {topic}": on.attempt(line).returncode == 0)
 
+    def test_a_consumer_does_not_continue_in_a_new_topic_at_its_old_offset(self):
+        on = self.on
+        on.create("again")
+        on.produce("again", "abc")
+        consumer = on.consumer()
+        consumer.assign([rdkafka.TopicPartition("again", 0, 0)])
+        take(consumer, 3)
+        partitions = consumer.assignment()
+        consumer.pause(partitions)
+        on.kafka_admin().delete_topics(["again"])["again"].result(SOON)
+        on.create("again")
+        on.produce("again", "12345")
+        consumer.resume(partitions)
+        self.assertEqual(values(take(consumer, 5)), list("12345"))
+
     def test_a_truncation_hides_all_messages_at_once_and_survives_a_kill(self):
         on = self.enterContext(Site()).broker()
         on.create("t")

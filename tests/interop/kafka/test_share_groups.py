@@ -16,6 +16,9 @@ class Sharing(Case):
     def prepare(self, name, partitions=1, settings=""):
         """Creates a topic, and a group with the same name that starts at the beginning."""
         self.on.create(name, partitions)
+        self.prepare_group(name, settings)
+
+    def prepare_group(self, name, settings):
         pairs = [pair.split("=") for pair in f"share.auto.offset.reset=earliest{settings}".split(",")]
         entries = [ConfigEntry(key, value, incremental_operation=AlterConfigOpType.SET) for key, value in pairs]
         (altered,) = self.on.kafka_admin().incremental_alter_configs([ConfigResource("group", name, incremental_configs=entries)]).values()
@@ -114,12 +117,58 @@ class Sharing(Case):
         self.assertIn("successful", tool("share-groups", "--delete --group kept"))
         self.assertEqual(on.admin("topics stats kept-partition-0")["subscriptions"], {})
 
-    def test_a_group_is_refused_rather_than_started_after_compacted_records(self):
+    def test_a_group_reads_the_compacted_records_and_then_the_log(self):
         on = self.on
         on.create("keyed", cleanup_policy="compact", segment_ms=1_000, max_compaction_lag_ms=1_000)
         on.produce("keyed", [{"key": str(number % 3), "value": str(number)} for number in range(12)])
         wait_for(lambda: len(on.read("keyed")) == 3 and on.admin("topics stats-internal keyed-partition-0")["numberOfEntries"] == 0, seconds=120)
         on.tool("configs", "--alter --group keyed --add-config share.auto.offset.reset=earliest")
-        line, java = on.java(SHARER, "keyed keyed 1")
-        self.assertNotEqual(on.attempt(line, program=java).returncode, 0)
-        self.assertEqual(on.admin("topics stats keyed-partition-0")["subscriptions"].keys() & {"keyed"}, set())
+        self.assertEqual(self.consume("keyed", 3), ["9:9:1", "10:10:1", "11:11:1"])
+        on.kill_and_start()
+        late = self.enterContext(rdkafka.ShareConsumer(on.settings({"group_id": "late"})))
+        late.subscribe(["keyed"])
+        received = []
+        wait_for(lambda: received.extend(late.poll(0.2)) or "late" in on.admin("topics stats keyed-partition-0")["subscriptions"])
+        on.produce("keyed", [{"key": "0", "value": "new"}])
+        wait_for(lambda: received.extend(late.poll(0.2)) or received)
+        self.assertEqual([record.offset() for record in received], [12])
+        self.assertEqual(self.consume("keyed", 1), ["12:new:1"])
+        wait_for(lambda: on.backlog("keyed-partition-0", "keyed") == 0)
+
+    def test_a_group_passes_the_records_that_compaction_has_removed_from_a_batch(self):
+        on = self.on
+        on.create("sparse", cleanup_policy="compact")
+        self.prepare_group("sparse", ",share.record.lock.duration.ms=3600000")
+        keyed = [{"key": str(number) if number % 5_000 == 0 else "hot", "value": "v"} for number in range(30_000)]
+        on.produce("sparse", keyed, linger_ms=200)
+        self.assertIn("its key", on.admin("topics why sparse-partition-0")["evidence"]["oldestMessage"]["deletedBy"])
+        on.admin("topics compact sparse")
+        expected = [*range(0, 30_000, 5_000), 29_999]
+        wait_for(lambda: [record.offset() for record in on.read("sparse")] == expected)
+        self.assertIn("each key", wait_for(lambda: on.admin("topics why sparse-partition-0")["evidence"].get("oldestMessage"))["keptBy"])
+        member, offsets = self.enterContext(rdkafka.ShareConsumer(on.settings({"group_id": "sparse"}))), []
+        member.subscribe(["sparse"])
+        wait_for(lambda: offsets.extend(record.offset() for record in member.poll(0.2)) or offsets == expected, lambda: offsets)
+
+    def test_a_group_stays_registered_until_its_last_subscription_is_deleted(self):
+        on = self.on
+        self.prepare("halves", 2)
+        on.produce("halves", [{"value": "a", "partition": number} for number in range(2)])
+        self.consume("halves", 2)
+        for number, role in enumerate(("stream", "pubSub")):
+            on.admin(f"topics unsubscribe halves-partition-{number} -s halves --force")
+            self.assertEqual(on.admin("topics why halves-partition-1")["evidence"]["role"], role)
+
+    def test_a_group_skips_deleted_records_at_once_and_frees_their_ledgers(self):
+        on, purged = self.on, 200_000
+        self.prepare("purged")
+        on.admin("topics create-subscription purged -s purged")
+        on.produce("purged", ["first"])
+        self.assertEqual(self.consume("purged", 1), ["0:first:1"])
+        on.produce("purged", ["old"] * (purged - 1), queue_buffering_max_messages=purged)
+        on.admin("topics unload purged")
+        on.produce("purged", ["new"])
+        (deleted,) = on.kafka_admin().delete_records([rdkafka.TopicPartition("purged", 0, purged)]).values()
+        deleted.result(SOON)
+        wait_for(lambda: on.admin("topics stats-internal purged-partition-0")["numberOfEntries"] == 1)
+        self.assertEqual(self.consume("purged", 1), [f"{purged}:new:1"])

@@ -72,6 +72,33 @@ class Features(unittest.TestCase):
         on.admin("readers reset t g --offset 1 --execute")
         wait_for(lambda: client.offset("t") == 1)
 
+    def test_an_offset_of_a_deleted_topic_is_not_applied_to_its_successor(self):
+        on, client = self.start()
+        for count in (2, 8):
+            with self.subTest(messages_in_successor=count):
+                topic = f"t{count}"
+                client.create(topic)
+                for number in range(5):
+                    client.send(topic, f"old{number}")
+                _, offset, _ = client.pull(topic)
+                client.commit(topic, offset)
+                client.request(215, topic=topic)
+                client.create(topic)
+                for number in range(count):
+                    client.send(topic, number)
+                fields = {"topic": topic, "queueId": 0, "consumerGroup": "g", "maxMsgNums": 32, "sysFlag": 4, "subscription": "*"}
+                # A consumer may miss the first response, and repeat its pull and its commit.
+                for _ in range(2):
+                    moved, body = client.request(11, accepted=(19, 20, 21), queueOffset=offset, **fields)
+                    self.assertEqual((moved["nextBeginOffset"], body), ("0", b""))
+                if offset > count:
+                    with Client(on.process) as reconnected:
+                        for _ in range(2):
+                            reconnected.commit(topic, offset)
+                        self.assertEqual(reconnected.offset(topic), 0)
+                self.assertEqual(client.bodies(topic), [str(number) for number in range(count)])
+                self.assertEqual(on.payloads(topic), client.bodies(topic))
+
     def test_the_plain_port_also_serves_tls_and_says_that_its_certificate_proves_nothing(self):
         on, plain = self.start()
         plain.create("t")

@@ -3,6 +3,7 @@
 import unittest
 
 import confluent_kafka as rdkafka
+import pika
 import records
 from stage import SOON, TOPICS, Stage, full_run_only, metric, receive, wait_for
 
@@ -14,11 +15,15 @@ class Unread(unittest.TestCase):
         self.on = on = self.enterContext(Stage())
         etcd = on.etcd()
         on.bookie(etcd, "b")
-        line = f"broker {etcd} --ensemble 1 --write-quorum 1 --ack-quorum 1 --kafka-port 0 --ledger-entries-max 10"
+        line = f"broker {etcd} --ensemble 1 --write-quorum 1 --ack-quorum 1 --kafka-port 0 --amqp-port 0 --ledger-entries-max 10"
         self.brokers = [on.broker(line).process, on.serve(f"{line} --bind 127.0.0.1 --broker-port 0 --http-port 0")]
 
     def stored(self, topic):
         return self.on.admin(f"topics stats-internal {topic}")["numberOfEntries"]
+
+    def delete_what_is_consumed(self):
+        """Sets the policy under which only a group's offsets keep its records."""
+        self.on.admin("namespaces set-retention public/default --time 0 --size 0")
 
     def removed(self, policy):
         texts = [self.on.connect(broker).text("/metrics/summary") for broker in self.brokers]
@@ -41,8 +46,62 @@ class Unread(unittest.TestCase):
         on.admin("topics unload unread")
         self.assertIn(f"retention has removed {removed:.0f} messages", on.admin("topics why unread")["because"])
 
+    def write_ledgers(self, topic, values):
+        """Stores the values in closed ledgers, and one more message behind them."""
+        for first in range(0, len(values), 10):
+            records.produce(self.on, topic, values[first : first + 10])
+            self.on.admin(f"topics unload {topic}")
+        records.produce(self.on, topic, ["last"])
+
+    def wait_for_a_trim(self):
+        """Returns after a topic that is consumed from now on has deleted its ledgers."""
+        self.on.admin("topics create-subscription witness -s s")
+        self.write_ledgers("witness", VALUES)
+        self.on.admin("topics clear-backlog witness -s s")
+        wait_for(lambda: self.stored("witness") < len(VALUES))
+
+    def test_a_later_subscription_frees_only_the_messages_that_it_has_consumed(self):
+        on = self.on
+        on.admin("topics create t")
+        self.write_ledgers("t", VALUES)
+        on.admin("topics unload t")
+        on.client.subscribe("t", "late").close()
+        self.write_ledgers("t", ["consumed"] * 30)
+        on.admin("topics clear-backlog t -s late")
+        wait_for(lambda: "consumed" not in on.payloads("t"), lambda: on.payloads("t"))
+        on.admin("topics unload t")
+        self.assertEqual(on.payloads("t")[: len(VALUES)], VALUES)
+        oldest = on.admin("topics why t")["evidence"]["oldestMessage"]
+        self.assertIn("nobody has consumed (7 d", oldest["keptBy"])
+        self.assertGreater(oldest["deletedAt"], oldest["storedAt"])
+
+    def test_consuming_deletes_nothing_while_a_kafka_group_reads_a_topic(self):
+        on = self.on
+        on.admin("topics create-subscription t -s s")
+        self.write_ledgers("t", VALUES)
+        with records.consumer(on, "g") as group:
+            group.subscribe(["t"])
+            wait_for(lambda: group.poll(0.1) and group.assignment())
+            on.admin("topics clear-backlog t -s s")
+            self.wait_for_a_trim()
+            self.assertEqual(on.payloads("t"), [*VALUES, "last"])
+            group.commit(offsets=[rdkafka.TopicPartition("t", 0, len(VALUES) + 1)], asynchronous=False)
+        evidence = on.admin("topics why t")["evidence"]
+        self.assertEqual(evidence["role"], "stream")
+        self.assertIn("read by offset", evidence["oldestMessage"]["keptBy"])
+
+    def test_an_empty_queue_is_not_deleted_as_inactive(self):
+        on = self.on
+        with pika.BlockingConnection(pika.URLParameters(f"amqp://{on.process.told['amqp']}")) as connection:
+            connection.channel().queue_declare("jobs", durable=True)
+        on.admin("topics create other")
+        on.admin("namespaces set-inactive-topic-policies public/default -t 1s -m delete_when_subscriptions_caught_up")
+        wait_for(lambda: "default/other" not in on.run("admin topics list public/default"), seconds=3 * SOON)
+        self.assertEqual(on.admin("topics why jobs")["evidence"]["role"], "queue")
+
     def test_a_kafka_group_holds_what_it_has_not_committed(self):
         on = self.on
+        self.delete_what_is_consumed()
         on.admin("topics create-subscription t -s queue")
         # A full ledger takes entries until the next one exists, so only an unload ends it at a known offset.
         for first in range(0, len(VALUES), 10):
@@ -59,6 +118,7 @@ class Unread(unittest.TestCase):
     @full_run_only
     def test_a_kafka_group_holds_a_partition_that_was_empty_at_its_last_commit(self):
         on = self.on
+        self.delete_what_is_consumed()
         on.admin("topics create-partitioned-topic t -p 2")
         on.admin("topics create-subscription t -s queue")
         group = records.consumer(on, "g")
@@ -75,6 +135,7 @@ class Unread(unittest.TestCase):
 
     def test_a_member_holds_a_topic_in_which_its_group_has_not_committed_yet(self):
         on = self.on
+        self.delete_what_is_consumed()
         for topic in ("busy", "rare"):
             on.admin(f"topics create-subscription {topic} -s queue")
         group = records.consumer(on, "g")
@@ -93,6 +154,7 @@ class Unread(unittest.TestCase):
     @full_run_only
     def test_a_stopped_group_holds_a_topic_in_which_it_has_not_committed_yet(self):
         on = self.on
+        self.delete_what_is_consumed()
         for topic in ("busy", "rare"):
             on.admin(f"topics create-subscription {topic} -s queue")
         with records.consumer(on, "g") as group:
@@ -118,7 +180,7 @@ class Unread(unittest.TestCase):
             records.watermarks(on, "t")
             group.commit(offsets=[rdkafka.TopicPartition("t", 0, len(VALUES))], asynchronous=False)
         on.admin("topics update-partitioned-topic t -p 4")
-        on.admin("namespaces remove-retention public/default")
+        self.delete_what_is_consumed()
         records.produce(on, "t", ["deleted"], (3,))
         on.admin("topics delete t-partition-3 --force")
         on.admin("topics create-subscription t -s queue")
@@ -134,6 +196,7 @@ class Unread(unittest.TestCase):
 
     def test_a_group_holds_a_topic_while_its_first_commit_is_in_an_open_transaction(self):
         on = self.on
+        self.delete_what_is_consumed()
         for topic in ("held", "free"):
             on.admin(f"topics create-subscription {topic} -s queue")
             records.produce(on, topic, VALUES)

@@ -112,7 +112,7 @@ class Scenarios:
 
         return process, leave_free
 
-    @causes("OldTransaction", "OldBacklog", "KafkaGroupStalled", "KafkaLagGrowing", "QueueWithoutConsumers", "UnroutableMessages", "TopicsOverQuota")
+    @causes("OldTransaction", "OldBacklog", "KafkaGroupStalled", "KafkaLagGrowing", "QueueWithoutConsumers", "UnroutableMessages", "TopicsOverQuota", "StorageQuota")
     def clients_misbehave(self):
         on = self.on
         producer = rdkafka.Producer(kafka_settings(on) | {"transactional.id": "stuck", "transaction.timeout.ms": 900_000})
@@ -132,6 +132,9 @@ class Scenarios:
         on.admin("topics create-subscription full -s s")
         on.send("full", ["x" * 10_000] * 2)
         on.text(f"{TOPICS}/full/backlogQuota", {"limitSize": 1_000, "policy": "producer_exception"})
+        on.admin("namespaces create public/small")
+        on.send("public/small/t", ["x" * 10_000])
+        on.admin("namespaces set-storage-quota public/small --limit 10K")
         offsets = iter(range(1_000_000))
 
         def fall_behind_and_misroute():
@@ -146,6 +149,7 @@ class Scenarios:
         self.expect("KafkaGroupStalled", consumergroup="stuck")
         self.expect("OldBacklog", topic="persistent://public/default/lagging-partition-0")
         self.expect("QueueWithoutConsumers", queue="forgotten")
+        self.expect("StorageQuota", name="public/small")
         channel.connection.close()
 
     @causes("ReplicationStalled", "MirrorStalled")

@@ -209,6 +209,34 @@ class Samples(unittest.TestCase):
         tested = {f"{case.release}.tar.zst" for case in Sample.__subclasses__() if case.release}
         self.assertEqual({path.name for path in sample.SAMPLES.iterdir()}, tested)
 
+    def test_the_topics_of_every_release_get_their_roles_and_keep_their_messages(self):
+        for case in Sample.__subclasses__():
+            if case.release:
+                with self.subTest(case.release), Stage() as on:
+                    clock = clock_set_back_to(sample.unpack(case.release, on.folder) + 60)
+                    store = f"--object-store {on.folder}/objects" if (on.folder / "objects").exists() else ""
+                    on.connect(on.serve(f"{STANDALONE} --bind 127.0.0.1 --broker-port 0 --http-port 0 {store}", **clock))
+                    self.finalise_and_compare(on, case)
+
+    def finalise_and_compare(self, on, case):
+        roles = {f"{SPACE}/plain": "pubSub"}
+        if issubclass(case, Since0b170d4):
+            roles["records-partition-1"] = "stream"
+        if issubclass(case, Since6abd530):
+            roles |= {"jobs": "queue", "tagged-partition-0": "stream"}
+        before = {topic: on.payloads(topic) for topic in roles}
+        self.assertIn("share group", on.run("admin upgrade status"))
+        on.admin("upgrade finalize")
+        if issubclass(case, Since6abd530):
+            with sample.RocketMqClient(on.process) as client:
+                client.pull("tagged", 4)
+
+        def found_roles():
+            return {topic: on.admin(f"topics why {topic}")["evidence"]["role"] for topic in roles}
+
+        wait_for(lambda: found_roles() == roles, found_roles)
+        self.assertEqual({topic: on.payloads(topic) for topic in roles}, before)
+
     def test_released_data_keeps_its_format_version_until_the_upgrade_is_finalised(self):
         new = self.enterContext(Stage()).broker()
         old = self.enterContext(Stage())

@@ -40,3 +40,8 @@ fn a_backup_restores_messages_positions_and_definitions() -> Result<()> {
 fn the_journal_is_synced_on_a_kernel_that_refuses_the_sync_flag() -> Result<()> {
     run("storage/sync", Ok(()))
 }
+
+#[test]
+fn a_storage_quota_holds_only_its_own_producers() -> Result<()> {
+    run("storage/quotas", etcd::program().map(drop))
+}

@@ -263,6 +263,7 @@ class Cluster(unittest.TestCase):
 
     def test_a_kafka_group_that_commits_before_any_fetch_has_a_lag_and_holds_its_messages(self):
         on = self.on
+        on.admin("namespaces set-retention public/default --time 0 --size 0")
         self.spread("t")
         on.admin("topics create-subscription t -s s")
         on.send("t", ["old"] * PARTITIONS)
