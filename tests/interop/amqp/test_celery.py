@@ -6,6 +6,7 @@ import subprocess
 import sys
 import unittest
 
+import celery
 import tasks
 from site_of_amqp import SOON, STANDALONE, Stage, url_of, wait_for
 
@@ -27,3 +28,17 @@ class Celery(unittest.TestCase):
         wait_for(lambda: tasks.app.control.ping(limit=1))
         tasks.app.control.shutdown()
         self.assertEqual(second.wait(SOON), 0)
+
+    def test_a_sender_notices_a_restart_before_its_next_task(self):
+        on = self.enterContext(Stage())
+        line = f"standalone --amqp-port {on.closed_port()}"
+        on.broker(line)
+        with celery.Celery(broker=url_of(on.process, "/"), set_as_current=False) as app:
+            app.conf.broker_write_url = url_of(on.process, "/")
+            app.send_task("before")
+            wait_for(lambda: len(on.browse("celery")) == 1)
+            on.process.terminate()
+            on.process.wait()
+            on.broker(line)
+            app.send_task("after")
+            wait_for(lambda: len(on.browse("celery")) == 2)

@@ -127,6 +127,20 @@ class Quotas(unittest.TestCase):
                 self.assertEqual((producer.flush(2 * SOON), set(errors)), (0, {None}))
                 on.admin(f"topics delete-partitioned-topic {topic} --force")
 
+    def test_an_amqp_publisher_is_blocked_until_there_is_space(self):
+        on, notices = self.on, []
+        channel = self.amqp_channel()
+        connection = channel.connection
+        connection.add_on_connection_blocked_callback(lambda *_: notices.append("blocked"))
+        connection.add_on_connection_unblocked_callback(lambda *_: notices.append("unblocked"))
+        channel.queue_declare("jobs", durable=True)
+        self.fill("50K", lambda: on.send("filler", [MESSAGE] * 10))
+        channel.basic_publish("", "jobs", b"x" * (4 << 20))
+        wait_for(lambda: connection.process_data_events(0.1) or notices)
+        on.admin("namespaces remove-storage-quota public/default")
+        wait_for(lambda: connection.process_data_events(0.1) or notices == ["blocked", "unblocked"], lambda: notices)
+        self.assertEqual(channel.queue_declare("jobs", passive=True).method.message_count, 1)
+
     def test_each_protocol_gets_its_own_signal_and_loses_nothing(self):
         on = self.on
         records.create(on, "records")

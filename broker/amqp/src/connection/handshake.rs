@@ -40,6 +40,8 @@ pub(super) struct Opened {
     pub(super) heartbeat: Option<Duration>,
     /// Whether the client understands a `basic.cancel` from the broker.
     pub(super) accepts_cancel: bool,
+    /// Whether the client understands `connection.blocked`.
+    pub(super) accepts_blocked: bool,
     /// The permit for the virtual host. The connection ends when its role has no permission left there.
     _permit: Permit,
     _counted: Arc<()>,
@@ -130,7 +132,8 @@ async fn log_in(amqp: &Amqp, output: &mut Output, link: &Link) -> Handled<(Sessi
         "platform": concat!("Magnetar ", env!("CARGO_PKG_VERSION")),
         "information": "This is Magnetar, which serves RabbitMQ's clients.",
         "capabilities": {
-            "authentication_failure_close": true, "basic.nack": true, "consumer_cancel_notify": true,
+            "authentication_failure_close": true, "basic.nack": true, "connection.blocked": true,
+            "consumer_cancel_notify": true,
             "consumer_priorities": true, "direct_reply_to": true, "exchange_exchange_bindings": true,
             "per_consumer_qos": true, "publisher_confirms": true,
         },
@@ -209,6 +212,7 @@ async fn select_host(
         frame_bytes_max: FRAME_BYTES_MAX as usize,
         heartbeat: (tuned.heartbeat > 0).then(|| Duration::from_secs(tuned.heartbeat.into())),
         accepts_cancel: capabilities["consumer_cancel_notify"] == true,
+        accepts_blocked: capabilities["connection.blocked"] == true,
         _permit: permit,
         _counted: counted,
         client: property("connection_name").map_or(library, str::to_owned),

@@ -3,6 +3,7 @@
 //! One task does everything. It handles frames in order, and a method that needs a queue or the metadata store delays
 //! the following frames. While it waits, [`Connection::while_serving`] keeps deliveries, confirms and heartbeats going.
 
+mod blocking;
 mod channel;
 mod confirms;
 mod consuming;
@@ -23,11 +24,13 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use magnetar_broker_core::service::Closer;
 use magnetar_broker_core::session::{Renewal, Session, Socket, Unsent};
+use magnetar_broker_topic::Timer;
 use magnetar_common::net::{Link, Stream};
 use magnetar_proto_amqp::frame::{self, Frame, MethodId};
 use magnetar_proto_amqp::{Method, connection};
 use tokio::sync::mpsc;
 
+use self::blocking::Blocking;
 use self::channel::Channel;
 use self::consuming::Consumer;
 use self::handshake::Opened;
@@ -82,6 +85,9 @@ struct Connection {
     /// The consumers whose credit may have to change.
     due_consumers: BTreeSet<u64>,
     publishing: Publishing,
+    blocking: Blocking,
+    /// Wakes the connection for the work that is due before the next tick.
+    timer: Timer,
     mailbox: Mailbox,
     replies: mpsc::UnboundedReceiver<DirectReply>,
     exclusive_queues: BTreeMap<u64, Arc<Queue>>,
@@ -151,6 +157,8 @@ impl Connection {
             unsent: session.unsent(move || aborted.give()),
             links: Links::new(&host.amqp),
             publishing: Publishing::new(&host),
+            blocking: Blocking::default(),
+            timer: Timer::new(Arc::clone(&host.amqp.service.clock)),
             tick: host.amqp.service.clock.sleep(opened.heartbeat.map_or(IDLE_TICK, |interval| interval / 2)),
             host: Arc::new(host),
             session,
@@ -251,11 +259,13 @@ impl Connection {
         self.send_confirms();
         self.links.flush();
         self.publishing.note_memory();
+        self.send_blocking();
         if self.is_disconnected {
             self.output.socket.discard_output();
         }
         self.output.charge_to(&self.unsent);
         self.send_credit();
+        self.timer.set(self.blocking.deadline());
         let takes_replies = !self.output.is_congested();
         // Only exhausted memory leaves consumers without their credit although the output has room.
         let needs_memory = takes_replies && !self.due_consumers.is_empty();
@@ -264,6 +274,7 @@ impl Connection {
             biased;
             result = work => done = Some(result),
             () = &mut self.tick => self.on_tick(is_reading)?,
+            () = self.timer.expired() => {}
             exchanged = self.output.socket.exchange(is_reading), if !self.is_disconnected => {
                 self.is_disconnected = exchanged.is_err();
                 exchanged?;
@@ -277,6 +288,13 @@ impl Connection {
             self.on_link_event(event)?;
         }
         Ok(done)
+    }
+
+    fn send_blocking(&mut self) {
+        let is_full = self.opened.accepts_blocked && self.publishing.is_window_full();
+        if let Some(method) = self.blocking.update(is_full, || self.host.amqp.service.clock.now()) {
+            self.output.method(0, Method::Connection(method));
+        }
     }
 
     /// Waits for `work` without reading frames.
