@@ -3,6 +3,8 @@
 import base64
 import json
 import os
+import select
+import socket
 import urllib.error
 import urllib.request
 
@@ -118,6 +120,29 @@ class WithOtherProtocols(Case):
         on.admin("topics unload events")
         self.assertEqual(self.count(ch, "events"), 30)
         self.assertEqual(group.get_watermark_offsets(start, SOON), (0, 30))
+
+
+class Closing(Case):
+    def test_the_client_is_the_first_to_hang_up_after_its_close(self):
+        on = self.enterContext(Stage()).broker(STANDALONE)
+        host, port = on.process.told["amqp"].rsplit(":", 1)
+        client = self.enterContext(socket.create_connection((host, int(port)), SOON))
+        stream = self.enterContext(client.makefile("rb", buffering=0))
+
+        def call(*methods):
+            client.sendall(b"".join(pika.frame.Method(0, method).marshal() for method in methods))
+            frame = b""
+            while not (decoded := pika.frame.decode_frame(frame)[1]):
+                frame += stream.read(1) or self.fail("the broker has hung up")
+            return decoded.method
+
+        client.sendall(pika.frame.ProtocolHeader().marshal())
+        call()
+        tune = call(pika.spec.Connection.StartOk({}, "PLAIN", "\0guest\0guest"))
+        call(pika.spec.Connection.TuneOk(tune.channel_max, tune.frame_max, 0), pika.spec.Connection.Open("/"))
+        self.assertIsInstance(call(pika.spec.Connection.Close(200, "done", 0, 0)), pika.spec.Connection.CloseOk)
+        self.assertEqual(select.select([client], [], [], 0.02)[0], [])
+        self.assertEqual(stream.read(1), b"", "a client that stays is disconnected later")
 
 
 class Features(Case):

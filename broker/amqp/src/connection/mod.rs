@@ -52,7 +52,7 @@ const SILENT_TICKS_MAX: u32 = 4;
 const EVENTS_PER_TURN: usize = 1_024;
 /// Time for which a connection that has ended still sends its messages to their queues.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time that a client has to read the last frames.
+/// Time that a client has to hang up after its own close, and to read the last frames.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before the deletion of an exclusive queue is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -115,13 +115,15 @@ pub(crate) async fn serve(amqp: Amqp, stream: Stream, link: Link, login_deadline
         () = closer.closed.given() => return,
         opening = Box::pin(handshake::open(&amqp, &mut output, &link, login_deadline)) => opening,
     };
-    let output = match opening {
+    let mut is_closed_by_client = false;
+    let mut output = match opening {
         Ok((session, host, mut opened)) => {
             amqp.service.clients.set_session(id, &session, Some(&host.namespace));
             amqp.service.clients.set_client(id, &std::mem::take(&mut opened.client));
             let mut connection = Connection::new(session, host, opened, output, closer.clone());
             let failure = connection.run_while_permitted().await;
             log_end(&amqp, &link, &failure);
+            is_closed_by_client = matches!(failure, Failure::Closed);
             Box::pin(connection.finish(failure)).await
         }
         Err(failure) => {
@@ -132,10 +134,17 @@ pub(crate) async fn serve(amqp: Amqp, stream: Stream, link: Link, login_deadline
             output
         }
     };
+    let hang_up = async {
+        // Some clients take a hang-up that arrives together with `close-ok` for an error.
+        if is_closed_by_client {
+            amqp.within(LINGER_TIMEOUT, output.wait_for_hang_up()).await;
+        }
+        amqp.within(LINGER_TIMEOUT, output.socket.close()).await
+    };
     tokio::select! {
         biased;
         () = closer.aborted.given() => {}
-        _ = amqp.within(LINGER_TIMEOUT, output.socket.close()) => {}
+        _ = hang_up => {}
     }
 }
 

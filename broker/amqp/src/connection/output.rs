@@ -68,6 +68,13 @@ impl Output {
         }
     }
 
+    /// Sends the rest of the output, and discards the input until the client hangs up.
+    pub(super) async fn wait_for_hang_up(&mut self) {
+        while self.socket.exchange(true).await.is_ok() {
+            self.socket.input.clear();
+        }
+    }
+
     /// Writes the `close` of a channel, or of the connection if `number` is 0.
     pub(super) fn close(&mut self, number: u16, exception: &Exception, cause: MethodId) {
         let reply_code = exception.code as u16;
