@@ -28,6 +28,28 @@ class Cluster(Case):
         owner = self.on.run(f"admin topics lookup {queue}")
         return sorted(self.brokers, key=lambda broker: broker.told["broker"] not in owner)
 
+    def test_a_near_and_a_far_queue_share_the_prefetch_limit_of_a_channel(self):
+        channel = self.channel(url_of(self.brokers[0]))
+        by_owner = {}
+        while len(by_owner) < 2:
+            queue = self.queue(channel)
+            by_owner[self.owner_first(queue)[0] is self.brokers[0]] = queue
+        for queue in by_owner.values():
+            self.send(channel, queue, range(200))
+        channel.basic_qos(prefetch_count=2, global_qos=True)
+        received = []
+        for queue in by_owner.values():
+            channel.basic_consume(queue, lambda _channel, method, *_: received.append(method))
+        for settled in range(220):
+            while len(received) < settled + 2:
+                channel.connection.process_data_events(0.01)
+            # A round trip to each queue stands for the work on a message.
+            for queue in by_owner.values():
+                self.count(channel, queue)
+            channel.basic_ack(received[settled].delivery_tag)
+        for queue in by_owner.values():
+            self.assertGreater(sum(method.routing_key == queue for method in received[20:]), 60, queue)
+
     def flow(self, queue, publisher, consumer, disturb):
         """Publishes and consumes before, during and after `disturb`. Returns the confirmed and the received numbers."""
         confirmed, stop = [], threading.Event()

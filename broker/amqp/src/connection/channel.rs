@@ -12,6 +12,7 @@ use super::confirms::Confirms;
 use super::consuming::Unacknowledged;
 use super::publishing::Incoming;
 use super::transactions::Transaction;
+use super::turns::Turns;
 use super::{Connection, DRAIN_TIMEOUT, Failure, Handled};
 use crate::exception::{Code, Exception};
 use crate::queue::{Request, Settlement};
@@ -43,6 +44,7 @@ pub(super) struct Channel {
     /// The prefetch limit of each later consumer, and that of the whole channel. 0 means none.
     pub(super) consumer_prefetch: u16,
     pub(super) channel_prefetch: u16,
+    pub(super) turns: Turns,
     /// The queue that an empty name stands for.
     pub(super) last_queue: Option<String>,
     /// The tag and the address of the consumer of direct replies.
@@ -51,6 +53,11 @@ pub(super) struct Channel {
 }
 
 impl Channel {
+    /// Returns the number of messages that fit into the limit of the whole channel, if it has one.
+    pub(super) fn room(&self) -> Option<u64> {
+        (self.channel_prefetch > 0).then(|| u64::from(self.channel_prefetch).saturating_sub(self.prefetched))
+    }
+
     /// Returns the ids of the queues that wait for a settlement.
     pub(super) fn queues_with_deliveries(&self) -> impl Iterator<Item = u64> {
         let in_transaction = self.transaction.iter().flat_map(|transaction| transaction.deliveries());

@@ -353,11 +353,12 @@ impl Connection {
             let mut room = ((credit_bytes / consumer.message_bytes) as u64).clamp(1, CREDIT_MAX);
             if consumer.acknowledges {
                 room = room.min(consumer.prefetch.saturating_sub(consumer.unacknowledged));
-                // Each consumer is offered all the room of its channel, and gives back what no longer fits.
-                if let Some(channel) =
-                    self.channels.get(&consumer.channel).filter(|channel| channel.channel_prefetch > 0)
+                if let Some(channel) = self.channels.get_mut(&consumer.channel)
+                    && let Some(of_channel) = channel.room()
                 {
-                    room = room.min(u64::from(channel.channel_prefetch).saturating_sub(channel.prefetched));
+                    room =
+                        room.min(channel.turns.offer(id, of_channel, || self.host.amqp.service.clock.now()));
+                    self.shares_end = self.shares_end.into_iter().chain(channel.turns.deadline()).min();
                 }
             }
             if room > 0 && consumer.allowed.saturating_sub(consumer.received) <= room / 2 {
@@ -368,6 +369,18 @@ impl Connection {
                 );
             }
         }
+    }
+
+    /// Offers the room that was reserved in vain to all consumers of its channel.
+    pub(super) fn end_overdue_shares(&mut self) {
+        let now = self.host.amqp.service.clock.now();
+        for channel in self.channels.values_mut() {
+            if channel.turns.deadline().is_some_and(|deadline| deadline <= now) {
+                channel.turns.end_shares();
+                self.due_consumers.extend(channel.consumers.values());
+            }
+        }
+        self.shares_end = self.channels.values().filter_map(|channel| channel.turns.deadline()).min();
     }
 
     pub(super) fn on_delivered(&mut self, link: LinkId, id: u64, epoch: u32, delivery: Delivery) {
@@ -389,12 +402,18 @@ impl Connection {
         consumer.received += 1;
         consumer.spec.was_active = true;
         self.due_consumers.insert(id);
-        let is_full = consumer.acknowledges
-            && channel.channel_prefetch > 0
-            && channel.prefetched >= channel.channel_prefetch.into();
+
         self.output.charge_to(&self.unsent);
         let lacks_memory = self.output.is_scarce && self.output.is_congested();
-        if !is_of_stream && (is_full || lacks_memory || epoch != consumer.epoch) {
+        let mut is_admitted = is_of_stream || (!lacks_memory && epoch == consumer.epoch);
+        if let Some(room) = channel.room().filter(|_| is_admitted && consumer.acknowledges) {
+            let had_shares = channel.turns.deadline().is_some();
+            is_admitted = channel.turns.admit(id, room) || is_of_stream;
+            if had_shares && channel.turns.deadline().is_none() {
+                self.due_consumers.extend(channel.consumers.values());
+            }
+        }
+        if !is_admitted {
             if epoch == consumer.epoch {
                 consumer.epoch = epoch.wrapping_add(1);
                 consumer.allowed = consumer.received;

@@ -12,6 +12,7 @@ mod handshake;
 mod output;
 mod publishing;
 mod transactions;
+mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -84,6 +85,8 @@ struct Connection {
     consumers: BTreeMap<u64, Consumer>,
     /// The consumers whose credit may have to change.
     due_consumers: BTreeSet<u64>,
+    /// The earliest time at which the shares of a channel's room may end.
+    shares_end: Option<Duration>,
     publishing: Publishing,
     blocking: Blocking,
     /// Wakes the connection for the work that is due before the next tick.
@@ -178,6 +181,7 @@ impl Connection {
             channels: BTreeMap::new(),
             consumers: BTreeMap::new(),
             due_consumers: BTreeSet::new(),
+            shares_end: None,
             mailbox,
             replies,
             exclusive_queues: BTreeMap::new(),
@@ -274,7 +278,7 @@ impl Connection {
         }
         self.output.charge_to(&self.unsent);
         self.send_credit();
-        self.timer.set(self.blocking.deadline());
+        self.timer.set(self.blocking.deadline().into_iter().chain(self.shares_end).min());
         let takes_replies = !self.output.is_congested();
         // Only exhausted memory leaves consumers without their credit although the output has room.
         let needs_memory = takes_replies && !self.due_consumers.is_empty();
@@ -283,7 +287,7 @@ impl Connection {
             biased;
             result = work => done = Some(result),
             () = &mut self.tick => self.on_tick(is_reading)?,
-            () = self.timer.expired() => {}
+            () = self.timer.expired() => self.end_overdue_shares(),
             exchanged = self.output.socket.exchange(is_reading), if !self.is_disconnected => {
                 self.is_disconnected = exchanged.is_err();
                 exchanged?;
