@@ -122,6 +122,21 @@ class WithOtherProtocols(Case):
         self.assertEqual(group.get_watermark_offsets(start, SOON), (0, 30))
 
 
+class Names(Case):
+    def test_objects_are_read_back_under_the_name_by_which_their_virtual_host_was_asked_for(self):
+        on = self.enterContext(Stage()).broker(STANDALONE)
+        for name in ("shop", "/shop", "public/shop", "default"):
+            with self.subTest(name):
+                host = name.replace("/", "%2F")
+                api(on, "PUT", f"vhosts/{host}")
+                for path in ("queues/{}/q", "exchanges/{}/x"):
+                    api(on, "PUT", path.format(host))
+                api(on, "PUT", f"policies/{host}/p", {"pattern": "^q", "definition": {"max-length": 1}})
+                found = [api(on, "GET", path.format(host)) for path in ("queues/{}/q", "exchanges/{}/x", "policies/{}/p")]
+                found += api(on, "GET", f"queues/{host}") + api(on, "GET", f"bindings/{host}")
+                self.assertEqual({one["vhost"] for one in found} | {api(on, "GET", f"vhosts/{host}")["name"]}, {name})
+
+
 class Closing(Case):
     def test_the_client_is_the_first_to_hang_up_after_its_close(self):
         on = self.enterContext(Stage()).broker(STANDALONE)

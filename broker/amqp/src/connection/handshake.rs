@@ -198,6 +198,7 @@ async fn select_host(
         caller,
         peer: link.peer.clone(),
         connection: Some(amqp.new_id()),
+        named_as: None,
     };
     let counted = host.count_connection()?;
     let property = |name: &str| start.client_properties.inner().get(name).and_then(table::as_text);

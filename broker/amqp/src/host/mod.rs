@@ -39,6 +39,8 @@ pub(crate) struct Host {
     pub(crate) peer: String,
     /// The id by which exclusive queues know their connection. The management API has none.
     pub(crate) connection: Option<u64>,
+    /// The name in the caller's request. A namespace has several, and tools compare the one that they read back.
+    pub(crate) named_as: Option<String>,
 }
 
 impl Host {
@@ -72,7 +74,8 @@ impl Host {
 
     /// Returns the name under which the caller knows the virtual host.
     pub(crate) fn name(&self) -> &str {
-        names::virtual_host_from(&self.namespace, &names::home_namespace(&self.caller))
+        let shortest = || names::virtual_host_from(&self.namespace, &names::home_namespace(&self.caller));
+        self.named_as.as_deref().unwrap_or_else(shortest)
     }
 
     /// Returns an exchange. The metadata store has the last word on one that this broker does not know.

@@ -42,7 +42,7 @@ impl Call {
         for host in &hosts {
             for queue in views::queues(host) {
                 if is_lasting(&queue) {
-                    listing.push(&views::queue(&queue, &self.home)).await?;
+                    listing.push(&views::queue(host, &queue)).await?;
                 }
             }
         }

@@ -309,12 +309,14 @@ impl Call {
             caller: self.caller.clone(),
             peer: self.peer.clone(),
             connection: None,
+            named_as: None,
         }
     }
 
     fn named_host(&self, name: &str) -> Result<Host, Exception> {
         let namespace = names::namespace_of(name, &self.home);
-        Ok(self.host_of(namespace.ok_or_else(|| Code::NotFound.because(format_args!("no vhost '{name}'")))?))
+        let namespace = namespace.ok_or_else(|| Code::NotFound.because(format_args!("no vhost '{name}'")))?;
+        Ok(Host { named_as: Some(name.into()), ..self.host_of(namespace) })
     }
 
     async fn host(&self, name: &str) -> Result<Host, Exception> {

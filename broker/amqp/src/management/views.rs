@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::{StreamExt, stream};
 use magnetar_broker_core::access::{Permission, Scope};
-use magnetar_common::topic_name::{NamespaceName, encode};
+use magnetar_common::topic_name::encode;
 use regex::RegexBuilder;
 use serde_json::{Value, json};
 
@@ -35,10 +35,10 @@ pub(super) fn exchange(host: &Host, record: &ExchangeRecord) -> Value {
     })
 }
 
-pub(super) fn queue(queue: &Queue, home: &NamespaceName) -> Value {
+pub(super) fn queue(host: &Host, queue: &Queue) -> Value {
     let record = &queue.record;
     json!({
-        "name": record.name, "vhost": names::virtual_host_from(queue.namespace(), home), "type": queue.settings.kind.name(),
+        "name": record.name, "vhost": host.name(), "type": queue.settings.kind.name(),
         "durable": record.durable, "auto_delete": record.auto_delete, "arguments": record.arguments,
     })
 }
@@ -152,13 +152,13 @@ impl Call {
         Ok(Answer::Listed(listing))
     }
 
-    async fn counted(&self, found: &Arc<Queue>) -> Result<Value, Exception> {
+    async fn counted(&self, host: &Host, found: &Arc<Queue>) -> Result<Value, Exception> {
         let asked = self
             .amqp
             .within(COUNT_TIMEOUT, links::ask(&self.amqp, found, Request::Count { is_use: false }))
             .await;
         let counts = asked.ok_or_else(|| links::timed_out(found))??.counts();
-        let mut described = with_policies(queue(found, &self.home), &found.policies);
+        let mut described = with_policies(queue(host, found), &found.policies);
         let state = json!({
             "topic": found.is_stored().then(|| found.topic.as_str()),
         "state": "running", "exclusive": found.record.exclusive_to.is_some(), "consumers": counts.consumers,
@@ -180,19 +180,20 @@ impl Call {
         )))
         .await?;
         let found = self.amqp.state.topology.queue(&host.namespace, name).ok_or_else(missing)?;
-        self.counted(&found).await.map(Answer::Json)
+        self.counted(&host, &found).await.map(Answer::Json)
     }
 
     /// Lists queues. With `page`, the answer is one page of those whose names contain or match `name`.
     pub(super) async fn list_queues(&self, host: Option<&str>) -> Answered {
         let hosts = self.members(host).await?;
         let mut found = Vec::new();
-        for host in &hosts {
-            if self.flag("dead_letters") {
-                found.extend(super::moving::dead_letter_queues(host).await);
+        for (index, host) in hosts.iter().enumerate() {
+            let own = if self.flag("dead_letters") {
+                super::moving::dead_letter_queues(host).await
             } else {
-                found.extend(queues(host));
-            }
+                queues(host)
+            };
+            found.extend(own.into_iter().map(|queue| (index, queue)));
         }
         let total = found.len();
         if let Some(name) = self.parameter("name") {
@@ -200,7 +201,7 @@ impl Call {
             let pattern =
                 RegexBuilder::new(&pattern).case_insensitive(true).size_limit(PATTERN_BYTES_MAX).build();
             let pattern = pattern.map_err(|error| Code::PreconditionFailed.because(error))?;
-            found.retain(|queue| pattern.is_match(queue.name()));
+            found.retain(|(_, queue)| pattern.is_match(queue.name()));
         }
         let number = |name| {
             self.parameter(name).and_then(|text| text.parse::<usize>().ok()).filter(|number| *number > 0)
@@ -209,12 +210,14 @@ impl Call {
         let page = number("page");
         let page_size = page.map_or(usize::MAX, |_| number("page_size").unwrap_or(PAGE_SIZE_DEFAULT));
         let shown = found.into_iter().skip((page.unwrap_or(1) - 1).saturating_mul(page_size)).take(page_size);
-        let describe = |one: Arc<Queue>| async move {
-            let described = || with_policies(queue(&one, &self.home), &one.policies);
+        let all_hosts = &hosts;
+        let describe = |(index, one): (usize, Arc<Queue>)| async move {
+            let host = &all_hosts[index];
+            let described = || with_policies(queue(host, &one), &one.policies);
             if self.flag("disable_stats") {
                 return described();
             }
-            self.counted(&one).await.unwrap_or_else(|_| {
+            self.counted(host, &one).await.unwrap_or_else(|_| {
                 let mut down = described();
                 down["state"] = "down".into();
                 down
