@@ -89,7 +89,8 @@ class Quotas(unittest.TestCase):
         """Stores messages, and then sets a quota that they exceed."""
         send()
         self.on.admin(f"namespaces set-storage-quota public/default --limit {limit}")
-        wait_for(lambda: self.usage()["state"] == "full", self.usage)
+        for broker in self.brokers:
+            wait_for(lambda url=broker.told["http"]: "full" in self.on.run("admin tenants storage public", MAGNETAR_ADMIN_URL=url))
 
     def test_dead_letters_are_stored_at_the_quota_and_free_their_messages(self):
         on = self.on
