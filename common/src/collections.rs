@@ -1,8 +1,10 @@
-//! Fast hash maps whose random seed comes from the same source as that of the standard library's maps.
+//! Helpers for collections, and fast hash maps whose random seed comes from the same source as that of the standard
+//! library's maps.
 //!
 //! `hashbrown`'s default hasher derives its seed from memory addresses, so its iteration order would differ between
 //! two runs of the same simulation.
 
+use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
 
@@ -37,4 +39,19 @@ impl BuildHasher for FastState {
 
 fn random_seed() -> u64 {
     RandomState::new().hash_one(0_u8)
+}
+
+/// The capacity up to which a queue keeps its space.
+pub const KEPT_CAPACITY: usize = 32;
+
+/// Frees the space of a queue that has shrunk to a quarter. Budgets charge only a queue's items, so a burst that passes
+/// through many topics would otherwise leave its whole size behind in each.
+#[inline]
+pub fn release_spare<T>(queue: &mut VecDeque<T>) {
+    if queue.capacity() > KEPT_CAPACITY && queue.len() < queue.capacity() / 4 {
+        // Shrinking in place would leave a gap that is just too small for the next queue of the former size.
+        let mut smaller = VecDeque::with_capacity(2 * queue.len());
+        smaller.append(queue);
+        *queue = smaller;
+    }
 }

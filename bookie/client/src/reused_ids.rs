@@ -25,8 +25,9 @@ use magnetar_proto_bookkeeper::{BookieId, Code};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::sync::Semaphore;
 
 /// Timeout for asking a bookie whether it has a ledger id. A bookie that times out is not chosen for the
 /// ledger.
@@ -64,12 +65,26 @@ impl IdStatus {
 }
 
 /// A cache of the bookies that confirmed that a newly allocated ledger id is unused.
-#[derive(Default)]
 pub(crate) struct ReusedIds {
     /// The bookies that may store each new ledger, keyed by ledger id.
     eligible: Mutex<BTreeMap<LedgerId, Arc<[BookieId]>>>,
     /// Whether the one-time check for a reset id counter has been done; see [`is_counter_reset`].
     has_checked_counter: AtomicBool,
+    /// The turn to attempt that check. An attempt sends hundreds of requests to each bookie, so a burst of new ledgers
+    /// must not make one each.
+    counter_turn: Semaphore,
+    counter_attempts: AtomicU64,
+}
+
+impl Default for ReusedIds {
+    fn default() -> Self {
+        ReusedIds {
+            eligible: Mutex::default(),
+            has_checked_counter: AtomicBool::new(false),
+            counter_turn: Semaphore::new(1),
+            counter_attempts: AtomicU64::new(0),
+        }
+    }
 }
 
 impl ReusedIds {
@@ -114,13 +129,40 @@ pub(crate) enum IdCheck {
 /// to be in use.
 pub(crate) async fn new_id(client: &Client) -> Result<LedgerId, LedgerError> {
     loop {
-        let id = client.ids().allocate().await?;
-        if is_counter_reset(client, id).await? || check_id(client, id, false).await == IdCheck::InUse {
+        let id = allocate(client).await?;
+        if check_id(client, id, false).await != IdCheck::InUse {
+            return Ok(id);
+        }
+        client.ids().start_new_range(id).await?;
+    }
+}
+
+/// Allocates an id from the counter. The first call checks that the counter has not been reset, and concurrent calls wait
+/// for that.
+async fn allocate(client: &Client) -> Result<LedgerId, LedgerError> {
+    let state = client.reused_ids();
+    let attempts = state.counter_attempts.load(Ordering::SeqCst);
+    let was_checked = state.has_checked_counter.load(Ordering::SeqCst);
+    let id = client.ids().allocate().await?;
+    if was_checked {
+        return Ok(id);
+    }
+    let turn = state.counter_turn.acquire().await;
+    // If no bookie has responded to an attempt since this call began, another one would only add its timeout.
+    if state.counter_attempts.load(Ordering::SeqCst) == attempts {
+        let is_reset = is_counter_reset(client, id).await?;
+        if is_reset == Some(true) {
             client.ids().start_new_range(id).await?;
-        } else {
+        }
+        state.has_checked_counter.store(is_reset.is_some(), Ordering::SeqCst);
+        state.counter_attempts.fetch_add(1, Ordering::SeqCst);
+        if is_reset != Some(true) {
             return Ok(id);
         }
     }
+    drop(turn);
+    // The check may have started a new range.
+    Ok(client.ids().allocate().await?)
 }
 
 /// Allocates a ledger id like [`new_id`]. In a large cluster, no bookie is eligible for the id until
@@ -129,14 +171,9 @@ pub(crate) async fn reserve_id(client: &Client) -> Result<LedgerId, LedgerError>
     if !is_large_cluster(client) {
         return new_id(client).await;
     }
-    loop {
-        let id = client.ids().allocate().await?;
-        if !is_counter_reset(client, id).await? {
-            client.reused_ids().insert(id, Vec::new());
-            return Ok(id);
-        }
-        client.ids().start_new_range(id).await?;
-    }
+    let id = allocate(client).await?;
+    client.reused_ids().insert(id, Vec::new());
+    Ok(id)
 }
 
 fn is_large_cluster(client: &Client) -> bool {
@@ -349,11 +386,9 @@ fn is_in_any_ensemble(record: &LedgerMetadata, bookie: &BookieId) -> bool {
 }
 
 /// Returns whether the id counter has been reset, which shows as bookies having ids that are not yet
-/// allocated. The check runs once, with the first id; a later reset shows in the allocated ids themselves.
-async fn is_counter_reset(client: &Client, id: LedgerId) -> Result<bool, LedgerError> {
-    if client.reused_ids().has_checked_counter.load(Ordering::Relaxed) {
-        return Ok(false);
-    }
+/// allocated, or `None` if no bookie has responded. The check runs once, with the first id; a later reset shows in the
+/// allocated ids themselves.
+async fn is_counter_reset(client: &Client, id: LedgerId) -> Result<Option<bool>, LedgerError> {
     let bookies = client.directory().now();
     let queries = bookies.writable().take(SMALL_CLUSTER_BOOKIES_MAX).map(|(bookie, _)| async move {
         let queries =
@@ -361,14 +396,14 @@ async fn is_counter_reset(client: &Client, id: LedgerId) -> Result<bool, LedgerE
         join_all(queries).await
     });
     let statuses: Vec<(LedgerId, IdStatus)> = join_all(queries).await.into_iter().flatten().collect();
-    if statuses.iter().any(|(_, status)| *status != IdStatus::NoResponse) {
-        client.reused_ids().has_checked_counter.store(true, Ordering::Relaxed);
+    if statuses.iter().all(|(_, status)| *status == IdStatus::NoResponse) {
+        return Ok(None);
     }
     match statuses.iter().filter(|(_, status)| *status == IdStatus::InUse).map(|(later, _)| *later).max() {
         // Another client may have just allocated that id legitimately. In that case the next id from the
         // counter is higher.
-        Some(known) => Ok(client.ids().allocate().await? <= known),
-        None => Ok(false),
+        Some(known) => Ok(Some(client.ids().allocate().await? <= known)),
+        None => Ok(Some(false)),
     }
 }
 

@@ -21,9 +21,9 @@ use tokio::task::coop;
 const OUTCOMES_MAX: usize = 1024;
 /// Size of the first buffer for encoded add headers. Headers share a buffer to avoid one allocation per
 /// entry. The first buffer is small because most ledgers are written rarely, and each later buffer doubles in
-/// size.
+/// size. An idle ledger keeps its last one.
 const HEADS_BYTES_MIN: usize = 512;
-const HEADS_BYTES_MAX: usize = 32 * 1024;
+const HEADS_BYTES_MAX: usize = 4 * 1024;
 
 /// The connections to a ledger's current ensemble, and the channel on which the outcomes of adds arrive.
 pub(crate) struct EnsembleSender {

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker, ready};
 
 use magnetar_broker_log::managed_ledger::MarkDelete;
+use magnetar_common::collections::release_spare;
 use magnetar_common::metadata::Op;
 use magnetar_proto_base::ids::Position;
 use parking_lot::Mutex;
@@ -271,6 +272,8 @@ impl Mailbox {
         self.turn = Some(turn).filter(|turn| turn.consumers_first > 0);
         into.extend(queues.consumers.drain(..consumers));
         into.extend(queues.others.drain(..others));
+        release_spare(&mut queues.consumers);
+        release_spare(&mut queues.others);
         let lanes =
             [(&self.shared.consumers, queues.consumers.len()), (&self.shared.others, queues.others.len())];
         let opened = lanes.map(|(lane, queued)| lane.on_taken(queued).then_some(lane));

@@ -16,6 +16,7 @@
 
 use super::quorum::{Quorum, Slots};
 use bytes::Bytes;
+use magnetar_common::collections::release_spare;
 use magnetar_proto_base::ids::EntryId;
 use std::collections::VecDeque;
 
@@ -413,6 +414,7 @@ impl WriterMachine {
         for released in self.pending.drain(..std::mem::take(&mut self.retained)) {
             self.settled_length = released.entry.length;
         }
+        release_spare(&mut self.pending);
     }
 
     fn first_out_of_reach(&self) -> Option<Slots> {

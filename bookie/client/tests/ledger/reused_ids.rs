@@ -2,6 +2,7 @@
 //! bookies already hold.
 
 use crate::cluster::{Cluster, append, confirmed, failure, options, payload, payloads, read_all};
+use crate::proxy::READ;
 use crate::replication::{assert_complete, recovering, until, without_delays, written};
 use bytes::Bytes;
 use magnetar_common::bookies::{self, Bookies as Registered};
@@ -248,4 +249,18 @@ async fn a_bookie_whose_entries_all_lie_behind_the_end_of_a_ledger_receives_its_
     until("the spare bookie is a member", async || !cluster.spares_of(id).await.contains(&spare)).await;
     assert_complete(&cluster, id).await;
     recovery.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_burst_of_first_ledgers_checks_the_counter_once() {
+    let cluster = Cluster::start(3).await;
+    let proxy = cluster.proxy(0).await;
+    let mut reads = Vec::new();
+    for ledgers in [1, 50] {
+        let client = Cluster::client(&cluster.metadata).await;
+        let before = proxy.faults.seen(READ);
+        futures::future::try_join_all((0..ledgers).map(|_| client.create(options()))).await.expect("ledgers");
+        reads.push(proxy.faults.seen(READ) - before);
+    }
+    assert!(reads[1] < 2 * reads[0], "{reads:?}");
 }

@@ -1,6 +1,7 @@
 //! Tracks the loaded topics. The registry loads each topic on first use, and closes it on unload or shutdown.
 
 use std::collections::{HashMap, HashSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,9 +27,12 @@ const LOAD_ATTEMPTS: usize = 8;
 
 const NO_LONGER_OWNER: &str = "this broker no longer owns the topic; look it up again";
 
-/// Maximum number of concurrent topic loads. It is high enough to hide the latency of the metadata store and
-/// bookies, and low enough that taking over thousands of topics does not starve the loaded ones.
-const CONCURRENT_LOADS_MAX: usize = 64;
+/// Range of the limit on concurrent topic loads. A load makes about a dozen requests to the metadata store in turn, and the
+/// more loads run at once, the more of them share each transaction. The upper end keeps a takeover of thousands of topics from
+/// starving the loaded ones.
+const CONCURRENT_LOADS: RangeInclusive<usize> = 64..=512;
+/// The memory for topics that a broker must have for each concurrent load, which may replay the end of a log.
+const LOAD_BYTES: usize = 8 << 20;
 
 /// The broker's defaults for topic auto-creation, which a namespace's policies can override.
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +49,7 @@ pub struct TopicRegistry {
     pub(super) auto_create: AutoCreate,
     ownership: Arc<dyn Ownership>,
     pub(super) loads: Semaphore,
+    loads_max: usize,
     slots: Mutex<Slots>,
 }
 
@@ -89,9 +94,11 @@ impl TopicRegistry {
         auto_create: AutoCreate,
         ownership: Arc<dyn Ownership>,
     ) -> Arc<Self> {
-        let loads = Semaphore::new(CONCURRENT_LOADS_MAX);
+        let topics_bytes = loader.accounts().map_or(0, |accounts| accounts.limit(accounts::Purpose::Topics));
+        let loads_max = (topics_bytes / LOAD_BYTES).clamp(*CONCURRENT_LOADS.start(), *CONCURRENT_LOADS.end());
+        let loads = Semaphore::new(loads_max);
         let slots = Mutex::default();
-        Arc::new(TopicRegistry { store, loader, auto_create, ownership, loads, slots })
+        Arc::new(TopicRegistry { store, loader, auto_create, ownership, loads, loads_max, slots })
     }
 
     /// Returns the topic's handle, and loads the topic if necessary. A missing topic is created if `create`
@@ -297,7 +304,7 @@ impl TopicRegistry {
             }
         };
         let topics = stream::iter(self.of_bundle(namespace, range));
-        topics.map(Ok).try_for_each_concurrent(CONCURRENT_LOADS_MAX, check).await
+        topics.map(Ok).try_for_each_concurrent(self.loads_max, check).await
     }
 
     /// Preloads topics before their clients arrive. For topics whose flag is true, also opens a ledger for
@@ -314,7 +321,7 @@ impl TopicRegistry {
                 tracing::debug!(%topic, %error, "could not preload the topic; it is loaded on its first client request");
             }
         };
-        stream::iter(topics).for_each_concurrent(CONCURRENT_LOADS_MAX, load).await;
+        stream::iter(topics).for_each_concurrent(self.loads_max, load).await;
     }
 
     /// Returns the bundle hashes of the loaded topics in a bundle.

@@ -12,6 +12,7 @@ use magnetar_broker_message::entry::with_checksum;
 use magnetar_broker_message::marker::{GAP, TRANSACTION_MARKERS};
 use magnetar_broker_message::{Entry, Format, conversion};
 use magnetar_common::budget::Ticket;
+use magnetar_common::collections::release_spare;
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use magnetar_proto_kafka_batch::batch::Header;
 use magnetar_proto_kafka_batch::batch::is_transactional;
@@ -415,6 +416,7 @@ impl Publishing {
             base.cache.push(stored);
             self.settle(entry.sender, base);
         }
+        release_spare(&mut self.in_flight);
         self.latency_micros = self.latency_micros.wrapping_add(latencies.sum_micros);
         if let Some(meters) = &base.meters {
             meters.publish_latency.add(&latencies);
@@ -440,6 +442,11 @@ impl Publishing {
     pub(crate) fn shrink(&mut self) {
         self.in_flight.shrink_to_fit();
         self.deferred.shrink_to_fit();
+    }
+
+    #[cfg(test)]
+    pub(crate) fn in_flight_capacity(&self) -> usize {
+        self.in_flight.capacity()
     }
 
     /// Returns whether no message is in flight or deferred.

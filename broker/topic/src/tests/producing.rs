@@ -32,6 +32,16 @@ async fn each_send_gets_its_receipt_in_order_with_its_own_numbers() {
 }
 
 #[tokio::test]
+async fn a_burst_leaves_no_large_queue_behind() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let mut peer = Peer::producing(&topic).await;
+    peer.send_all(numbers(0..2_000)).await;
+    let capacity = topic.run_sync(|topic| Ok(topic.publishing.in_flight_capacity())).await.unwrap();
+    assert!(capacity <= magnetar_common::collections::KEPT_CAPACITY, "{capacity}");
+}
+
+#[tokio::test]
 async fn names_are_made_up_and_a_taken_one_is_refused_with_its_holder() {
     let world = World::start().await;
     let topic = world.topic().await;
