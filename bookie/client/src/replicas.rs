@@ -55,11 +55,15 @@ impl Reader {
         let mut bytes = 0;
         let mut next = range.first;
         let mut singles = SINGLE_READS_MIN;
-        while entries.is_empty() || (next <= range.last && bytes < range.bytes) {
+        while entries.is_empty() || next <= range.last {
             let average = match entries.len() {
                 0 => self.average_entry_bytes(),
                 count => bytes / count,
             };
+            // A bookie returns at least one entry, and one that does not fit would be read again by the next call.
+            if !entries.is_empty() && bytes + average.max(1) > range.bytes {
+                break;
+            }
             let rest = ReadRange { first: next, last: range.last, bytes: range.bytes.saturating_sub(bytes) };
             let mut run = self.read_prefix(rest, average, singles).await;
             if let Err(error) = &run
@@ -218,7 +222,8 @@ impl Reader {
         let begun = clock.now();
         let may_batch = |now| pool.batches(bookie, |support| support.may_ask(now));
         if count > 1 && may_batch(begun) {
-            let wire_bytes = bytes.saturating_add(count as usize * BODY_OVERHEAD).min(BATCH_BYTES_MAX);
+            let fitting = (bytes / self.average_entry_bytes().max(1)).min(count as usize);
+            let wire_bytes = bytes.saturating_add(fitting * BODY_OVERHEAD).min(BATCH_BYTES_MAX);
             let count_max = i32::try_from(count).unwrap_or(i32::MAX);
             let bytes_max = i64::try_from(wire_bytes).unwrap_or(i64::MAX);
             let answer = pool.reading(bookie, self.id).read_batch(self.id, first, count_max, bytes_max).await;

@@ -8,19 +8,19 @@ use magnetar_common::storage::{ALIGNMENT, AlignedBuffer};
 /// Maximum size of a read that uses a pooled buffer, excluding the alignment padding at both ends.
 pub(crate) const POOLED_BYTES: usize = 1 << 20;
 
-/// Capacity of each pooled buffer, including the alignment padding.
-const POOLED_CAPACITY: usize = POOLED_BYTES + 2 * ALIGNMENT;
+/// Size of the smallest pooled buffer. The sizes double up to [`POOLED_BYTES`], so a read fills at least half of its buffer.
+const POOLED_BYTES_MIN: usize = 64 << 10;
 
-/// Minimum size of a read that uses a pooled buffer.
-const POOLED_BYTES_MIN: usize = POOLED_BYTES / 2;
+/// The alignment padding of each pooled buffer.
+const PADDING_BYTES: usize = 2 * ALIGNMENT;
 
-/// Maximum number of free buffers kept in the pool. This matches the typical number of concurrent large
-/// reads.
-const FREE_MAX: usize = 8;
+/// Maximum size of the free buffers together. This matches the typical number of concurrent large reads.
+const FREE_BYTES_MAX: usize = 8 * (POOLED_BYTES + PADDING_BYTES);
 
 /// A pool of aligned buffers for large reads.
 #[derive(Default)]
 pub(crate) struct BufferPool {
+    /// The free buffers, oldest first.
     free: Mutex<Vec<AlignedBuffer>>,
 }
 
@@ -34,19 +34,30 @@ impl BufferPool {
     /// Returns a buffer of `len` bytes with unspecified content.
     pub(crate) fn take(self: &Arc<Self>, len: usize) -> Buffer {
         let pooled = Self::is_pooled(len);
-        let free = if pooled { self.lock().pop() } else { None };
-        let mut bytes = free.unwrap_or_else(|| AlignedBuffer::with_capacity(Self::capacity(len)));
+        let capacity = Self::capacity(len);
+        let free = if pooled { self.take_free(capacity) } else { None };
+        let mut bytes = free.unwrap_or_else(|| AlignedBuffer::with_capacity(capacity));
         bytes.resize_stale(len);
         Buffer { bytes, pool: pooled.then(|| self.clone()) }
     }
 
+    fn take_free(&self, capacity: usize) -> Option<AlignedBuffer> {
+        let mut free = self.lock();
+        let at = free.iter().rposition(|buffer| buffer.capacity() == capacity)?;
+        Some(free.remove(at))
+    }
+
     /// Returns the number of bytes allocated for a buffer of `len` bytes.
     pub(crate) fn capacity(len: usize) -> usize {
-        if Self::is_pooled(len) { POOLED_CAPACITY } else { len.next_multiple_of(ALIGNMENT) }
+        if Self::is_pooled(len) {
+            (len - PADDING_BYTES).next_power_of_two() + PADDING_BYTES
+        } else {
+            len.next_multiple_of(ALIGNMENT)
+        }
     }
 
     fn is_pooled(len: usize) -> bool {
-        (POOLED_BYTES_MIN..=POOLED_CAPACITY).contains(&len)
+        (POOLED_BYTES_MIN..=POOLED_BYTES + PADDING_BYTES).contains(&len)
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Vec<AlignedBuffer>> {
@@ -70,8 +81,9 @@ impl Drop for Buffer {
     fn drop(&mut self) {
         if let Some(pool) = &self.pool {
             let mut free = pool.lock();
-            if free.len() < FREE_MAX {
-                free.push(std::mem::take(&mut self.bytes));
+            free.push(std::mem::take(&mut self.bytes));
+            while free.iter().map(AlignedBuffer::capacity).sum::<usize>() > FREE_BYTES_MAX {
+                free.remove(0);
             }
         }
     }
@@ -84,16 +96,17 @@ mod tests {
     #[test]
     fn a_large_buffer_is_reused_and_a_small_one_is_freed() {
         let buffers = Arc::new(BufferPool::default());
-        let first = buffers.take(POOLED_BYTES);
-        let at = first.as_ref().as_ptr();
-        drop(first);
-        let again = buffers.take(POOLED_BYTES_MIN);
-        assert_eq!((again.as_ref().as_ptr(), again.as_ref().len()), (at, POOLED_BYTES_MIN));
-        drop(again);
+        for size in [POOLED_BYTES_MIN * 2, POOLED_BYTES] {
+            let first = buffers.take(size + PADDING_BYTES);
+            let at = first.as_ref().as_ptr();
+            drop(first);
+            let again = buffers.take(size * 3 / 4);
+            assert_eq!((again.as_ref().as_ptr(), again.as_ref().len()), (at, size * 3 / 4));
+        }
         drop(buffers.take(10));
-        assert_eq!(buffers.lock().len(), 1);
-        let many: Vec<_> = (0..2 * FREE_MAX).map(|_| buffers.take(POOLED_BYTES)).collect();
+        assert_eq!(buffers.lock().len(), 2);
+        let many: Vec<_> = (0..20).map(|_| buffers.take(POOLED_BYTES)).collect();
         drop(many);
-        assert_eq!(buffers.lock().len(), FREE_MAX);
+        assert_eq!(buffers.lock().iter().map(AlignedBuffer::capacity).sum::<usize>(), FREE_BYTES_MAX);
     }
 }

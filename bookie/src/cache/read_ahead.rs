@@ -145,9 +145,11 @@ impl Readers {
         let share = self.ahead_max / self.sequential_readers().max(1);
         let reads_here = |cursor: &Cursor| cursor.from <= entry && entry < cursor.next;
         let cursor = self.find(ledger, reads_here)?;
-        let window = (2 * cursor.window).min(WINDOW_MAX).min(share);
+        // The span that the reader is in takes another half of a share. A power of two fills its pooled buffer.
+        let window_max = 1 << (share / 2).clamp(WINDOW_MIN, WINDOW_MAX).ilog2();
+        let window = (2 * cursor.window).min(window_max).min(share);
         let ahead: usize = cursor.ahead.iter().map(|(_, bytes)| bytes).sum();
-        let enough = ahead >= (WINDOWS_AHEAD * cursor.window).min(share);
+        let enough = ahead >= WINDOWS_AHEAD * cursor.window || ahead + window > share;
         if cursor.planning || cursor.ended || cursor.window < WINDOW_MIN || window < WINDOW_MIN || enough {
             return None;
         }
@@ -177,7 +179,13 @@ impl Readers {
     /// Returns the number of cursors that have recently read sequentially.
     fn sequential_readers(&self) -> usize {
         let idle = self.clock.saturating_sub(IDLE_MAX);
-        self.ledgers.values().flatten().filter(|c| c.window >= WINDOW_MIN && c.used >= idle).count()
+        let is_reading = |cursor: &&Cursor| cursor.used >= idle && !(cursor.ended && cursor.ahead.is_empty());
+        self.ledgers
+            .values()
+            .flatten()
+            .filter(|cursor| cursor.window >= WINDOW_MIN)
+            .filter(is_reading)
+            .count()
     }
 
     fn find(&mut self, ledger: LedgerId, wanted: impl Fn(&Cursor) -> bool) -> Option<&mut Cursor> {

@@ -4,7 +4,7 @@
 //! least recently used span first. Spans of deleted or compacted entry logs age out in the same way. The
 //! cache must never decide whether an entry exists: callers look up the entry in the index first.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
 use magnetar_proto_base::ids::{EntryId, LedgerId};
@@ -27,8 +27,9 @@ pub(crate) struct ReadCache {
 
 struct State {
     spans: BTreeMap<Key, CachedSpan>,
-    /// The keys of the cached spans, ordered by time of last use.
-    ages: BTreeMap<u64, Key>,
+    /// The keys of the cached spans, ordered by time of last use. A span that was read ahead counts as used in the
+    /// future, because the spans that its reader passes on the way there would otherwise displace it.
+    ages: BTreeSet<(u64, Key)>,
     clock: u64,
     bytes: usize,
     readers: Readers,
@@ -75,7 +76,7 @@ impl ReadCache {
     pub(crate) fn new(bytes_max: usize) -> Self {
         let state = State {
             spans: BTreeMap::new(),
-            ages: BTreeMap::new(),
+            ages: BTreeSet::new(),
             clock: 0,
             bytes: 0,
             // Read-ahead may use only half of the cache, so that its spans are not evicted before they are
@@ -123,7 +124,7 @@ impl ReadCache {
         let span = Arc::new(span);
         let mut state = self.lock();
         state.readers.read(&span);
-        state.insert(span.clone(), self.bytes_max);
+        state.insert(span.clone(), 0, self.bytes_max);
         drop(state);
         SpanFiller::new(span, None)
     }
@@ -182,7 +183,9 @@ impl ReadAhead {
         let span = Arc::new(span);
         let mut state = cache.lock();
         state.readers.planned(&span);
-        state.insert(span.clone(), cache.bytes_max);
+        // Unless its reader has left, it arrives before each cached span has been inserted and looked up once more.
+        let delay = 2 * state.spans.len() as u64;
+        state.insert(span.clone(), delay, cache.bytes_max);
         cache.planned.notify_all();
         drop(state);
         self.finished = true;
@@ -207,20 +210,23 @@ impl State {
             return None;
         }
         self.clock += 1;
-        self.ages.remove(&cached.used);
-        self.ages.insert(self.clock, cached.span.key);
+        self.ages.remove(&(cached.used, cached.span.key));
+        self.ages.insert((self.clock, cached.span.key));
         cached.used = self.clock;
         Some(cached.span.clone())
     }
 
-    fn insert(&mut self, span: Arc<Span>, bytes_max: usize) {
+    /// Inserts a span that counts as used after `delay` further lookups.
+    fn insert(&mut self, span: Arc<Span>, delay: u64, bytes_max: usize) {
         self.clock += 1;
         self.bytes += span.memory;
-        self.ages.insert(self.clock, span.key);
-        if let Some(replaced) = self.spans.insert(span.key, CachedSpan { span, used: self.clock }) {
-            self.ages.remove(&replaced.used);
+        let key = span.key;
+        let used = self.clock + delay;
+        if let Some(replaced) = self.spans.insert(key, CachedSpan { span, used }) {
+            self.ages.remove(&(replaced.used, key));
             self.bytes -= replaced.span.memory;
         }
+        self.ages.insert((used, key));
         while self.bytes > bytes_max {
             let (_, oldest) = self
                 .ages

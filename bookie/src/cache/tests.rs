@@ -118,6 +118,42 @@ fn the_cache_stays_within_its_bytes_and_everyone_gets_the_right_entries() {
 }
 
 #[test]
+fn readers_that_take_large_turns_cause_each_entry_to_be_read_once() {
+    for cache_mib in [8, 16, 24, 32, 48, 64] {
+        let cache = Arc::new(ReadCache::new(cache_mib << 20));
+        let mut read_from_disk = 0;
+        let mut load = |ledger, first: EntryId, window: usize| {
+            read_from_disk += window / KIB;
+            Span::new(Key { ledger, log: LOG, first }, (window / KIB) as u64, window)
+        };
+        // Twelve partitions return 1 MiB each for every fetch.
+        let turns = 80;
+        for (turn, ledger) in (0..turns).flat_map(|turn| (0..12).map(move |ledger| (turn, LedgerId(ledger))))
+        {
+            let mut entry = EntryId(turn * 1024);
+            while entry.0 < (turn + 1) * 1024 {
+                let end = match cache.find(ledger, LOG, entry, true) {
+                    Found::Span(span) => span.end(),
+                    Found::Missing { window } => cache.keep(load(ledger, entry, window)).span().end(),
+                };
+                while let Some(mut ahead) = cache.ahead(ledger, entry) {
+                    if !ahead.is_present(LOG) {
+                        let span = load(ledger, ahead.first(), ahead.window());
+                        ahead.keep(span);
+                    }
+                }
+                entry = end;
+            }
+        }
+        let delivered = 12 * turns as usize * 1024;
+        assert!(
+            read_from_disk <= delivered * 110 / 100,
+            "{read_from_disk} for {delivered} with {cache_mib} MiB"
+        );
+    }
+}
+
+#[test]
 fn nothing_is_read_ahead_past_the_end_until_there_is_more() {
     let mut fixture = Fixture::new(64 << 20);
     fixture.end = 1000;

@@ -54,7 +54,7 @@ impl Disk {
         self.dirs().all(|dir| device(dir) == journal_device)
     }
 
-    fn log_path(&self, row: &LogRow) -> Option<PathBuf> {
+    pub(super) fn log_path(&self, row: &LogRow) -> Option<PathBuf> {
         Some(self.ledger_dirs.get(row.dir as usize)?.join(format::file_name(row.log)))
     }
 

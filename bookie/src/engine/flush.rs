@@ -326,6 +326,11 @@ impl<T: Send + 'static> Engine<T> {
         self.journal.queue.sync_time.pause(self.metrics.now())
     }
 
+    /// Returns whether the journal is syncing on the disk that has the entry logs.
+    pub(super) fn is_journal_disk_busy(&self) -> bool {
+        self.shares_journal_disk && !self.journal_pause().is_zero()
+    }
+
     fn take_generation(&self, ends_segment: bool) -> FlushJob {
         let mut state = self.lock();
         state.journal_bytes = 0;

@@ -130,6 +130,7 @@ pub(crate) struct Engine<T> {
     reads_ahead: AtomicUsize,
     /// Whether all ledger directories are on the journal's device.
     shares_journal_disk: bool,
+    retired: compaction::RetiredLogs,
     flush: FlushSignal,
     failed: watch::Sender<Option<FatalError>>,
     metrics: Arc<Metrics>,

@@ -107,6 +107,7 @@ impl<T: Send + 'static> Engine<T> {
             cache_permits,
             reads: Arc::new(ReadCache::new(limits.read_cache_bytes)),
             reads_ahead: Default::default(),
+            retired: Default::default(),
             flush: FlushSignal::new(FlushProgress::new(covered, checkpointer, pending)),
             failed,
             metrics,

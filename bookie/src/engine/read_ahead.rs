@@ -93,9 +93,7 @@ impl<T: Send + 'static> Engine<T> {
     /// Returns whether a read-ahead should leave gaps for the syncs of a busy journal on the same disk. Several reads at
     /// once mean that readers need the disk's bandwidth. A single one serves a slow reader, such as an offloader.
     fn should_read_ahead_yield(&self) -> bool {
-        self.reads_ahead.load(Ordering::Relaxed) == 1
-            && self.shares_journal_disk
-            && !self.journal_pause().is_zero()
+        self.reads_ahead.load(Ordering::Relaxed) == 1 && self.is_journal_disk_busy()
     }
 
     /// Determines the span for a read-ahead job, and starts the job for the following span. Returns `None` if

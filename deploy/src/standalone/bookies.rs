@@ -19,9 +19,9 @@ use crate::bookie::start;
 /// Limit on each bookie's in-flight request and response bytes. The bookies share one machine and serve only
 /// one broker.
 const IN_FLIGHT_BYTES: usize = 64 << 20;
-/// Size of each bookie's read cache. It is smaller than for a dedicated bookie, because several share the
-/// process.
-const READ_CACHE_BYTES: usize = 16 << 20;
+/// Size of the read caches of all bookies together, and the largest number of bookies that divide it.
+const READ_CACHE_BYTES: usize = 48 << 20;
+const READ_CACHE_SHARES_MAX: u32 = 3;
 
 /// Prefix of a standalone bookie's id; the bookie's number follows it.
 const ID_PREFIX: &str = "standalone-bookie-";
@@ -62,7 +62,7 @@ pub(super) async fn start(
     }
     let mut starting = JoinSet::new();
     for number in 0..count {
-        let config = config(number, data_dir)?;
+        let config = config(number, count, data_dir)?;
         let metadata = metadata.clone();
         let env = env.clone();
         starting.spawn(async move {
@@ -79,12 +79,12 @@ pub(super) async fn start(
     Ok(bookies)
 }
 
-fn config(number: u32, data_dir: &DataDir) -> anyhow::Result<Config> {
+fn config(number: u32, count: u32, data_dir: &DataDir) -> anyhow::Result<Config> {
     let config = Config::new(data_dir.journal(number), vec![data_dir.ledgers(number)]);
     Ok(Config {
         bookie_id: Some(id(number)?),
         bind: SocketAddr::from(([127, 0, 0, 1], 0)),
-        read_cache_bytes: memory::fitting(READ_CACHE_BYTES),
+        read_cache_bytes: memory::fitting(READ_CACHE_BYTES / count.min(READ_CACHE_SHARES_MAX) as usize),
         // A bookie requires an in-flight limit of at least four ordinary frames.
         in_flight_bytes_max: memory::fitting(IN_FLIGHT_BYTES).max(4 * ORDINARY_FRAME_BYTES_MAX),
         ..config

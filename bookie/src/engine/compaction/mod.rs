@@ -4,6 +4,7 @@
 //! that entry is restored.
 
 mod choice;
+mod freeing;
 mod rewrite;
 #[cfg(test)]
 mod rewrite_tests;
@@ -18,6 +19,7 @@ use magnetar_common::clock::SharedClock;
 use tokio::sync::Notify;
 
 use self::choice::{small, sparse};
+pub(super) use self::freeing::RetiredLogs;
 use self::rewrite::{CompactError, Compaction, LogSpace};
 use crate::engine::Engine;
 use crate::engine::background::{RateLimit, StopSignal, blocking};
@@ -77,6 +79,13 @@ impl<T: Send + 'static> Compactor<T> {
     /// Runs compaction passes until stopped. A stop takes effect after the current step, and no file is
     /// accessed afterwards.
     pub(crate) async fn run(self) {
+        self.accept_retired_logs();
+        self.run_passes().await;
+        // This fails only if the runtime is shutting down.
+        _ = self.free_retired_logs().await;
+    }
+
+    async fn run_passes(&self) {
         let mut unreadable = HashSet::new();
         let mut repaired_ledgers = 0;
         while !self.stop.requested() {
@@ -108,6 +117,7 @@ impl<T: Send + 'static> Compactor<T> {
         let is_low = self.engine.mode().borrow().is_low_on_space();
         let dropped = blocking(&self.engine, |engine| engine.drop_dead_logs()).await??;
         counts.reclaimed_deletion_bytes.add(dropped);
+        self.free_retired_logs().await?;
         if is_low {
             // A read-only bookie's write cache never fills up, so flush explicitly to let the journal free
             // its segments.
@@ -137,6 +147,7 @@ impl<T: Send + 'static> Compactor<T> {
                     tracing::info!(?victims, freed, "compacted entry logs");
                     counts.minor_compactions.add(1);
                     counts.reclaimed_compaction_bytes.add(freed);
+                    self.free_retired_logs().await?;
                 }
                 Err(CompactError::Fatal(error)) => return Err(error),
                 Err(error) => match error.unreadable_log() {

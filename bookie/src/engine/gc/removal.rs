@@ -159,22 +159,13 @@ impl<T: Send + 'static> Engine<T> {
         }
         self.lock().forget_copies_in_removed_logs();
         let mut bytes = 0;
-        for row in logs.iter().map(OpenLog::row) {
+        for open in logs {
+            let row = open.row();
             let live_entries = self.lock().ledgers.usage_of(row.log).entries;
             assert_eq!(live_entries, 0, "an entry log must have no live entries when its file is deleted");
             tracing::info!(log = row.log, bytes = row.bytes, "removing an entry log without live entries");
-            match self.disk.remove_log(&row) {
-                Ok(()) => bytes += row.bytes,
-                // The log's directory may have failed. No checkpoint lists the file, so the next start
-                // removes it.
-                Err(error) => {
-                    self.metrics.gc.failed_to_delete.add(1);
-                    tracing::warn!(
-                        log = row.log,
-                        %error,
-                        "could not remove an unused entry log; it is removed at the next start"
-                    );
-                }
+            if self.retire_log(open) {
+                bytes += row.bytes;
             }
         }
         Ok(bytes)

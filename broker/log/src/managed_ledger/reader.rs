@@ -178,8 +178,8 @@ impl MlReader {
     /// Reads consecutive entries, from the first one at or after `from` up to and including `up_to`.
     ///
     /// `from` may be in a deleted ledger or past a ledger's end. `up_to` must be confirmed. Reading stops
-    /// after `max_entries`, once `max_bytes` is exceeded, or before an offloaded ledger, but returns at least one
-    /// entry if there is one. Cancel-safe.
+    /// after `max_entries`, at about `max_bytes`, or before an offloaded ledger, but returns at least one
+    /// entry if there is one. A large last entry can exceed `max_bytes`. Cancel-safe.
     ///
     /// # Errors
     ///
@@ -208,9 +208,14 @@ impl MlReader {
                 Ok(batch) => {
                     let Some((end, _)) = batch.last() else { break };
                     next = Position::new(ledger, end.next());
+                    let is_cut_short = *end < last;
                     bytes += batch.iter().map(|(_, payload)| payload.len()).sum::<usize>();
                     entries
                         .extend(batch.into_iter().map(|(id, payload)| (Position::new(ledger, id), payload)));
+                    // The next entry would exceed the limit, and a caller that drops it would read it twice.
+                    if is_cut_short && bytes >= max_bytes / 2 {
+                        break;
+                    }
                 }
                 // The entries read so far are returned. The next read reports the error.
                 Err(_) if !entries.is_empty() => break,
