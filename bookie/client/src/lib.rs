@@ -46,6 +46,6 @@ pub use draft::Draft;
 pub use error::{AppendError, LedgerError};
 pub use info::DiskSpace;
 #[doc(hidden)]
-pub use locality::BytesRead;
+pub use locality::BytesByRack;
 pub use reader::Reader;
 pub use writer::{ClosedLedger, Event, Writer};

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use magnetar_proto_bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
 
 use crate::client::Client;
 use crate::placement::{self, Location};
@@ -16,14 +17,29 @@ pub(crate) const OWN_RACK_WAIT: Duration = Duration::from_millis(250);
 #[derive(Default)]
 pub(crate) struct Locality {
     rack: OnceLock<Location>,
-    read_in_own_rack: AtomicU64,
-    read_in_other_racks: AtomicU64,
+    read: Counters,
+    written: Counters,
 }
 
-/// The bytes of the entries that bookies have returned to a client.
+#[derive(Default)]
+struct Counters {
+    in_own_rack: AtomicU64,
+    in_other_racks: AtomicU64,
+}
+
+impl Counters {
+    fn load(&self) -> BytesByRack {
+        BytesByRack {
+            in_own_rack: self.in_own_rack.load(Ordering::Relaxed),
+            in_other_racks: self.in_other_racks.load(Ordering::Relaxed),
+        }
+    }
+}
+
+/// The bytes of the entries that a client has exchanged with bookies.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
-pub struct BytesRead {
+pub struct BytesByRack {
     pub in_own_rack: u64,
     pub in_other_racks: u64,
 }
@@ -37,12 +53,29 @@ impl Client {
 
     /// Returns `None` for a client without a rack.
     #[doc(hidden)]
-    pub fn bytes_read(&self) -> Option<BytesRead> {
-        let locality = self.locality();
-        locality.rack.get().map(|_| BytesRead {
-            in_own_rack: locality.read_in_own_rack.load(Ordering::Relaxed),
-            in_other_racks: locality.read_in_other_racks.load(Ordering::Relaxed),
-        })
+    pub fn bytes_read(&self) -> Option<BytesByRack> {
+        self.locality().rack.get().map(|_| self.locality().read.load())
+    }
+
+    /// Returns the bytes of all replicas of confirmed entries, or `None` for a client without a rack.
+    #[doc(hidden)]
+    pub fn bytes_written(&self) -> Option<BytesByRack> {
+        self.locality().rack.get().map(|_| self.locality().written.load())
+    }
+
+    /// Returns how many bookies of a ledger's current ensemble are in the client's rack.
+    pub(crate) fn near_bookies(&self, record: &LedgerMetadata) -> u8 {
+        record.last_segment().1.iter().filter(|bookie| self.is_in_own_rack(bookie)).count() as u8
+    }
+
+    pub(crate) fn count_written(&self, record: &LedgerMetadata, near_bookies: u8, bytes: u64) {
+        let Locality { rack, written, .. } = self.locality();
+        if rack.get().is_some() {
+            let all = bytes * u64::from(record.write_quorum);
+            let near = all * u64::from(near_bookies) / u64::from(record.ensemble_size);
+            written.in_own_rack.fetch_add(near, Ordering::Relaxed);
+            written.in_other_racks.fetch_add(all - near, Ordering::Relaxed);
+        }
     }
 
     pub(crate) fn is_in_own_rack(&self, bookie: &BookieId) -> bool {
@@ -50,12 +83,8 @@ impl Client {
     }
 
     pub(crate) fn count_read(&self, bookie: &BookieId, bytes: usize) {
-        let locality = self.locality();
-        let counter = if self.is_in_own_rack(bookie) {
-            &locality.read_in_own_rack
-        } else {
-            &locality.read_in_other_racks
-        };
+        let read = &self.locality().read;
+        let counter = if self.is_in_own_rack(bookie) { &read.in_own_rack } else { &read.in_other_racks };
         counter.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 }

@@ -67,6 +67,8 @@ pub struct Writer {
     bookie_changes: SelectAll<BoxStream<'static, BookieChange>>,
     reported: Option<EntryId>,
     placement: Placement,
+    /// Number of the ensemble's bookies in the client's rack.
+    near_bookies: u8,
 }
 
 enum BookieChange {
@@ -93,6 +95,7 @@ impl Writer {
             machine: WriterMachine::new(quorum),
             bookie_changes: bookie_changes(&client),
             placement: Placement::Current(client.directory().now().arrivals()),
+            near_bookies: client.near_bookies(&record),
             client,
             id,
             record,
@@ -173,7 +176,9 @@ impl Writer {
             let confirmed = self.machine.last_add_confirmed();
             if let Some(last) = confirmed.filter(|_| confirmed > self.reported) {
                 self.reported = confirmed;
-                self.view.advance(last, self.machine.confirmed_length());
+                let length = self.machine.confirmed_length();
+                self.client.count_written(&self.record, self.near_bookies, length - self.view.length());
+                self.view.advance(last, length);
                 return Event::Confirmed { last };
             }
             tokio::select! {
@@ -285,6 +290,7 @@ impl Writer {
                 self.sending.replace(slots, current.metadata.last_segment().1);
                 self.record = Arc::new(current.metadata);
                 self.version = current.version;
+                self.near_bookies = self.client.near_bookies(&self.record);
                 self.view.set_record(Arc::clone(&self.record));
                 self.machine.on_ensemble_changed(slots);
             }

@@ -1,7 +1,8 @@
 //! Handles the requests of the consumer group protocol (KIP-848). Resolves a member's topic names and pattern
 //! to topics before it calls the coordinator.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_core::access::Object;
@@ -23,7 +24,7 @@ use super::error::{KafkaError, error_fields};
 use crate::group_requests::{NAME_BYTES_MAX, client_id, distinct, identity, millis, non_empty};
 use crate::groups::{
     Admission, Assignor, ConsumerHeartbeat, HeartbeatContext, MemberDescription, Partitions, ResolvedTopics,
-    SubscribedTopic, Subscription,
+    SubscribedTopic, Subscription, TopicRacks,
 };
 
 /// Maximum length of the regular expression in a subscription.
@@ -74,12 +75,13 @@ impl Context {
         if request
             .instance_id
             .iter()
+            .chain(&request.rack_id)
             .chain([&request.member_id])
             .any(|name| name.as_bytes().len() > NAME_BYTES_MAX)
         {
             return Err(KafkaError::new(
                 Code::InvalidRequest,
-                "a member id or instance id must not be longer than 255 bytes",
+                "a member id, an instance id or a rack must not be longer than 255 bytes",
             ));
         }
         let mut identity = identity(&request.member_id, request.instance_id.as_ref(), request.member_epoch);
@@ -93,9 +95,12 @@ impl Context {
             .server_assignor
             .map(|name| Assignor::named(name.as_str()).ok_or_else(unknown))
             .transpose()?;
-        let HeartbeatContext { subscription: known, client, classic_topics } =
+        let HeartbeatContext { subscription: known, client, rack: known_rack, fresh_racks, classic_topics } =
             coordinator.heartbeat_context(group.clone(), identity.clone()).await?;
+        let rack = request.rack_id.map(|rack| rack.to_string()).or_else(|| known_rack.clone());
+        let rack = rack.filter(|rack| !rack.is_empty());
         let is_update = identity.generation == 0
+            || rack != known_rack
             || request.subscribed_topic_names.is_some()
             || request.subscribed_topic_regex.is_some()
             || request.rebalance_timeout_ms >= 0
@@ -120,6 +125,11 @@ impl Context {
                 .flat_map(|topic| topic.partitions.iter().map(|number| (id_of(topic.topic_id), *number)))
                 .collect()
         });
+        let leader_racks = if rack.is_some() {
+            Box::pin(self.leader_racks(&topics, &fresh_racks)).await
+        } else {
+            Vec::new()
+        };
         let member_id = Some(text(&identity.member));
         let rebalance = millis(request.rebalance_timeout_ms);
         let classic_topics = self.resolve_for_upgrade(classic_topics).await?;
@@ -136,6 +146,8 @@ impl Context {
             host: self.host(),
             rebalance,
             assignor,
+            rack,
+            leader_racks,
             subscription,
             topics,
             owned,
@@ -163,6 +175,32 @@ impl Context {
             assignment: response.assignment.map(assignment),
             ..Default::default()
         })
+    }
+
+    /// Looks up the racks of the leaders of the topics that are not among the `fresh` ones.
+    async fn leader_racks(&self, topics: &[SubscribedTopic], fresh: &[u128]) -> Vec<(u128, TopicRacks)> {
+        let due = Vec::from_iter(topics.iter().filter(|topic| fresh.binary_search(&topic.id).is_err()));
+        let partition_count: usize = due.iter().map(|topic| topic.partitions.unsigned_abs() as usize).sum();
+        if !(1..=REQUEST_ITEMS_MAX).contains(&partition_count) {
+            return Vec::new();
+        }
+        let with_rack = self.nodes().into_iter().filter_map(|(url, node)| Some((url, Arc::from(node.rack?))));
+        let racks = HashMap::<String, Arc<str>>::from_iter(with_rack);
+        let mut counts = Vec::new();
+        let mut partitions = Vec::new();
+        for topic in due {
+            let known = partitions.len();
+            if !racks.is_empty()
+                && let Ok(described) =
+                    self.described(&topic.name, Operation::Describe, DESCRIPTION_AGE_MAX).await
+            {
+                partitions.extend((0..topic.partitions).map_while(|number| described.source_of(number)));
+            }
+            counts.push((topic.id, partitions.len() - known));
+        }
+        let owners = self.owners(partitions).await;
+        let mut found = owners.into_iter().map(|owner| racks.get(&*owner?).cloned());
+        counts.into_iter().map(|(id, count)| (id, found.by_ref().take(count).collect())).collect()
     }
 
     /// Looks up a topic's id and partition count by name. Returns `None` if no topic has this name.

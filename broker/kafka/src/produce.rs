@@ -1,7 +1,7 @@
 //! Handles Produce and InitProducerId. A connection attaches one producer to each partition that it writes
 //! to, and responses are sent in request order.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -13,6 +13,7 @@ use magnetar_broker_topic::TopicError;
 use magnetar_broker_topic::meters::{Meters, Oversized};
 use magnetar_broker_topic::transactions::{Claim, ProducerEpoch};
 use magnetar_broker_topic::{Bounds, Converter, MESSAGE_SIZE_FLAG};
+use magnetar_common::collections::{HashMap, HashSet};
 use magnetar_proto_kafka::batch::{self, Sequence};
 use magnetar_proto_kafka::frame::Header;
 use magnetar_proto_kafka::messages::init_producer_id_request::InitProducerIdRequestData;
@@ -114,7 +115,7 @@ impl ProduceState {
             peer,
             sender,
             events,
-            sessions: HashMap::new(),
+            sessions: HashMap::default(),
             pending: VecDeque::new(),
             next_session: 0,
             next_batch: 0,
@@ -142,7 +143,7 @@ impl ProduceState {
         self.drain_events();
         let keys = request.partitions.iter().map(|partition| (partition.topic.clone(), partition.index));
         let unopened = match keys.filter(|key| !self.sessions.contains_key(key)).collect::<HashSet<_>>() {
-            missing if missing.is_empty() => HashMap::new(),
+            missing if missing.is_empty() => HashMap::default(),
             missing => Box::pin(self.open(context, missing)).await,
         };
         let transaction = match transactional_id {
@@ -229,7 +230,7 @@ impl ProduceState {
         self.next_session += numbered.len() as u64;
         let opened: Vec<_> =
             stream::iter(numbered).map(open).buffer_unordered(TOPICS_AT_A_TIME).collect().await;
-        let mut errors = HashMap::new();
+        let mut errors = HashMap::default();
         for (key, session) in opened {
             match session {
                 Ok(session) => drop(self.sessions.insert(owned(&key), session)),

@@ -9,6 +9,7 @@ use futures::{FutureExt, StreamExt};
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_log::managed_ledger::LogQuota;
 use magnetar_broker_log::managed_ledger::MlEvent;
+use magnetar_common::collections::KEPT_CAPACITY;
 use magnetar_proto_base::ids::Position;
 use tokio::task::coop;
 
@@ -80,6 +81,7 @@ pub(super) async fn run(
             }
             () = timer.expired() => topic.on_timer(),
             () = gauges_due.expired() => {
+                topic.empty_tail();
                 topic.write_gauges(None);
                 // This timer expires a few seconds after any publish, so it also frees the memory that a
                 // burst has left allocated.
@@ -109,6 +111,9 @@ pub(super) async fn run(
                 break;
             }
         }
+        if !is_flooded && batch.capacity() > KEPT_CAPACITY {
+            batch = Vec::new();
+        }
         topic.settle();
         topic.watch_gauges();
         if close.is_some() {
@@ -120,6 +125,10 @@ pub(super) async fn run(
         }
     };
     mailbox.close();
+    topic.empty_tail();
+    if let Some(index) = &topic.base.index {
+        index.wake_readers();
+    }
     Box::pin(async move { topic.close(closing, &mut reported).await }).await;
 }
 
@@ -372,18 +381,6 @@ impl Topic {
 
         let compacted = self.compacted().and_then(|compacted| compacted.summary().bytes).unwrap_or(0);
         storage.set(ml.bytes_on_bookies() + compacted * u64::from(self.base.env.config.quorums.write));
-    }
-
-    /// Lets the readers by index see the current bounds.
-    pub(super) fn publish_bounds(&mut self) {
-        if let Some(index) = &mut self.base.index {
-            let is_compacted =
-                self.compaction.as_ref().is_some_and(|compaction| compaction.compacted().is_some());
-            index.settle(self.base.log.ledgers(), is_compacted);
-            if !is_compacted && self.is_compacting() {
-                self.pin_start_index();
-            }
-        }
     }
 
     fn deliver(&mut self) {

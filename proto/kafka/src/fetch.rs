@@ -12,6 +12,9 @@ const FIRST_FLEXIBLE: i16 = 12;
 /// writing it as a separate slice.
 const COPIED_BYTES_MAX: usize = 512;
 
+/// Maximum size of a partition's part of a response, without its batches.
+const PARTITION_BYTES_MAX: usize = 48;
+
 /// The part of a Fetch response for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Partition {
@@ -45,8 +48,9 @@ pub fn answer_in_session(
     mut stable: impl Iterator<Item = i64>,
 ) -> Vec<Bytes> {
     let version = header.version;
-    let mut writer =
-        Writer { head: BytesMut::new(), batches: Vec::new(), is_flexible: version >= FIRST_FLEXIBLE };
+    // The further space is for the header, a name and the offsets of some batches.
+    let head = BytesMut::with_capacity(partitions.len() * PARTITION_BYTES_MAX + 256);
+    let mut writer = Writer { head, batches: Vec::new(), is_flexible: version >= FIRST_FLEXIBLE };
     header.begin_response(&mut writer.head);
     // The throttle time is always 0.
     writer.head.put_i32(0);
@@ -88,19 +92,28 @@ struct Writer {
 
 impl Writer {
     fn partition(&mut self, partition: &Partition, stable: i64, version: i16) {
-        self.head.put_i32(partition.index);
-        self.head.put_i16(partition.error.code());
-        self.head.put_i64(partition.end);
-        self.head.put_i64(stable);
+        // A response can have thousands of partitions, and each write to `head` is a call that checks its capacity.
+        let mut fields = [0; PARTITION_BYTES_MAX];
+        let mut rest = &mut fields[..];
+        rest.put_i32(partition.index);
+        rest.put_i16(partition.error.code());
+        rest.put_i64(partition.end);
+        rest.put_i64(stable);
         if version >= 5 {
-            self.head.put_i64(partition.start);
+            rest.put_i64(partition.start);
         }
         // The list of aborted transactions is empty, because the broker leaves their records out.
-        self.length(0);
+        if self.is_flexible {
+            rest.put_u8(1)
+        } else {
+            rest.put_u32(0)
+        }
         if version >= 11 {
             // The value -1 means that there is no preferred read replica.
-            self.head.put_i32(-1);
+            rest.put_i32(-1);
         }
+        let length = PARTITION_BYTES_MAX - rest.len();
+        self.head.extend_from_slice(&fields[..length]);
         self.length(partition.batches.iter().map(|(_, batch)| batch.len()).sum());
         for (offset, batch) in &partition.batches {
             let rest = batch::place(*offset, batch, &mut self.head);
@@ -142,7 +155,7 @@ impl Writer {
         let length = self.head.len() - LENGTH_BYTES + batch_bytes;
         set_length(&mut self.head, length);
         let head = self.head.freeze();
-        let mut slices = Vec::new();
+        let mut slices = Vec::with_capacity(2 * self.batches.len() + 1);
         let mut from = 0;
         for (at, batch) in self.batches {
             slices.extend([head.slice(from..at), batch]);

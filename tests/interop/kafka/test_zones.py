@@ -19,17 +19,16 @@ class Zones(unittest.TestCase):
         self.on.port = None
         self.on.broker(f"broker {self.etcd} --rack /{zone} --ledger-entries-max 10")
 
+    def by_rack(self, metric):
+        found = re.findall(rf'magnetar_{metric}_bytes_total\{{.*rack="(\w+)".*\}} (\d+)', self.on.text("/metrics"))
+        return {rack: int(count) for rack, count in found}
+
     def read_from_bookies(self, records):
         """Returns the bytes that the broker reads in its own rack and in others."""
-
-        def counts():
-            found = re.findall(r'magnetar_bookie_read_bytes_total\{.*rack="(\w+)".*\} (\d+)', self.on.text("/metrics"))
-            return {rack: int(count) for rack, count in found}
-
         self.on.admin("topics unload orders")
-        before = counts()
-        self.assertEqual(values(self.on.read("orders")), records)
-        return tuple(counts()[rack] - before[rack] for rack in ("own", "other"))
+        before = self.by_rack("bookie_read")
+        self.assertEqual(values(self.on.read("orders", client_rack="c")), records)
+        return tuple(self.by_rack("bookie_read")[rack] - before[rack] for rack in ("own", "other"))
 
     def test_a_broker_reads_in_its_own_zone_until_its_bookie_there_is_lost(self):
         on, records = self.on, [f"{number:01000}" for number in range(60)]
@@ -40,6 +39,10 @@ class Zones(unittest.TestCase):
         # A busy machine can delay a single read for so long that it is hedged.
         self.assertGreaterEqual(own + other, 60_000)
         self.assertGreater(own, 2 * other)
+        written, fetched = self.by_rack("bookie_written"), self.by_rack("kafka_fetched")
+        self.assertGreaterEqual(written["own"], 60_000)
+        self.assertEqual(written["other"], 2 * written["own"])
+        self.assertEqual((fetched["own"], fetched["other"] >= 60_000), (0, True))
         # A loaded topic needs three writable bookies.
         on.bookie(self.etcd, "spare", "--rack /c")
         self.bookies["b"].kill()
@@ -61,7 +64,13 @@ class Zones(unittest.TestCase):
         partitions = wait_for(led)
         for partition in partitions.values():
             self.assertEqual([racks[replica] for replica in partition.replicas], [racks[partition.leader]] * 3)
-        members = {zone: on.consumer("billing", client_rack=zone, group_protocol="classic", heartbeat_interval_ms=200) for zone in "ab"}
+        for protocol in ("classic", "consumer"):
+            with self.subTest(protocol):
+                self.check_assignment(protocol, {number: racks[partition.leader] for number, partition in partitions.items()})
+
+    def check_assignment(self, protocol, zone_of):
+        settings = {"heartbeat_interval_ms": 200} if protocol == "classic" else {}
+        members = {zone: self.on.consumer(protocol, client_rack=zone, group_protocol=protocol, **settings) for zone in "ab"}
         for member in members.values():
             member.subscribe(["orders"])
 
@@ -72,5 +81,5 @@ class Zones(unittest.TestCase):
 
         wait_for(is_balanced)
         for zone, member in members.items():
-            near = {number for number, partition in partitions.items() if racks[partition.leader] == zone}
+            near = {number for number in zone_of if zone_of[number] == zone}
             self.assertEqual(len(near & {assigned.partition for assigned in member.assignment()}), min(8, len(near)))

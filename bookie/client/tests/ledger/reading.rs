@@ -1,6 +1,6 @@
 //! Tests reads from bookies that are corrupt, outdated or slow.
 
-use crate::cluster::{Cluster, append, options, payload, payloads, read_all};
+use crate::cluster::{Cluster, append, confirmed, options, payload, payloads, read_all};
 use crate::proxy::{BATCH_READ, READ};
 use magnetar_ledger::{LedgerError, LedgerOptions};
 use magnetar_proto_base::ids::EntryId;
@@ -112,5 +112,30 @@ async fn a_second_replica_is_asked_when_the_first_takes_long() {
     proxy.faults.delay(READ, long);
     for entry in 0..5 {
         assert_eq!(read(entry).await, [(EntryId(entry), payload(entry))]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_with_a_size_limit_fetches_each_entry_once() {
+    let cluster = Cluster::start(1).await;
+    let client = Cluster::client(&cluster.metadata).await;
+    client.set_rack("/any");
+    let one = LedgerOptions { ensemble: 1, write_quorum: 1, ack_quorum: 1, ..options() };
+    let mut writer = client.create(one).await.expect("a ledger");
+    let stored_bytes = 200 * 30_000;
+    for _ in 0..200 {
+        writer.append(vec![7; 30_000].into()).expect("open");
+    }
+    confirmed(&mut writer, 199).await;
+    assert_eq!(client.bytes_written().expect("a rack").in_other_racks, stored_bytes);
+    for limit in [100_000, 300_000, 1 << 20] {
+        let before = client.bytes_read().expect("a rack").in_other_racks;
+        let mut next = 0;
+        while next < 200 {
+            next +=
+                writer.reader().read(EntryId(next), EntryId(199), limit).await.expect("entries").len() as u64;
+        }
+        let read = client.bytes_read().expect("a rack").in_other_racks - before;
+        assert!(read <= stored_bytes * 102 / 100, "{read} bytes with a limit of {limit}");
     }
 }

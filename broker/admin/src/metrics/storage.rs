@@ -1,5 +1,7 @@
 //! Exports the state of the ledgers' replicas, the reads from them, and the state and the disk space of a standalone's bookies.
 
+use std::sync::atomic::Ordering;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -23,15 +25,42 @@ pub(super) async fn metrics(service: &Arc<BrokerService>) -> Vec<Metric> {
         }
     };
     metrics.push(restore_mode::metric(service));
-    if let Some(read) = service.ledgers.as_ref().and_then(|ledgers| ledgers.bytes_read()) {
-        let by_rack = [("own", read.in_own_rack), ("other", read.in_other_racks)];
-        metrics.push(Metric {
-            name: "magnetar_bookie_read_bytes_total",
-            help: "Bytes that this broker has read from the bookies of its own rack and of others",
-            values: by_rack.map(|(rack, bytes)| (vec![("rack", rack.to_owned())], bytes)).into(),
-        });
-    }
+    metrics.extend(traffic_by_rack(service));
     metrics
+}
+
+/// Returns the counters of the bytes that cross racks, if the broker has a rack.
+fn traffic_by_rack(service: &BrokerService) -> Vec<Metric> {
+    let counts =
+        service.ledgers.as_ref().and_then(|ledgers| ledgers.bytes_read().zip(ledgers.bytes_written()));
+    let Some((read, written)) = counts else { return Vec::new() };
+    let by_rack = |name, help, own: u64, other: u64| Metric {
+        name,
+        help,
+        values: [("own", own), ("other", other)]
+            .map(|(rack, bytes)| (vec![("rack", rack.to_owned())], bytes))
+            .into(),
+    };
+    vec![
+        by_rack(
+            "magnetar_bookie_read_bytes_total",
+            "Bytes that this broker has read from the bookies of its own rack and of others",
+            read.in_own_rack,
+            read.in_other_racks,
+        ),
+        by_rack(
+            "magnetar_bookie_written_bytes_total",
+            "Bytes that this broker has stored on the bookies of its own rack and of others",
+            written.in_own_rack,
+            written.in_other_racks,
+        ),
+        by_rack(
+            "magnetar_kafka_fetched_bytes_total",
+            "Bytes that Kafka's consumers with a client.rack have fetched, from this broker's rack and from others",
+            service.meters.fetched_in_own_rack.load(Ordering::Relaxed),
+            service.meters.fetched_in_other_racks.load(Ordering::Relaxed),
+        ),
+    ]
 }
 
 fn gauge(name: &'static str, help: &'static str, value: u64) -> Metric {

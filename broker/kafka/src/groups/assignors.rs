@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::racks::LeaderRacks;
+
 /// A set of partitions, each identified by topic id and partition number.
 pub(crate) type Partitions = BTreeSet<(u128, i32)>;
 
@@ -37,9 +39,15 @@ impl Assignor {
     }
 
     /// Returns the new assignment of each member, given each member's subscribed topics and current
-    /// assignment.
-    pub(super) fn assign(self, members: &[(&[SubscribedTopic], &Partitions)]) -> Vec<Partitions> {
+    /// assignment. The uniform assignor prefers a member whose entry in `racks` is the rack of the partition's leader.
+    pub(super) fn assign(
+        self,
+        members: &[(&[SubscribedTopic], &Partitions)],
+        racks: &[Option<&str>],
+        leaders: &mut LeaderRacks,
+    ) -> Vec<Partitions> {
         let topics = subscribers_by_topic(members);
+        leaders.retain(&topics);
         let mut assignments = vec![Partitions::new(); members.len()];
         match self {
             Assignor::Range => {
@@ -47,7 +55,10 @@ impl Assignor {
                     range(*id, *partitions, subscribers, &mut assignments);
                 }
             }
-            Assignor::Uniform => uniform(&topics, members, &mut assignments),
+            Assignor::Uniform => {
+                uniform(&topics, members, &mut assignments);
+                leaders.localise(&topics, racks, &mut assignments);
+            }
         }
         debug_assert!(
             is_complete(&Vec::from_iter(members.iter().map(|(topics, _)| *topics).zip(&assignments))),
@@ -59,7 +70,7 @@ impl Assignor {
 
 /// A map from each topic id to the topic's partition count and the indexes of the members that subscribe to
 /// it.
-type Subscribers = BTreeMap<u128, (i32, Vec<usize>)>;
+pub(super) type Subscribers = BTreeMap<u128, (i32, Vec<usize>)>;
 
 fn subscribers_by_topic(members: &[(&[SubscribedTopic], &Partitions)]) -> Subscribers {
     let mut topics = Subscribers::new();
@@ -74,7 +85,7 @@ fn subscribers_by_topic(members: &[(&[SubscribedTopic], &Partitions)]) -> Subscr
     topics
 }
 
-fn may_read(topics: &Subscribers, member: usize, (id, number): (u128, i32)) -> bool {
+pub(super) fn may_read(topics: &Subscribers, member: usize, (id, number): (u128, i32)) -> bool {
     topics.get(&id).is_some_and(|(partitions, subscribers)| {
         (0..*partitions).contains(&number) && subscribers.binary_search(&member).is_ok()
     })
@@ -151,13 +162,17 @@ mod tests {
         SubscribedTopic { id, name: String::new(), partitions }
     }
 
+    fn assign(assignor: Assignor, members: &[(&[SubscribedTopic], &Partitions)]) -> Vec<Partitions> {
+        assignor.assign(members, &vec![None; members.len()], &mut LeaderRacks::default())
+    }
+
     proptest! {
         #[test]
         fn a_new_member_takes_an_even_share_and_nothing_else_moves(members in 1_usize..9, partitions in 1..40) {
             let topics = [topic(1, partitions), topic(2, 3)];
             let none = Partitions::new();
-            let before = Assignor::Uniform.assign(&vec![(&topics[..], &none); members]);
-            let after = Assignor::Uniform.assign(&Vec::from_iter(before.iter().chain([&none]).map(|assignment| (&topics[..], assignment))));
+            let before = assign(Assignor::Uniform, &vec![(&topics[..], &none); members]);
+            let after = assign(Assignor::Uniform, &Vec::from_iter(before.iter().chain([&none]).map(|assignment| (&topics[..], assignment))));
             let sizes = Vec::from_iter(after.iter().map(Partitions::len));
             prop_assert!(sizes.iter().max().unwrap() - sizes.iter().min().unwrap() <= 1);
             prop_assert_eq!((sizes.iter().sum(), Partitions::from_iter(after.iter().flatten().copied()).len()), (partitions as usize + 3, partitions as usize + 3));
@@ -170,7 +185,7 @@ mod tests {
         let both = [topic(1, 3), topic(2, 3)];
         let other = [topic(3, 1)];
         let none = Partitions::new();
-        let assignments = Assignor::Range.assign(&[(&both, &none), (&other, &none), (&both, &none)]);
+        let assignments = assign(Assignor::Range, &[(&both, &none), (&other, &none), (&both, &none)]);
         assert_eq!(
             assignments,
             [[(1, 0), (1, 1), (2, 0), (2, 1)].into(), [(3, 0)].into(), Partitions::from([(1, 2), (2, 2)])]

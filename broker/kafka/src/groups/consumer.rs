@@ -14,6 +14,7 @@ use magnetar_proto_kafka::Code;
 use super::assignors::{self, Assignor, Partitions, SubscribedTopic};
 use super::headroom::{Growth, Headroom};
 use super::member::{MEMBERS_MAX, MemberDescription, MemberIdentity};
+use super::racks::{LeaderRacks, TopicRacks};
 
 /// Kafka's default session timeout.
 pub(super) const SESSION_TIMEOUT: Duration = Duration::from_secs(45);
@@ -29,7 +30,7 @@ pub(super) const PARTITIONS_MAX: usize = 10_000;
 /// Maximum size of one member's topic names. With `PARTITIONS_MAX` it keeps the member's record well below the size of an entry.
 const NAMES_BYTES_MAX: usize = 1 << 20;
 
-/// The memory that is counted for each partition in a member's target.
+/// The memory that is counted for each partition in a member's target, which includes the rack of its leader.
 const PARTITION_BYTES: usize = 96;
 
 /// The member epoch in a heartbeat that joins the group.
@@ -58,6 +59,10 @@ pub(crate) struct ConsumerHeartbeat {
     pub(crate) host: String,
     pub(crate) rebalance: Option<Duration>,
     pub(crate) assignor: Option<Assignor>,
+    /// The member's rack, whether or not it has changed.
+    pub(crate) rack: Option<String>,
+    /// The racks of the leaders of those topics that were due for a lookup.
+    pub(crate) leader_racks: Vec<(u128, TopicRacks)>,
     pub(crate) subscription: Subscription,
     /// The topics that the subscription currently matches, ordered by id.
     pub(crate) topics: Vec<SubscribedTopic>,
@@ -83,6 +88,7 @@ pub(super) struct Profile {
     pub(super) session: Duration,
     pub(super) rebalance: Duration,
     pub(super) assignor: Option<Assignor>,
+    pub(super) rack: Option<String>,
     pub(super) subscription: Subscription,
     /// The subscribed topics that exist, ordered by id.
     pub(super) topics: Vec<SubscribedTopic>,
@@ -125,7 +131,11 @@ impl Profile {
 
     /// Returns the memory that a member with this profile uses, excluding its partitions.
     fn member_bytes(&self) -> usize {
-        let texts = self.names().chain([&self.client_id, &self.subscription.pattern]).map(String::len);
+        let texts = self
+            .names()
+            .chain([&self.client_id, &self.subscription.pattern])
+            .chain(&self.rack)
+            .map(String::len);
         let protocols = self.protocols.iter().map(|(name, metadata)| name.len() + metadata.len());
         size_of::<Member>() + texts.chain(protocols).map(|bytes| 64 + bytes).sum::<usize>()
     }
@@ -168,6 +178,7 @@ pub(super) struct Consumers {
     pub(super) changed: BTreeSet<String>,
     /// The epoch in the group's record. `None` if that record does not describe a consumer group yet.
     pub(super) stored_epoch: Option<i32>,
+    pub(super) leader_racks: LeaderRacks,
 }
 
 impl Consumers {
@@ -201,6 +212,7 @@ impl Consumers {
             session: SESSION_TIMEOUT,
             rebalance: heartbeat.rebalance.or(known.map(|known| known.rebalance)).unwrap_or(SESSION_TIMEOUT),
             assignor: heartbeat.assignor.or(known.and_then(|known| known.assignor)),
+            rack: heartbeat.rack,
             subscription: heartbeat.subscription,
             topics: heartbeat.topics,
             protocols: Vec::new(),
@@ -221,7 +233,17 @@ impl Consumers {
         let is_full = epoch != member.epoch || heartbeat.rebalance.is_some() || !member.is_informed;
         member.is_informed = true;
         let is_behind = epoch != JOIN_EPOCH && epoch != member.epoch;
+        let mut has_leader_moved = false;
+        for (topic, racks) in heartbeat.leader_racks {
+            has_leader_moved |= self.leader_racks.update(topic, racks, now);
+        }
         self.update(id, profile, is_new);
+        if has_leader_moved {
+            let targets = self.new_targets();
+            if !self.members.values().map(|member| &member.target).eq(&targets) {
+                self.set_targets(targets);
+            }
+        }
         // A member that joins owns no partitions.
         let has_moved = if epoch == JOIN_EPOCH {
             self.reconcile_idle(id, &Partitions::new(), now)
@@ -342,7 +364,10 @@ impl Consumers {
     /// Replaces a member's profile, and recomputes the target assignments if the change affects them.
     pub(super) fn update(&mut self, id: &str, profile: Profile, is_new: bool) {
         let known = &mut self.members.get_mut(id).expect("the caller has found the member").profile;
-        let affects_targets = is_new || profile.topics != known.topics || profile.assignor != known.assignor;
+        let affects_targets = is_new
+            || profile.topics != known.topics
+            || profile.assignor != known.assignor
+            || profile.rack != known.rack;
         if *known != profile {
             *known = profile;
             self.changed.insert(id.into());
@@ -396,7 +421,19 @@ impl Consumers {
 
     /// Recomputes the target assignments and advances the group epoch.
     pub(super) fn assign(&mut self) {
-        let targets = self.assignor().assign(&self.targets());
+        let targets = self.new_targets();
+        self.set_targets(targets);
+    }
+
+    fn new_targets(&mut self) -> Vec<Partitions> {
+        let mut leaders = std::mem::take(&mut self.leader_racks);
+        let racks = Vec::from_iter(self.members.values().map(|member| member.profile.rack.as_deref()));
+        let targets = self.assignor().assign(&self.targets(), &racks, &mut leaders);
+        self.leader_racks = leaders;
+        targets
+    }
+
+    fn set_targets(&mut self, targets: Vec<Partitions>) {
         for ((id, member), target) in self.members.iter_mut().zip(targets) {
             if member.target != target {
                 member.target = target;

@@ -34,6 +34,9 @@ pub(crate) struct HeartbeatContext {
     pub(crate) subscription: Subscription,
     /// The member's last client id and host.
     pub(crate) client: (String, String),
+    pub(crate) rack: Option<String>,
+    /// The ids of the topics whose leaders' racks the group knows, in ascending order.
+    pub(crate) fresh_racks: Vec<u128>,
     /// The topics of the current members, if the heartbeat joins a classic group.
     pub(crate) classic_topics: BTreeSet<String>,
 }
@@ -216,7 +219,9 @@ impl Coordinator {
                     if let Some(Member { profile, .. }) = consumers.members.get(&identity.member) {
                         context.subscription = profile.subscription.clone();
                         context.client = (profile.client_id.clone(), profile.host.clone());
+                        context.rack.clone_from(&profile.rack);
                     }
+                    context.fresh_racks = consumers.leader_racks.fresh(table.out.now);
                 }
                 None if identity.generation == JOIN_EPOCH => {
                     context.classic_topics = migration::topic_names(&group.classic)

@@ -67,6 +67,7 @@ pub(super) fn upgrade(
         changed: members.keys().cloned().collect(),
         members: members.into_iter().map(|(id, member)| (id, member.resumed(out.now))).collect(),
         stored_epoch: None,
+        ..Consumers::default()
     };
     if is_stable {
         consumers.repair_targets();
@@ -115,6 +116,7 @@ fn convert(classic: &Classic, member: &classic::Member, resolved: &ResolvedTopic
         session: member.session,
         rebalance: member.rebalance,
         assignor: None,
+        rack: None,
         subscription: Subscription { names: subscription.topics, pattern: String::new() },
         topics,
         protocols: member.protocols.clone(),

@@ -70,6 +70,7 @@ impl Consumers {
             session: join.session,
             rebalance: join.rebalance,
             assignor: None,
+            rack: None,
             subscription: Subscription { names, pattern: String::new() },
             // The resolved topics are missing if the group was still a classic one when the request arrived.
             // The client retries.

@@ -12,6 +12,7 @@
 //! member   key    1 i16 | group | MEMBER_TOPIC followed by the encoded member id | -1 i32
 //!          value  the value of offset -1 | 0 i16 | instance | clientId | host | rebalanceMs i32 | sessionMs i32 | assignor
 //!                 | names | pattern | topics | protocols | epoch i32 | formerEpoch i32 | target | assigned | revoked
+//!                 [| rack, if the member has one]
 //! pending  key    1000 i16 | group | coordinator u64 | number u64
 //!          value  3 i16 | a list of: topic | partition i32 | the fields of an offset, without an expiry
 //! ```
@@ -219,6 +220,9 @@ pub(super) fn member_value(member: &Member) -> Bytes {
     for partitions in [&member.target, &member.assigned, &member.revoked] {
         put_partitions(out, partitions);
     }
+    if let Some(rack) = &profile.rack {
+        put_text(out, &**rack);
+    }
     value.freeze()
 }
 
@@ -395,11 +399,12 @@ fn member(rest: &mut Bytes) -> Option<Member> {
         rebalance: millis(rest)?,
         session: millis(rest)?,
         assignor: Assignor::named(&text(rest)?),
+        rack: None,
         subscription: Subscription { names: list(rest, long_text)?, pattern: long_text(rest)? },
         topics: list(rest, topic)?,
         protocols: list(rest, |rest| Some((text(rest)?, bytes(rest)?)))?,
     };
-    Some(Member {
+    let mut member = Member {
         profile,
         epoch: rest.try_get_i32().ok()?,
         former_epoch: rest.try_get_i32().ok()?,
@@ -407,7 +412,11 @@ fn member(rest: &mut Bytes) -> Option<Member> {
         assigned: partitions(rest)?,
         revoked: partitions(rest)?,
         ..Member::default()
-    })
+    };
+    if rest.has_remaining() {
+        member.profile.rack = nullable(rest)?;
+    }
+    Some(member)
 }
 
 fn partitions(rest: &mut Bytes) -> Option<Partitions> {

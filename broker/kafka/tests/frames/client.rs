@@ -65,9 +65,19 @@ fn last_code(response: &[u8]) -> Result<(), Code> {
 }
 
 pub(crate) fn produce_frame(topic: &str, batch: &[u8]) -> Vec<u8> {
+    produce_frame_for(topic, 0, batch)
+}
+
+pub(crate) fn produce_frame_for(topic: &str, partition: i32, batch: &[u8]) -> Vec<u8> {
     // The request has no transactional id, and waits for all replicas.
     let head = Body::default().i16(-1).i16(-1).i32(TIMEOUT_MS);
-    head.first_partition(topic).i32(batch.len() as i32).raw(batch).frame(Api::Produce as i16, 3)
+    head.i32(1)
+        .string(topic)
+        .i32(1)
+        .i32(partition)
+        .i32(batch.len() as i32)
+        .raw(batch)
+        .frame(Api::Produce as i16, 3)
 }
 
 /// Starts a broker that has the topic `t` with one partition, and connects to it.

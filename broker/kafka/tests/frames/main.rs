@@ -4,4 +4,5 @@
 mod bad_requests;
 mod client;
 mod commits;
+mod fetching;
 mod producing;

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use magnetar_broker_message::Entry;
+use magnetar_common::collections::release_spare;
 use magnetar_proto_base::ids::Position;
 
 use super::footprint::{self, cost};
@@ -31,6 +32,9 @@ pub(crate) fn expired_before_ms(age: Duration, unix_ms: u64) -> u64 {
 
 /// Maximum bytes of acknowledged entries that stay cached, for readers that start slightly before the end.
 const ACKNOWLEDGED_BYTES_MAX: usize = 256 * 1024;
+
+/// Maximum bytes that stay cached while no consumer is connected. A broker can have many thousands of such topics.
+const UNATTENDED_BYTES_MAX: usize = 32 * 1024;
 
 /// Cache size that is guaranteed to a topic until its next [`TailCache::tidy`], however many other topics
 /// there are.
@@ -194,11 +198,8 @@ impl TailCache {
             self.bytes -= cost(&entry);
             self.borrowed.pop_front_if(|position| *position == entry.position);
         }
-        // Shrink the queues, so that the capacity allocated for a burst is not kept forever.
-        if self.entries.capacity() > 64 && self.entries.len() < self.entries.capacity() / 4 {
-            self.entries.shrink_to(self.entries.len() * 2);
-            self.borrowed.shrink_to(self.entries.len() * 2);
-        }
+        release_spare(&mut self.entries);
+        release_spare(&mut self.borrowed);
         self.charge();
     }
 
@@ -218,9 +219,16 @@ impl TailCache {
 
     /// Evicts the entries up to `acknowledged`, except for the newest few.
     pub(crate) fn release(&mut self, acknowledged: Position) {
-        while self.bytes > ACKNOWLEDGED_BYTES_MAX
-            && self.entries.front().is_some_and(|e| e.position <= acknowledged)
-        {
+        self.release_beyond(ACKNOWLEDGED_BYTES_MAX, acknowledged);
+    }
+
+    /// Works like [`Self::release`] for a topic without consumers, and keeps less.
+    pub(crate) fn release_unattended(&mut self, last: Position) {
+        self.release_beyond(UNATTENDED_BYTES_MAX, last);
+    }
+
+    fn release_beyond(&mut self, bytes_max: usize, last: Position) {
+        while self.bytes > bytes_max && self.entries.front().is_some_and(|entry| entry.position <= last) {
             self.pop();
         }
     }
@@ -244,6 +252,13 @@ impl TailCache {
         let first = self.entries.partition_point(|entry| entry.end_index() <= index);
         let is_there = self.entries.get(first).is_some_and(|entry| entry.index <= index);
         self.entries.range(if is_there { first } else { self.entries.len() }..)
+    }
+
+    /// Returns the cached entries that begin at or after this message index.
+    pub(crate) fn since_index(&self, index: u64) -> impl Iterator<Item = &Entry> {
+        // The callers want few entries, and a binary search would touch memory that is not in the processor's cache.
+        let count = self.entries.iter().rev().take_while(|entry| entry.index >= index).count();
+        self.entries.range(self.entries.len() - count..)
     }
 
     pub(crate) fn first_position(&self) -> Option<Position> {
@@ -479,5 +494,7 @@ mod tests {
         assert!(cache.get(at(1, 4)).is_none() && cache.get(at(1, 5)).is_some());
         cache.release(at(1, 9));
         assert!(cache.get(at(1, 7)).is_none() && cache.get(at(1, 8)).is_some());
+        cache.release_unattended(at(1, 8));
+        assert!(cache.get(at(1, 8)).is_none() && cache.get(at(1, 9)).is_some());
     }
 }

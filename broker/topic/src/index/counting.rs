@@ -9,13 +9,13 @@ use tokio::sync::watch;
 
 use super::idempotence::Producers;
 use super::ledger_view::LedgerView;
+use super::tail::Tail;
 use super::{Bounds, Index, Locator};
 use crate::actor::Topic;
 use crate::base::Base;
 use crate::error::TopicError;
 use crate::handle::Handle;
 use crate::operation::{OPERATION_TIMEOUT, Operation, Subject};
-use crate::rates::Counter;
 
 /// Maximum bytes that are counted while publishing is paused. More are counted in the background,
 /// followed by the entries that arrived meanwhile.
@@ -217,10 +217,10 @@ impl Topic {
         assert!(self.base.index.is_none(), "a topic must not replace the index that its readers watch");
         let ml = self.base.log.stored()?;
         let is_compacted = self.compacted().is_some();
-        let mut index = Index::new(ml, Counter::new(self.base.now()));
+        let mut index = Index::new(ml, Tail::new(&self.base));
         // Readers see nothing until the open transactions are located.
         index.set_unstable_from(self.base.unstable_from.map(|_| 0));
-        index.settle(ml.ledgers(), is_compacted);
+        index.publish(index.current_bounds(ml.ledgers(), is_compacted));
         Ok(self.base.index.insert(Box::new(index)))
     }
 }

@@ -17,6 +17,7 @@ mod replay;
 mod saved;
 mod search;
 mod subscriptions;
+mod tail;
 
 use std::sync::Arc;
 
@@ -41,8 +42,9 @@ pub use isolation::Isolation;
 pub(crate) use locator::{EntryIndex, Locator};
 pub use reader::{BackgroundReads, IndexReader, Read};
 pub use subscriptions::Screening;
+use tail::Tail;
 
-use super::rates::Counter;
+use super::actor::Topic;
 use super::stats::{IndexStats, TopicStats};
 use super::upkeep::Groups;
 
@@ -103,15 +105,14 @@ pub(super) struct Index {
     /// and bytes from there on.
     snapshot_at: Option<u64>,
     since_snapshot: (usize, usize),
-    /// Reference counter of the index readers, each of which holds a clone.
-    readers: Arc<()>,
-    outgoing: Counter,
+    /// The newest entries. Its reference count also counts the readers.
+    tail: Arc<Tail>,
     pub(super) groups: Groups,
 }
 
 impl Index {
     /// Creates the index state for an indexed log that has no appends in flight.
-    fn new(ml: &ManagedLedger, outgoing: Counter) -> Self {
+    fn new(ml: &ManagedLedger, tail: Arc<Tail>) -> Self {
         let end =
             ml.ledgers().next_index().expect("the log must be indexed before its index state is created");
         let property = |key| ml.property(key).and_then(|text| text.parse().ok());
@@ -131,14 +132,13 @@ impl Index {
             restored_end: property(RESTORED_END_PROPERTY).unwrap_or(0),
             snapshot_at: None,
             since_snapshot: (0, 0),
-            readers: Arc::default(),
-            outgoing,
+            tail,
             groups: Groups::default(),
         }
     }
 
     pub(super) fn readers(&self) -> usize {
-        Arc::strong_count(&self.readers) - 1
+        Arc::strong_count(&self.tail) - 1
     }
 
     pub(super) fn start(&self) -> u64 {
@@ -194,7 +194,7 @@ impl Index {
     }
 
     pub(super) fn messages_out(&self) -> u64 {
-        self.outgoing.messages
+        self.tail.outgoing().messages
     }
 
     /// Checks an idempotent producer's sequence number. If the batch is a duplicate, returns the first index
@@ -295,23 +295,52 @@ impl Index {
         self.end += u64::from(messages);
     }
 
-    /// Publishes the current bounds, and wakes the readers if they changed. Runs after each batch of events.
-    /// A compacted topic is readable from index 0 unless its start was moved.
-    pub(super) fn settle(&mut self, list: &LedgerList, is_compacted: bool) {
+    /// Returns the current bounds. A compacted topic is readable from index 0 unless its start was moved.
+    pub(super) fn current_bounds(&self, list: &LedgerList, is_compacted: bool) -> Bounds {
         let start = if is_compacted { self.deleted_before } else { self.first_in_log(list) }.min(self.end);
         let stable = self.unstable_from.map_or(self.end, |first| first.clamp(start, self.end));
-        let now = Bounds { start, stable, end: self.end };
-        assert!(self.bounds.borrow().end <= now.end, "the end index that readers see must never decrease");
-        self.bounds.send_if_modified(|known| std::mem::replace(known, now) != now);
+        Bounds { start, stable, end: self.end }
+    }
+
+    /// Publishes the bounds, and wakes the readers if they changed.
+    pub(super) fn publish(&self, bounds: Bounds) {
+        self.bounds.send_if_modified(|known| {
+            assert!(known.end <= bounds.end, "the end index that readers see must never decrease");
+            std::mem::replace(known, bounds) != bounds
+        });
+    }
+
+    /// Wakes the readers, so that they notice that the topic is closing before its ledgers are closed.
+    pub(super) fn wake_readers(&self) {
+        self.bounds.send_modify(|_| {});
     }
 
     pub(super) fn describe(&mut self, stats: &mut TopicStats, now: std::time::Duration) {
         let Bounds { start, end, .. } = *self.bounds.borrow();
-        let (messages, bytes) = self.outgoing.per_second(now);
+        let mut outgoing = self.tail.outgoing();
+        let (messages, bytes) = outgoing.per_second(now);
         stats.msg_rate_out += messages;
         stats.msg_throughput_out += bytes;
-        stats.msg_out_counter += self.outgoing.messages;
-        stats.bytes_out_counter += self.outgoing.bytes;
+        stats.msg_out_counter += outgoing.messages;
+        stats.bytes_out_counter += outgoing.bytes;
         stats.kafka = Some(IndexStats { start_offset: start, end_offset: end, consumers: self.readers() });
+    }
+}
+
+impl Topic {
+    /// Lets the readers by index see the current bounds and the newest entries. Runs after each batch of events.
+    pub(super) fn publish_bounds(&mut self) {
+        let Some(index) = &self.base.index else { return };
+        let is_compacted =
+            self.compaction.as_ref().is_some_and(|compaction| compaction.compacted().is_some());
+        let bounds = index.current_bounds(self.base.log.ledgers(), is_compacted);
+        // The tail comes first, so that a woken reader finds its entries there.
+        self.update_tail(bounds.start.max(index.log_start), bounds.stable);
+        if let Some(index) = &self.base.index {
+            index.publish(bounds);
+        }
+        if !is_compacted && self.is_compacting() {
+            self.pin_start_index();
+        }
     }
 }

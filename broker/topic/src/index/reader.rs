@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::{MaybeDone, OptionFuture, RemoteHandle, maybe_done};
+use futures::future::{BoxFuture, MaybeDone, OptionFuture, RemoteHandle, maybe_done};
 use magnetar_broker_log::managed_ledger::{Indexes, LedgerInfo};
 use magnetar_broker_message::Entry;
 use magnetar_broker_message::entry::parse;
@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use super::isolation::{Isolation, Visible};
 use super::ledger_view::{IndexedPosition, LedgerView, READ_ENTRIES};
+use super::tail::Tail;
 use super::{Bounds, Index};
 use crate::actor::Topic;
 use crate::compaction::Compacted;
@@ -38,7 +39,7 @@ pub struct IndexReader {
     cold: Option<(u64, MaybeDone<RemoteHandle<LedgerRead>>)>,
     /// The reader's part in the topic's shared reads, while it is catching up.
     catch_up: Option<Arc<CatchUp>>,
-    _place: Arc<()>,
+    tail: Arc<Tail>,
 }
 
 /// The entries that were read from a ledger, and the positions from which later reads can continue.
@@ -55,7 +56,7 @@ pub(super) enum Cold {
     Postpone,
 }
 
-/// Reads for a consumer of many partitions, which a slow object store must not keep from the other ones.
+/// Reads for a consumer of many partitions, which must not wait for any one of them, for example for a slow object store.
 pub trait BackgroundReads {
     /// Works like [`IndexReader::read`], but returns [`Read::Wait`] while a ledger is read from an object store. Such a read
     /// starts only if `may_start` is set, and [`IndexReader::changed`] resolves when it has ended.
@@ -70,6 +71,10 @@ pub trait BackgroundReads {
     fn has_background_read(&self) -> bool;
 
     fn cancel_background_read(&mut self);
+
+    /// Returns `tag` once the bounds differ from those that [`IndexReader::bounds`] has last returned, or the topic closes.
+    /// The future does not keep the topic loaded.
+    fn next_bounds(&self, tag: usize) -> BoxFuture<'static, usize>;
 }
 
 impl BackgroundReads for IndexReader {
@@ -80,6 +85,9 @@ impl BackgroundReads for IndexReader {
         isolation: Isolation,
         may_start: bool,
     ) -> Result<Read, TopicError> {
+        if let Some(read) = self.read_tail(from, bytes_max) {
+            return Ok(read);
+        }
         let cold = if may_start { Cold::ReadInBackground } else { Cold::Postpone };
         self.read_with(from, bytes_max, isolation, true, cold).await
     }
@@ -90,6 +98,14 @@ impl BackgroundReads for IndexReader {
 
     fn cancel_background_read(&mut self) {
         self.cold = None;
+    }
+
+    fn next_bounds(&self, tag: usize) -> BoxFuture<'static, usize> {
+        let mut bounds = self.bounds.clone();
+        Box::pin(async move {
+            _ = bounds.changed().await;
+            tag
+        })
     }
 }
 
@@ -106,13 +122,13 @@ pub enum Read {
 
 /// The message and byte limits of one read. The last entry may exceed them.
 #[derive(Clone, Copy)]
-struct ReadLimit {
+pub(super) struct ReadLimit {
     messages: u64,
     bytes: usize,
 }
 
 impl ReadLimit {
-    fn of(mut self, entries: impl IntoIterator<Item = Entry>) -> Vec<Entry> {
+    pub(super) fn of(mut self, entries: impl IntoIterator<Item = Entry>) -> Vec<Entry> {
         let fits = |entry: &Entry| {
             let fits = self.messages > 0 && self.bytes > 0;
             self.messages = self.messages.saturating_sub(entry.summary.num_messages.into());
@@ -141,9 +157,9 @@ impl Handle {
     #[magnetar_common::boxed]
     pub async fn index_reader(&self) -> Result<IndexReader, TopicError> {
         let bounds = self.index().await?;
-        let place = self.run_sync(|topic| {
+        let tail = self.run_sync(|topic| {
             topic.upkeep.note_use();
-            Ok(Arc::clone(&topic.index()?.readers))
+            Ok(Arc::clone(&topic.index()?.tail))
         });
         Ok(IndexReader {
             topic: self.clone(),
@@ -152,7 +168,7 @@ impl Handle {
             converter: None,
             cold: None,
             catch_up: None,
-            _place: place.await?,
+            tail: tail.await?,
         })
     }
 
@@ -200,7 +216,20 @@ impl IndexReader {
         bytes_max: usize,
         isolation: Isolation,
     ) -> Result<Read, TopicError> {
-        self.read_as(from, bytes_max, isolation, true).await
+        match self.read_tail(from, bytes_max) {
+            Some(read) => Ok(read),
+            None => self.read_as(from, bytes_max, isolation, true).await,
+        }
+    }
+
+    fn read_tail(&mut self, from: u64, bytes_max: usize) -> Option<Read> {
+        if self.topic.is_closed() {
+            return None;
+        }
+        let entries = self.tail.deliver(from, ReadLimit { messages: u64::MAX, bytes: bytes_max.max(1) })?;
+        self.catch_up = None;
+        self.cold = None;
+        Some(Read::Entries(entries))
     }
 
     /// Reads committed entries like [`Self::read`], but they do not count as delivered. Cancel-safe.
@@ -356,7 +385,7 @@ async fn read_ledger(
 }
 
 /// Returns the total number of messages and bytes in the entries.
-fn totals(entries: &[Entry]) -> (u64, usize) {
+pub(super) fn totals(entries: &[Entry]) -> (u64, usize) {
     let messages = entries.iter().map(|entry| u64::from(entry.summary.num_messages));
     (messages.sum(), entries.iter().map(|entry| entry.bytes.len()).sum())
 }
@@ -447,7 +476,7 @@ impl Topic {
     }
 
     fn delivered(&mut self, (messages, bytes): (u64, usize)) -> Result<(), TopicError> {
-        self.index()?.outgoing.add(messages, bytes);
+        self.index()?.tail.outgoing().add(messages, bytes);
         let rate = self.subscriptions.rate();
         if rate.is_limited() {
             rate.spend(messages, bytes as u64, self.base.now());

@@ -45,6 +45,9 @@ pub struct Meters {
     traces: OnceLock<tracing::Queue>,
     /// Number of entries and spans that were not exported, because the collector was slow or unavailable.
     pub dropped_traces: AtomicU64,
+    /// The bytes that Kafka's consumers have fetched while they named this broker's rack, and while they named another one.
+    pub fetched_in_own_rack: AtomicU64,
+    pub fetched_in_other_racks: AtomicU64,
 }
 
 impl Meters {
@@ -55,6 +58,12 @@ impl Meters {
 
     pub fn errors(&self) -> BTreeMap<(&'static str, String), u64> {
         self.errors.lock().clone()
+    }
+
+    pub(crate) fn note_delivery(&self, latency: Duration, messages: u64) {
+        let mut latencies = Latencies::default();
+        latencies.add(latency, messages);
+        self.delivery_latency.add(&latencies);
     }
 
     pub(crate) fn count_unread(&self, topic: &str, policy: &'static str, messages: u64) {
@@ -121,8 +130,9 @@ impl Base {
             Some(entry) => Some(entry.stored_ms),
             None => self.log.ledgers().estimated_time_ms(first, now_ms),
         };
-        let mut latencies = Latencies::default();
-        latencies.add(Duration::from_millis(now_ms.saturating_sub(stored_ms.unwrap_or(now_ms))), messages);
-        meters.delivery_latency.add(&latencies);
+        meters.note_delivery(
+            Duration::from_millis(now_ms.saturating_sub(stored_ms.unwrap_or(now_ms))),
+            messages,
+        );
     }
 }

@@ -507,7 +507,7 @@ impl Topic {
         let Ok(ml) = self.base.log.stored_mut() else { return };
         if let Some(index) = &mut self.base.index {
             index.move_start(ml, log_start, expired.and_then(|last| last.end_index));
-            index.settle(ml.ledgers(), is_compacted);
+            index.publish(index.current_bounds(ml.ledgers(), is_compacted));
         }
         if let Some(last) = log {
             ml.expire(last);

@@ -422,11 +422,11 @@ fn release_cache(parts: &mut TopicParts<'_>) {
     if parts.base.index_readers() > 0 {
         return;
     }
-    let position = match parts.subscriptions.slowest_connected_mark() {
-        Some(mark) => mark.position(),
-        None => parts.base.readable_up_to(),
-    };
-    if let Some(position) = position {
-        parts.base.cache.release(position);
+    if let Some(mark) = parts.subscriptions.slowest_connected_mark() {
+        if let Some(position) = mark.position() {
+            parts.base.cache.release(position);
+        }
+    } else if let Some(position) = parts.base.readable_up_to() {
+        parts.base.cache.release_unattended(position);
     }
 }

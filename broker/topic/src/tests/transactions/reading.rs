@@ -160,3 +160,41 @@ async fn a_subscription_that_starts_at_the_end_receives_the_transactions_that_ar
     stage.end(1, Committed).await;
     assert_eq!(consumer.texts(1).await, ["open"]);
 }
+
+#[tokio::test]
+async fn a_reader_at_the_tail_needs_no_call_and_gets_what_the_task_would_return() {
+    let mut stage = Stage::start().await;
+    let mut reader = stage.topic.index_reader().await.unwrap();
+    let shown = |read| match read {
+        Read::Entries(entries) => (entries[0].index, entries[0].bytes.clone()),
+        Read::Gap(_) | Read::Wait(_) => panic!("every index has an entry"),
+    };
+    for number in 1..40 {
+        let outcome = if number % 3 == 0 { Aborted } else { Committed };
+        stage.write(number, "in a transaction").await;
+        stage.write_plain("plain").await;
+        if number % 4 != 1 {
+            stage.end(number, outcome).await;
+        }
+        if number % 4 == 2 {
+            stage.end(number - 1, outcome).await;
+        }
+        if number % 10 == 0 {
+            stage.topic.delete_before(reader.bounds().unwrap().stable - 2).await.unwrap();
+        }
+        stage.topic.stats().await.unwrap();
+        let Bounds { start, stable, .. } = reader.bounds().unwrap();
+        for index in start..stable {
+            let read = reader.read(index, 1, Isolation::Committed).await.unwrap();
+            assert_eq!(shown(read), shown(reader.peek(index, 1).await.unwrap()), "index {index}");
+        }
+        if start > 0 {
+            assert!(reader.read(start - 1, 1, Isolation::Committed).await.is_err());
+        }
+    }
+    stage.write_plain("newest").await;
+    let delivered = stage.topic.stats().await.unwrap().msg_out_counter;
+    let newest = reader.bounds().unwrap().end - 1;
+    assert!(futures::FutureExt::now_or_never(reader.read(newest, 1, Isolation::Committed)).is_some());
+    assert_eq!(stage.topic.stats().await.unwrap().msg_out_counter, delivered + 1);
+}

@@ -71,12 +71,14 @@ fn broker_config(server: &Server, plan: &ClusterPlan) -> Result<BrokerConfig, Bo
     let operator = "operator".to_owned();
     let roles = Roles { superusers: vec![operator.clone()], anonymous: Some(operator), ..Roles::default() };
     let defaults = BrokerConfig::default();
+    let Node::Broker(index) = server.node else { unreachable!("only brokers have this configuration") };
     Ok(BrokerConfig {
         memory_bytes: plan.memory_bytes.unwrap_or(defaults.memory_bytes),
         auth: plan.has_users.then(|| AuthConfig { roles, ..AuthConfig::default() }),
         cluster: server.cluster.into(),
         membership: if plan.is_alone { Membership::Alone } else { Membership::Cluster { lease: plan.lease } },
         bind: server.host.address,
+        rack: (plan.racks > 1).then(|| format!("rack-{}", index % plan.racks)),
         broker_port: PULSAR_PORT,
         http_port: HTTP_PORT,
         ensemble,

@@ -38,7 +38,7 @@ pub(crate) struct ClusterPlan {
     /// Whether the only broker serves every topic without a lease, as in a standalone.
     pub(crate) is_alone: bool,
     pub(crate) bookies: usize,
-    /// The number of racks, to which the bookies are assigned in turn.
+    /// The number of racks, to which the brokers and the bookies are assigned in turn.
     pub(crate) racks: usize,
     /// The number of ledger directories of each bookie.
     pub(crate) ledger_disks: usize,

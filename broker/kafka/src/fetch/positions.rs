@@ -2,9 +2,10 @@
 //!
 //! A fetch by name carries only an offset. The connection therefore remembers what it has last served from each partition.
 
-use std::collections::HashMap;
 use std::hash::Hash;
 use std::ops::RangeInclusive;
+
+use magnetar_common::collections::HashMap;
 
 /// Maximum number of partitions that one connection remembers.
 const PARTITIONS_MAX: usize = 10_000;
@@ -19,7 +20,7 @@ pub(crate) struct Positions<K>(HashMap<K, Served>);
 
 impl<K> Default for Positions<K> {
     fn default() -> Self {
-        Positions(HashMap::new())
+        Positions(HashMap::default())
     }
 }
 
