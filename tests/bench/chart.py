@@ -15,6 +15,8 @@ LINE_HEIGHT = 20
 BARS_LEFT = 320
 # The length of a bar for a ratio of 1.
 UNIT = 300
+# A longer bar is cut at this ratio, so that its figure stays in the picture.
+LONGEST = 1.3
 
 
 def ratios_of(output: str) -> list[tuple[str, float]]:
@@ -44,9 +46,10 @@ def main() -> None:
         for load, ratio in ratios_of((RESULTS / f"{name}.txt").read_text()):
             y += LINE_HEIGHT
             colour = "#2f6db5" if ratio <= 1 else "#c2571a"
+            length = min(ratio, LONGEST) * UNIT
             shapes.append(text(BARS_LEFT - 8, y, load, 'text-anchor="end"'))
-            shapes.append(f'<rect x="{BARS_LEFT}" y="{y - 12}" width="{ratio * UNIT:.0f}" height="14" fill="{colour}"/>')
-            shapes.append(text(BARS_LEFT + ratio * UNIT + 6, y, f"{ratio:.2f}"))
+            shapes.append(f'<rect x="{BARS_LEFT}" y="{y - 12}" width="{length:.0f}" height="14" fill="{colour}"/>')
+            shapes.append(text(BARS_LEFT + length + 6, y, f"{ratio:.2f}"))
     height = y + LINE_HEIGHT
     print(f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" font-family="sans-serif" font-size="13">')
     print('<rect width="100%" height="100%" fill="white"/>')

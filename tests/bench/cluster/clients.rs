@@ -10,8 +10,6 @@ use magnetar_tests::publisher::Connection;
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// Number of concurrent workers. Each opens its topics sequentially on its own connections.
-const WORKERS: usize = 64;
 /// Delay before opening a topic is retried. Matches the initial backoff of the official clients.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Timeout for opening one topic, including retries.
@@ -34,10 +32,11 @@ struct Worker {
 }
 
 impl Clients {
-    pub(super) fn new(addresses: Vec<String>, topics: usize) -> Self {
-        let mut workers: Vec<Worker> = (0..WORKERS).map(|_| Worker::default()).collect();
+    /// Creates `count` concurrent workers. Each opens its topics sequentially on its own connections.
+    pub(super) fn new(addresses: Vec<String>, topics: usize, count: usize) -> Self {
+        let mut workers: Vec<Worker> = (0..count).map(|_| Worker::default()).collect();
         for topic in 0..topics {
-            workers[topic % WORKERS].owners.insert(topic, String::new());
+            workers[topic % count].owners.insert(topic, String::new());
         }
         Self { addresses, workers }
     }
@@ -56,8 +55,9 @@ impl Clients {
     /// Like [`Self::open_all`], but only for `topics`.
     pub(super) async fn open(&mut self, topics: Vec<usize>) -> Result<()> {
         let addresses = &self.addresses;
+        let count = self.workers.len();
         let opened = self.workers.iter_mut().enumerate().map(|(number, worker)| {
-            let own = topics.iter().copied().filter(|topic| topic % WORKERS == number).collect::<Vec<_>>();
+            let own = topics.iter().copied().filter(|topic| topic % count == number).collect::<Vec<_>>();
             async move {
                 for topic in own {
                     worker.open(addresses, topic).await?;

@@ -13,11 +13,13 @@ use std::time::Duration;
 use self::clients::Clients;
 use magnetar_tests::usage;
 
-const USAGE: &str = "usage: bench cluster [--topics N]
+const USAGE: &str = "usage: bench cluster [--topics N] [--clients N]
   --topics     total number of topics on both brokers (default 10000)
+  --clients    number of clients, each of which opens one topic at a time (default 512)
 Needs etcd in PATH or in MAGNETAR_ETCD. Set MAGNETAR_BIN to use another magnetar binary.";
 
 const TOPICS: usize = 10_000;
+const CLIENTS: usize = 512;
 
 /// Timeout for all idle topics to be unloaded.
 const UNLOAD_TIMEOUT: Duration = Duration::from_secs(5 * 60);
@@ -25,26 +27,30 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs `bench cluster` with these arguments.
 pub(super) fn run(arguments: &[String]) -> Result<()> {
-    let topics = match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        [] => TOPICS,
-        ["--topics", number] => number.parse().context("--topics takes a whole number")?,
-        _ => bail!("{USAGE}"),
-    };
+    let mut topics = TOPICS;
+    let mut clients = CLIENTS;
+    for pair in arguments.chunks(2) {
+        match (pair[0].as_str(), pair.get(1).and_then(|count| count.parse().ok())) {
+            ("--topics", Some(count @ 1..)) => topics = count,
+            ("--clients", Some(count @ 1..)) => clients = count,
+            _ => bail!("{USAGE}"),
+        }
+    }
     let program = magnetar_tests::etcd::program().map_err(anyhow::Error::msg)?;
     let mut cluster =
         Cluster::start(program, &Layout { broker_flags: &["--idle-topics", "20s"], ..Layout::local(2) })?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    runtime.block_on(measure(&mut cluster, topics))
+    runtime.block_on(measure(&mut cluster, topics, clients))
 }
 
-async fn measure(cluster: &mut Cluster, topics: usize) -> Result<()> {
+async fn measure(cluster: &mut Cluster, topics: usize, clients: usize) -> Result<()> {
     let clock = SystemClock::default();
     println!("| {topics} topics, 2 brokers, 3 bookies, 1 etcd | |\n|---|---|");
     let empty = Sample::of(cluster)?;
     println!("| resident memory of a broker without topics | {:.0} MB |", empty.rss_mb / 2.0);
     let per_topic = |mb: f64| mb * 1e3 / topics as f64;
 
-    let mut clients = Clients::new(cluster.addresses(), topics);
+    let mut clients = Clients::new(cluster.addresses(), topics, clients);
     let began = clock.now();
     clients.open_all().await.context("create the topics")?;
     let created = Sample::of(cluster)?;

@@ -1,7 +1,8 @@
-"""Runs one turn of `bench kafka` with librdkafka's default settings: one producer and one consumer in a group.
+"""Runs one turn of `bench kafka` with librdkafka's default settings: one producer, and one consumer in each group.
 
-Usage: load.py BOOTSTRAP TOPIC RATE BYTES SECONDS, where a RATE of 0 means no limit.
-It prints one line when the measured time starts, and a JSON line when the consumer has read every record.
+Usage: load.py BOOTSTRAP TOPIC RATE BYTES SECONDS PARTITIONS GROUPS BACKLOG, where a RATE of 0 means no limit.
+With a BACKLOG, that many records are stored first, and only the reading is measured.
+It prints one line when the measured time starts, and a JSON line when the consumers have read every record.
 """
 
 import json
@@ -15,80 +16,116 @@ from multiprocessing.connection import Connection
 from confluent_kafka import Consumer, KafkaError, Message, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
-PARTITIONS: int = 3
 TIMEOUT_SECONDS: int = 120
 # Without a rate limit, the clock is read and the latency is sampled only once for this many records.
 BURST: int = 200
+# Records get random keys if there are more partitions than this, because librdkafka would otherwise fill one at a time.
+UNKEYED_PARTITIONS_MAX: int = 3
 
 
-def consume(bootstrap: str, topic: str, parent: Connection) -> None:
-    """Reports when it has its partitions, and again when it has read the number of records that it is sent."""
-    consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": topic, "auto.offset.reset": "earliest"})
-    consumer.subscribe([topic], on_assign=lambda *_: parent.send(0))
+def consume(bootstrap: str, topic: str, groups: int, parent: Connection) -> None:
+    """Reports when each group has its partitions, and again when all have read the number of records that it is sent."""
+    settings = {"bootstrap.servers": bootstrap, "auto.offset.reset": "earliest"}
+    consumers = [Consumer({**settings, "group.id": f"{topic}-{group}"}) for group in range(groups)]
+    for consumer in consumers:
+        consumer.subscribe([topic], on_assign=lambda *_: parent.send(0))
     received, expected = 0, None
-    while expected is None or received < expected:
-        received += len(consumer.consume(1000, 0.05))
+    while expected is None or received < expected * groups:
+        for consumer in consumers:
+            received += len(consumer.consume(10_000, 0.05 / groups))
         if parent.poll():
             expected = parent.recv()
     parent.send(received)
-    consumer.close()
+    for consumer in consumers:
+        consumer.close()
 
 
-def produce(producer: Producer, topic: str, rate: int, value: bytes, seconds: float) -> tuple[int, list[float]]:
-    """Returns the number of records that were sent, and a sample of their latencies in seconds."""
-    latencies: list[float] = []
+class Load:
+    """A producer on one topic."""
 
-    def note(error: KafkaError | None, message: Message) -> None:
+    def __init__(self, bootstrap: str, topic: str, size: int, partitions: int) -> None:
+        self.producer = Producer({"bootstrap.servers": bootstrap})
+        self.topic = topic
+        self.value = os.urandom(size)
+        self.is_keyed = partitions > UNKEYED_PARTITIONS_MAX
+        self.sent = 0
+        self.latencies: list[float] = []
+
+    def note(self, error: KafkaError | None, message: Message) -> None:
         if error:
             raise RuntimeError(error)
-        latencies.append(message.latency())
+        self.latencies.append(message.latency())
 
-    sent, began = 0, time.monotonic()
-    while (elapsed := time.monotonic() - began) < seconds:
-        due = int(elapsed * rate) - sent if rate else BURST
+    def send(self, count: int, samples_all: bool) -> None:
+        """Sends up to `count` records, and fewer if the client's queue is full."""
         try:
-            for number in range(due):
-                producer.produce(topic, value, on_delivery=note if rate or number == 0 else None)
-                sent += 1
+            for number in range(count):
+                key = os.urandom(8) if self.is_keyed else None
+                self.producer.produce(self.topic, self.value, key, on_delivery=self.note if samples_all or number == 0 else None)
+                self.sent += 1
         except BufferError:
-            producer.poll(0.001)
-        producer.poll(0)
-        if rate:
-            time.sleep(0.001)
-    if producer.flush(TIMEOUT_SECONDS):
-        raise TimeoutError("the server did not acknowledge every record")
-    return sent, latencies
+            self.producer.poll(0.001)
+        self.producer.poll(0)
+
+    def flush(self) -> None:
+        if self.producer.flush(TIMEOUT_SECONDS):
+            raise TimeoutError("the server did not acknowledge every record")
+
+    def run(self, rate: int, seconds: float) -> int:
+        """Returns the number of records that were sent, and leaves a sample of their latencies in seconds."""
+        self.latencies.clear()
+        before, began = self.sent, time.monotonic()
+        while (elapsed := time.monotonic() - began) < seconds:
+            self.send(before + int(elapsed * rate) - self.sent if rate else BURST, samples_all=rate > 0)
+            if rate:
+                time.sleep(0.001)
+        self.flush()
+        return self.sent - before
+
+    def fill(self, count: int) -> None:
+        while self.sent < count:
+            self.send(min(BURST, count - self.sent), samples_all=False)
+        self.flush()
+        os.sync()
+        # The server's own background writes are not part of the reading.
+        time.sleep(3)
 
 
 def receive(child: Connection) -> int:
     if not child.poll(TIMEOUT_SECONDS):
-        raise TimeoutError("the consumer did not join its group or did not read every record")
+        raise TimeoutError("a consumer did not join its group or did not read every record")
     return child.recv()
 
 
 def main() -> None:
     bootstrap, topic = sys.argv[1:3]
-    rate, size, seconds = map(int, sys.argv[3:])
+    rate, size, seconds, partitions, groups, backlog = map(int, sys.argv[3:])
     admin = AdminClient({"bootstrap.servers": bootstrap})
-    admin.create_topics([NewTopic(topic, PARTITIONS)])[topic].result()
+    admin.create_topics([NewTopic(topic, partitions)], operation_timeout=60)[topic].result()
+    load = Load(bootstrap, topic, size, partitions)
+    if backlog:
+        load.fill(backlog)
+        print("started", flush=True)
     child, parent = multiprocessing.Pipe()
-    consumer = multiprocessing.get_context("spawn").Process(target=consume, args=(bootstrap, topic, parent), daemon=True)
+    consumer = multiprocessing.get_context("spawn").Process(target=consume, args=(bootstrap, topic, groups, parent), daemon=True)
     consumer.start()
-    receive(child)
-    producer, value = Producer({"bootstrap.servers": bootstrap}), os.urandom(size)
-    warm_up, _ = produce(producer, topic, rate, value, 1)
+    for _ in range(groups):
+        receive(child)
+    if not backlog:
+        load.run(rate, 4 if load.is_keyed else 1)
+        print("started", flush=True)
 
-    print("started", flush=True)
     began = time.monotonic()
-    records, latencies = produce(producer, topic, rate, value, seconds)
-    per_second = records / (time.monotonic() - began)
-    child.send(warm_up + records)
+    records = backlog or load.run(rate, seconds)
+    published = time.monotonic()
+    child.send(load.sent)
     receive(child)
-    percentiles = statistics.quantiles(latencies, n=100)
+    per_second = records / ((time.monotonic() if backlog else published) - began)
+    percentiles = statistics.quantiles(load.latencies, n=100)
     summary = {"records": records, "per_second": per_second, "p50": percentiles[49], "p99": percentiles[98]}
     print(json.dumps(summary), flush=True)
     consumer.join()
-    admin.delete_topics([topic])[topic].result()
+    admin.delete_topics([topic], operation_timeout=60)[topic].result()
 
 
 if __name__ == "__main__":

@@ -24,19 +24,19 @@ pub(super) struct Side {
 }
 
 impl Side {
-    pub(super) fn magnetar(binary: &Path) -> Result<Self> {
+    pub(super) fn magnetar(binary: &Path, sync_ms: usize) -> Result<Self> {
         let dir = tempfile::tempdir()?;
         let port = free_block(1)?;
         let line = format!("standalone --broker-port 0 --http-port 0 --kafka-port {port}");
         let mut command = Command::new(binary.canonicalize()?);
         command.args(line.split(' ')).current_dir(&dir);
-        Self::start(command, port, dir)
+        Self::start(with_slow_syncs(command, sync_ms), port, dir)
     }
 
-    pub(super) fn kafka(apache: &Apache, durability: Durability) -> Result<Self> {
+    pub(super) fn kafka(apache: &Apache, durability: Durability, sync_ms: usize) -> Result<Self> {
         let dir = tempfile::tempdir()?;
         let port = free_block(2)?;
-        Self::start(apache.broker(dir.path(), port, durability)?, port, dir)
+        Self::start(with_slow_syncs(apache.broker(dir.path(), port, durability)?, sync_ms), port, dir)
     }
 
     /// Starts the server and waits until it listens on `port`.
@@ -61,4 +61,20 @@ impl Side {
     pub(super) fn sync_files(&self) -> Result<()> {
         Ok(rustix::fs::syncfs(File::open(&self.dir)?)?)
     }
+}
+
+/// Returns a command that runs `server` in the same process, with each sync delayed by `ms`. It refuses asynchronous IO,
+/// whose syncs could not be delayed.
+fn with_slow_syncs(server: Command, ms: usize) -> Command {
+    const SYNCS: &str = "fsync,fdatasync,pwritev2";
+    if ms == 0 {
+        return server;
+    }
+    let flags = format!(
+        "-D -f --seccomp-bpf -o /dev/null --trace={SYNCS},io_setup --inject={SYNCS}:delay_exit={ms}ms --inject=io_setup:error=ENOSYS"
+    );
+    let mut command = Command::new("strace");
+    command.args(flags.split(' ')).arg(server.get_program()).args(server.get_args());
+    command.current_dir(server.get_current_dir().unwrap_or(Path::new(".")));
+    command
 }
