@@ -1,7 +1,8 @@
 """Runs one turn of `bench kafka` with librdkafka's default settings: one producer, and one consumer in each group.
 
 Usage: load.py BOOTSTRAP TOPIC RATE BYTES SECONDS PARTITIONS GROUPS BACKLOG, where a RATE of 0 means no limit.
-With a BACKLOG, that many records are stored first, and only the reading is measured.
+With a BACKLOG, that many records are stored first, and only the reading is measured. A RATE then is that of a
+producer on another topic, whose latency is reported.
 It prints one line when the measured time starts, and a JSON line when the consumers have read every record.
 """
 
@@ -11,6 +12,7 @@ import os
 import statistics
 import sys
 import time
+from collections.abc import Callable
 from multiprocessing.connection import Connection
 
 from confluent_kafka import Consumer, KafkaError, Message, Producer
@@ -71,11 +73,11 @@ class Load:
         if self.producer.flush(TIMEOUT_SECONDS):
             raise TimeoutError("the server did not acknowledge every record")
 
-    def run(self, rate: int, seconds: float) -> int:
+    def run(self, rate: int, seconds: float, is_done: Callable[[], bool] = lambda: False) -> int:
         """Returns the number of records that were sent, and leaves a sample of their latencies in seconds."""
         self.latencies.clear()
         before, began = self.sent, time.monotonic()
-        while (elapsed := time.monotonic() - began) < seconds:
+        while (elapsed := time.monotonic() - began) < seconds and not is_done():
             self.send(before + int(elapsed * rate) - self.sent if rate else BURST, samples_all=rate > 0)
             if rate:
                 time.sleep(0.001)
@@ -101,10 +103,15 @@ def main() -> None:
     bootstrap, topic = sys.argv[1:3]
     rate, size, seconds, partitions, groups, backlog = map(int, sys.argv[3:])
     admin = AdminClient({"bootstrap.servers": bootstrap})
-    admin.create_topics([NewTopic(topic, partitions)], operation_timeout=60)[topic].result()
-    load = Load(bootstrap, topic, size, partitions)
+    topics = {topic: partitions} | ({f"{topic}-live": 1} if backlog and rate else {})
+    for created in admin.create_topics([NewTopic(*each) for each in topics.items()], operation_timeout=60).values():
+        created.result()
+    load = timed = Load(bootstrap, topic, size, partitions)
     if backlog:
         load.fill(backlog)
+        if rate:
+            timed = Load(bootstrap, f"{topic}-live", size, 1)
+            timed.run(rate, 1)
         print("started", flush=True)
     child, parent = multiprocessing.Pipe()
     consumer = multiprocessing.get_context("spawn").Process(target=consume, args=(bootstrap, topic, groups, parent), daemon=True)
@@ -119,13 +126,16 @@ def main() -> None:
     records = backlog or load.run(rate, seconds)
     published = time.monotonic()
     child.send(load.sent)
+    if timed is not load:
+        timed.run(rate, TIMEOUT_SECONDS, child.poll)
     receive(child)
     per_second = records / ((time.monotonic() if backlog else published) - began)
-    percentiles = statistics.quantiles(load.latencies, n=100)
+    percentiles = statistics.quantiles(timed.latencies, n=100)
     summary = {"records": records, "per_second": per_second, "p50": percentiles[49], "p99": percentiles[98]}
     print(json.dumps(summary), flush=True)
     consumer.join()
-    admin.delete_topics([topic], operation_timeout=60)[topic].result()
+    for deleted in admin.delete_topics(list(topics), operation_timeout=60).values():
+        deleted.result()
 
 
 if __name__ == "__main__":

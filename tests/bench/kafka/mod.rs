@@ -18,7 +18,7 @@ const USAGE: &str = "usage: ./tests/run bench kafka [--rounds N] [--seconds N] [
   --rounds   rounds of two turns on each side for each row (default 2)
   --seconds  duration of a turn (default 20)
   --warmup   seconds of load on each JVM before the first row (default 60), and a quarter of that before the others
-  --rows     any of 10k, 1k, 100, 1000, groups, catch-up, small and flat (default all)
+  --rows     any of 10k, 1k, 100, 1000, groups, catch-up, beside, small and flat (default all)
   --peers    1 leaves out the Kafka that syncs (default 2)
   --sync-ms  milliseconds that strace adds to each sync of every side, as on a cloud disk (default 0)
 Needs Maven and a JDK 17. Set MAGNETAR_BIN to use another magnetar binary.";
@@ -37,7 +37,8 @@ struct Row {
     bytes: u32,
     partitions: u32,
     groups: u32,
-    /// Number of records that are stored before the consumer starts. If there are any, only the reading is measured.
+    /// Number of records that are stored before the consumer starts. If there are any, only the reading is measured, and a
+    /// rate is that of a producer on another topic.
     backlog: u32,
 }
 
@@ -51,7 +52,7 @@ const FLAT_OUT: Row = Row {
     backlog: 0,
 };
 
-const ROWS: [Row; 8] = [
+const ROWS: [Row; 9] = [
     Row { name: "10k", title: "1 KiB, 10,000/s", rate: 10_000, ..FLAT_OUT },
     Row { name: "1k", title: "1 KiB, 1,000/s", rate: 1_000, ..FLAT_OUT },
     Row { name: "100", title: "5,000/s over 100 partitions", rate: 5_000, partitions: 100, ..FLAT_OUT },
@@ -67,6 +68,14 @@ const ROWS: [Row; 8] = [
     Row {
         name: "catch-up",
         title: "a reader catches up on 1 GB",
+        partitions: 12,
+        backlog: 1_000_000,
+        ..FLAT_OUT
+    },
+    Row {
+        name: "beside",
+        title: "a reader catches up beside a producer at 1,000/s",
+        rate: 1_000,
         partitions: 12,
         backlog: 1_000_000,
         ..FLAT_OUT
@@ -144,7 +153,7 @@ fn print_row(row: &Row, turns: &[Vec<Turn>]) {
         format!("**{:.2}** ({:.2}–{:.2})", cpu[0] / cpu[peer], ratios[0], ratios[ratios.len() - 1])
     };
     // The latencies of filling a backlog say nothing about reading it.
-    let latency = |figure| if row.backlog > 0 { String::new() } else { all(1, figure) };
+    let latency = |figure| if row.backlog > 0 && row.rate == 0 { String::new() } else { all(1, figure) };
     let cells = [
         all(if cpu[0] < 10.0 { 2 } else { 0 }, |turn| turn.cpu_micros),
         ratio(1),
