@@ -46,13 +46,16 @@ def start_zookeeper(on):
     """Burrow does not start without a ZooKeeper. Returns its port."""
     port = on.closed_port()
     (on.folder / "zoo.cfg").write_text(f"dataDir=zoo\nclientPort={port}\nclientPortAddress=127.0.0.1\nadmin.enableServer=false\n")
-    on.spawn(f"-cp {os.environ['MAGNETAR_JAVA']}/lib/* org.apache.zookeeper.server.ZooKeeperServerMain zoo.cfg", program="java")
+    # The log goes to a file, because it would fill a pipe that nobody reads.
+    server = f"java -cp '{os.environ['MAGNETAR_JAVA']}/lib/*' org.apache.zookeeper.server.ZooKeeperServerMain zoo.cfg"
+    on.spawn(f'-c "exec {server} >zoo.log 2>&1"', program="sh")
 
     def serves():
         try:
             with socket.create_connection(("127.0.0.1", port), SOON) as probe:
                 probe.sendall(b"srvr")
-                return b"Mode: standalone" in probe.makefile("rb").read()
+                # A ZooKeeper that is still starting answers with one line, and may leave the connection open.
+                return probe.makefile("rb").readline().startswith(b"Zookeeper version")
         except OSError:
             return False
 
