@@ -23,6 +23,7 @@ mod migration;
 mod object_stores;
 mod output;
 mod perf;
+mod plan;
 mod security;
 mod settings;
 mod standalone;

@@ -46,7 +46,12 @@ pub(super) fn routes() -> Routes {
             "/admin/v2/backups/restore",
             post(Superuser, restore).query(&["store", "id", "namespace", "topic", "as"]),
         )
-        .route("/admin/v2/backups/delete", post(Superuser, delete).query(&["store", "id", "force"]))
+        .route(
+            "/admin/v2/backups/delete",
+            post(Superuser, delete)
+                .warning("The backup cannot be restored afterwards.")
+                .query(&["store", "id", "force"]),
+        )
         .route("/admin/v2/backups/detach", post(Superuser, detach).query(&["store"]))
         .route(
             "/admin/v2/backups/schedule",
@@ -58,7 +63,13 @@ pub(super) fn routes() -> Routes {
         )
         .route(
             "/admin/v2/backups/prune",
-            post(Superuser, prune).query(&["store", "keep", "keepSeconds", "force", "dryRun"]),
+            post(Superuser, prune).warning("The pruned backups cannot be restored afterwards.").query(&[
+                "store",
+                "keep",
+                "keepSeconds",
+                "force",
+                "dryRun",
+            ]),
         )
 }
 

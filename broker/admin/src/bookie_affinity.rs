@@ -14,7 +14,15 @@ use super::{Routes, Service, targets};
 
 pub(super) fn routes() -> Routes {
     let path = "/namespaces/{tenant}/{namespace}/persistence/bookieAffinity";
-    Routes::new().route(path, get(Superuser, read).post(Superuser, write).delete(Superuser, remove))
+    Routes::new().route(
+        path,
+        get(Superuser, read)
+            .post(Superuser, write)
+            .warning(
+                "New ledgers use only these groups, so producers stop if they have too few writable bookies.",
+            )
+            .delete(Superuser, remove),
+    )
 }
 
 async fn read(

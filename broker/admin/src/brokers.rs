@@ -20,6 +20,7 @@ use super::responses::Served;
 use super::routes::Requirement::{Login, Public, Superuser};
 use super::routes::{get, post};
 use super::{Routes, Service, targets};
+use crate::plan;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -30,7 +31,7 @@ pub(super) fn routes() -> Routes {
         .route("/brokers/{cluster}/{broker}/ownedNamespaces", get(Superuser, owned))
         .route("/brokers/version", get(Login, || async { env!("CARGO_PKG_VERSION") }))
         .route("/brokers/internal-configuration", get(Superuser, internal_configuration))
-        .route("/brokers/shutdown", post(Superuser, shut_down))
+        .route("/brokers/shutdown", post(Superuser, shut_down).planned(plan::writes::shut_down))
         .route("/brokers/configuration/runtime", get(Superuser, runtime_configuration))
 }
 

@@ -7,11 +7,14 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
 use super::error::AdminError;
+use super::plan::Planning;
 
-/// Runs every request except GET and HEAD in its own task. The HTTP server cancels a handler when its
+/// Runs every request except GET, HEAD and plans in its own task. The HTTP server cancels a handler when its
 /// connection closes, but not a task that the handler spawned.
 pub(super) async fn detached(request: Request, next: Next) -> Response {
-    if matches!(*request.method(), Method::GET | Method::HEAD) {
+    if matches!(*request.method(), Method::GET | Method::HEAD)
+        || request.extensions().get::<Planning>().is_some()
+    {
         return next.run(request).await;
     }
     let change = tokio::spawn(next.run(request));

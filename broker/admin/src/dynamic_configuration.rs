@@ -11,13 +11,20 @@ use super::extract::InPath;
 use super::routes::Requirement::Superuser;
 use super::routes::{delete, get, post};
 use super::{Routes, Service};
+use crate::plan;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
         .route("/brokers/configuration", get(Superuser, || async { Json(BrokerSettings::names()) }))
         .route("/brokers/configuration/values", get(Superuser, values))
-        .route("/brokers/configuration/{name}", delete(Superuser, remove))
-        .route("/brokers/configuration/{name}/{value}", post(Superuser, write))
+        .route(
+            "/brokers/configuration/{name}",
+            delete(Superuser, remove).planned(plan::policies::remove_default),
+        )
+        .route(
+            "/brokers/configuration/{name}/{value}",
+            post(Superuser, write).planned(plan::policies::write_default),
+        )
 }
 
 async fn values(service: Service) -> AdminResult<Json<BTreeMap<String, String>>> {

@@ -28,6 +28,7 @@ use parking_lot::Mutex;
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Namespace, Subscription, Tenant, Topic};
+use super::plan::Planning;
 use super::routes::{Requirement, Requirements};
 use super::{cross_site, request_body, streaming, websocket};
 
@@ -67,7 +68,7 @@ async fn authorize_and_run(
         tracing::info!(from = link.peer, call, reason = error.to_string(), "rejected an HTTP request");
     })?;
     let caller = admitted.as_ref().map(|admitted| admitted.session.caller().clone()).unwrap_or_default();
-    let is_read = head.method.is_safe();
+    let is_read = head.method.is_safe() || head.extensions.get::<Planning>().is_some();
     head.extensions.insert(caller.clone());
     if let Some(admitted) = admitted.as_ref().filter(|_| route.starts_with(websocket::PREFIX)) {
         head.extensions.insert(admitted.clone());

@@ -21,7 +21,10 @@ pub(super) fn routes() -> Routes {
         .route(&format!("{path}/brokers/{{broker}}"), get(Superuser, read_assignment))
         .route(
             &format!("{path}/{{policy}}"),
-            get(Superuser, read).post(Superuser, write).delete(Superuser, remove),
+            get(Superuser, read)
+                .post(Superuser, write)
+                .warning("The namespaces use only these brokers, so their clients stop if none of them runs.")
+                .delete(Superuser, remove),
         )
 }
 

@@ -54,6 +54,7 @@ mod overview;
 mod partitioners;
 mod partitions;
 mod permissions;
+pub mod plan;
 mod policies;
 mod protocols;
 mod publishing;
@@ -119,12 +120,17 @@ fn body_bytes_max(path: &str) -> usize {
 pub fn router(service: Arc<BrokerService>) -> Router {
     let (router, requirements) = all_routes(&service).into_parts();
     let requirements = Arc::new(requirements);
-    router
+    let router = router
         .layer(Extension(Arc::clone(&requirements)))
+        .layer(middleware::from_fn_with_state(
+            (Arc::clone(&service), Arc::clone(&requirements)),
+            plan::intercept,
+        ))
         .layer(middleware::from_fn_with_state(Arc::clone(&service), similar::suggest))
         .layer(middleware::from_fn_with_state((Arc::clone(&service), requirements), guard::check))
         .layer(middleware::from_fn(detached::detached))
-        .with_state(service)
+        .with_state(service);
+    plan::before(router)
 }
 
 fn all_routes(service: &Arc<BrokerService>) -> Routes {

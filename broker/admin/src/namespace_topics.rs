@@ -21,6 +21,7 @@ use super::routes::Requirement::{Consume, ConsumeAll, Lookup};
 use super::routes::{get, post};
 use super::targets::TOPICS_AT_A_TIME;
 use super::{Routes, Service, targets};
+use crate::plan;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -28,9 +29,18 @@ pub(super) fn routes() -> Routes {
             "/namespaces/{tenant}/{namespace}/topics",
             get(Lookup, list).query(&["mode", "includeSystemTopic"]),
         )
-        .route("/namespaces/{tenant}/{namespace}/clearBacklog", post(ConsumeAll, clear_backlogs))
-        .route("/namespaces/{tenant}/{namespace}/clearBacklog/{subscription}", post(Consume, clear_backlog))
-        .route("/namespaces/{tenant}/{namespace}/unsubscribe/{subscription}", post(Consume, unsubscribe))
+        .route(
+            "/namespaces/{tenant}/{namespace}/clearBacklog",
+            post(ConsumeAll, clear_backlogs).planned(plan::deletions::skip_all_in_namespace),
+        )
+        .route(
+            "/namespaces/{tenant}/{namespace}/clearBacklog/{subscription}",
+            post(Consume, clear_backlog).planned(plan::deletions::skip_in_namespace),
+        )
+        .route(
+            "/namespaces/{tenant}/{namespace}/unsubscribe/{subscription}",
+            post(Consume, unsubscribe).planned(plan::deletions::skip_in_namespace),
+        )
 }
 
 async fn list(

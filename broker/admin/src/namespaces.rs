@@ -17,6 +17,7 @@ use super::policies::check_initial;
 use super::routes::Requirement::TenantAdmin;
 use super::routes::get;
 use super::{Routes, Service, targets};
+use crate::plan;
 
 pub(super) fn routes() -> Routes {
     Routes::new().route("/namespaces/{tenant}", get(TenantAdmin, list)).route(
@@ -25,6 +26,7 @@ pub(super) fn routes() -> Routes {
             .put(TenantAdmin, create)
             .post(TenantAdmin, create)
             .delete(TenantAdmin, remove)
+            .planned(plan::deletions::delete_namespace)
             .query(&["force"]),
     )
 }

@@ -25,6 +25,7 @@ pub(super) fn topic_routes() -> Routes {
     let methods = get(TenantAdmin, status)
         .put(TenantAdmin, start)
         .delete(TenantAdmin, give_up)
+        .warning("The messages of the ledger are given up, and readers skip them.")
         .query(&["ledger", "force"]);
     Routes::new().route("/{tenant}/{namespace}/{topic}/offload", methods)
 }

@@ -24,6 +24,7 @@ use super::routes::Requirement::{Lookup, TenantAdmin};
 use super::routes::{get, post};
 use super::topics::check_new_properties;
 use super::{Routes, Service, merged_stats, targets};
+use crate::plan;
 
 /// Returns the partition metadata route for segments, because tools request it for every topic.
 pub(super) fn segment_routes() -> Routes {
@@ -43,12 +44,16 @@ pub(super) fn routes() -> Routes {
                 .put(TenantAdmin, create)
                 .post(TenantAdmin, grow)
                 .delete(TenantAdmin, remove)
+                .planned(plan::deletions::delete_topic)
                 .query(&["force"]),
         )
         .route("/{tenant}/{namespace}/{topic}/createMissedPartitions", post(TenantAdmin, create_missed))
         .route("/{tenant}/{namespace}/{topic}/partitioned-stats", get(Lookup, stats).query(&["perPartition"]))
         .route("/{tenant}/{namespace}/{topic}/partitioned-internalStats", get(Lookup, internal_stats))
-        .route("/{tenant}/{namespace}/{topic}/terminate/partitions", post(TenantAdmin, terminate))
+        .route(
+            "/{tenant}/{namespace}/{topic}/terminate/partitions",
+            post(TenantAdmin, terminate).planned(plan::writes::terminate),
+        )
 }
 
 /// The body of a request that sets a partition count: a plain number, or an object with properties.

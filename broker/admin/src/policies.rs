@@ -17,6 +17,7 @@ use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
 use magnetar_broker_topic::policies::{Kind, POLICIES, Policy};
 use magnetar_common::bookies::Bookies;
 use magnetar_common::format_version::{self, FormatVersion};
+use magnetar_common::layout;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -26,7 +27,7 @@ use super::extract::{InPath, JsonBody, Last, Namespace, OptionalBody, Params, To
 use super::responses::{JsonOf, OrNoContent};
 use super::routes::Requirement::TenantAdmin;
 use super::routes::{delete, get, post, put};
-use super::{Routes, Service, applied, dead_letters, offload, targets, unsupported};
+use super::{Routes, Service, applied, dead_letters, offload, plan, targets, unsupported};
 
 /// The property of a policy record that holds the backlog quotas.
 pub(super) const BACKLOG_QUOTAS: &str = "backlog_quota_map";
@@ -43,10 +44,15 @@ pub(super) fn namespace_routes() -> Routes {
 
 pub(super) fn topic_routes() -> Routes {
     let path = "/{tenant}/{namespace}/{topic}";
-    policy_routes(path).route(&format!("{path}/policies"), delete(TenantAdmin, remove_all)).route(
-        &format!("{path}/{{subscription}}/dispatchRate"),
-        get(TenantAdmin, read_subscription_rate).query(&["applied"]),
-    )
+    policy_routes(path)
+        .route(
+            &format!("{path}/policies"),
+            delete(TenantAdmin, remove_all).planned(plan::policies::remove_all),
+        )
+        .route(
+            &format!("{path}/{{subscription}}/dispatchRate"),
+            get(TenantAdmin, read_subscription_rate).query(&["applied"]),
+        )
 }
 
 fn policy_routes(path: &str) -> Routes {
@@ -55,8 +61,10 @@ fn policy_routes(path: &str) -> Routes {
         .route(
             &format!("{path}/backlogQuota"),
             post(TenantAdmin, set_backlog_quota)
+                .planned(plan::policies::set_backlog_quota)
                 .query(&["backlogQuotaType"])
                 .delete(TenantAdmin, remove_backlog_quota)
+                .planned(plan::policies::remove_backlog_quota)
                 .query(&["backlogQuotaType"]),
         )
         .route(
@@ -64,13 +72,16 @@ fn policy_routes(path: &str) -> Routes {
             get(TenantAdmin, read)
                 .query(&["applied"])
                 .post(TenantAdmin, write)
+                .planned(plan::policies::write)
                 .put(TenantAdmin, write)
-                .delete(TenantAdmin, remove),
+                .planned(plan::policies::write)
+                .delete(TenantAdmin, remove)
+                .planned(plan::policies::remove),
         )
 }
 
 /// The namespace or topic whose policies a request refers to.
-enum Level {
+pub(super) enum Level {
     Namespace(NamespaceName),
     Topic(TopicName),
 }
@@ -164,38 +175,110 @@ impl Level {
         }
     }
 
-    async fn edit(
-        &self,
-        service: &BrokerService,
-        edit: impl FnMut(&mut Map<String, Value>) + Send,
-    ) -> AdminResult<NoContent> {
+    async fn store(&self, service: &BrokerService, edit: Option<Edit>) -> AdminResult<NoContent> {
+        let Some(edit) = edit else { return Ok(NoContent) };
+        let apply = |record: &mut Map<String, Value>| edit.apply(service, self, record);
         match self {
-            Level::Namespace(name) => change(service, name, edit).await,
+            Level::Namespace(name) => change(service, name, apply).await,
             Level::Topic(topic) => {
-                service.store.update_topic_policies(topic, edit).await?;
+                service.store.update_topic_policies(topic, apply).await?;
                 service.apply_policies_now(topic.namespace(), Some(topic)).await;
                 service.confirm_policies().await?;
                 Ok(NoContent)
             }
         }
     }
+}
 
+/// A valid change of a policy record. A handler stores it, and a plan applies it to a copy.
+pub(super) enum Edit {
     /// Sets one property; `null` unsets it.
-    async fn set(&self, service: &BrokerService, property: &str, value: Value) -> AdminResult<NoContent> {
-        self.edit(service, |record| {
-            if offload::is_policy(property) {
-                return offload::set(record, property, &value, matches!(self, Level::Namespace(_)));
+    Set {
+        property: &'static str,
+        value: Value,
+    },
+    BacklogQuota {
+        kind: &'static str,
+        quota: Option<Map<String, Value>>,
+    },
+    /// Removes all policies of a topic. Kafka's topic id is stored beside them and must stay, because committed offsets are
+    /// valid only with it.
+    RemoveAll,
+}
+
+impl Edit {
+    /// Checks a request that sets a policy. Returns `None` if it only turns off a feature that Magnetar lacks.
+    ///
+    /// The value is in the body or, from some tools, in a query parameter named after the policy. An empty or null value
+    /// unsets the policy, except that it turns a switch on.
+    pub(super) async fn writing(
+        service: &BrokerService,
+        caller: &Caller,
+        level: &Level,
+        path: &str,
+        params: &Params,
+        body: &OptionalBody<Value>,
+    ) -> AdminResult<Option<Edit>> {
+        level.check_namespace(service).await?;
+        let mut value: Value = match params.get(path) {
+            Some(text) => serde_json::from_str(text).unwrap_or_else(|_| Value::String(text.to_owned())),
+            None => body.json()?.unwrap_or_default(),
+        };
+        if unsupported::policy(path).is_some()
+            && matches!(level, Level::Namespace(_))
+            && [Value::Null, json!(false), json!(-1)].contains(&value)
+        {
+            return Ok(None);
+        }
+        let policy = level.find(path)?;
+        if policy.kind == Kind::Switch && value.is_null() {
+            value = json!(true);
+        }
+        check_value(service, caller, level, policy, path, &value).await?;
+        Ok(Some(Edit::Set { property: policy.property, value }))
+    }
+
+    pub(super) fn removing(level: &Level, path: &str) -> AdminResult<Option<Edit>> {
+        if unsupported::policy(path).is_some() {
+            return Ok(None);
+        }
+        Ok(Some(Edit::Set { property: level.find(path)?.property, value: Value::Null }))
+    }
+
+    pub(super) fn of_backlog_quota(params: &Params, quota: Option<Map<String, Value>>) -> AdminResult<Edit> {
+        Ok(Edit::BacklogQuota { kind: quota_type(params)?, quota })
+    }
+
+    pub(super) fn apply(&self, service: &BrokerService, level: &Level, record: &mut Map<String, Value>) {
+        let is_namespace = matches!(level, Level::Namespace(_));
+        match self {
+            Edit::Set { property, value } if offload::is_policy(property) => {
+                offload::set(record, property, value, is_namespace)
             }
-            let (record, property) = match self {
-                Level::Namespace(_) => place(record, property, &service.config.cluster),
-                Level::Topic(_) => (record, property),
-            };
-            match &value {
-                Value::Null => drop(record.remove(property)),
-                value => drop(record.insert(property.to_owned(), value.clone())),
+            Edit::Set { property, value } => {
+                let (record, property) = if is_namespace {
+                    place(record, property, &service.config.cluster)
+                } else {
+                    (record, *property)
+                };
+                match value {
+                    Value::Null => drop(record.remove(property)),
+                    value => drop(record.insert(property.to_owned(), value.clone())),
+                }
             }
-        })
-        .await
+            Edit::BacklogQuota { kind, quota: Some(quota) } => {
+                object_at(record, BACKLOG_QUOTAS).insert((*kind).into(), json!(quota));
+            }
+            Edit::BacklogQuota { kind, quota: None } => {
+                if let Some(Value::Object(quotas)) = record.get_mut(BACKLOG_QUOTAS) {
+                    quotas.remove(*kind);
+                }
+            }
+            Edit::RemoveAll => {
+                let id = record.get(OWN_PROPERTY).and_then(|kafka| kafka.get("id")).cloned();
+                *record = Map::from_iter(id.map(|id| (OWN_PROPERTY.to_owned(), json!({ "id": id }))));
+            }
+        }
     }
 }
 
@@ -239,8 +322,6 @@ async fn read_subscription_rate(
     read(service, level, Last("subscriptionDispatchRate".to_owned()), params).await
 }
 
-/// Sets a policy. The value is in the body or, from some tools, in a query parameter named after the policy.
-/// An empty or null value unsets the policy, except that it turns a switch on.
 async fn write(
     service: Service,
     Extension(caller): Extension<Caller>,
@@ -249,23 +330,8 @@ async fn write(
     params: Params,
     body: OptionalBody<Value>,
 ) -> AdminResult<NoContent> {
-    level.check_namespace(&service).await?;
-    let mut value: Value = match params.get(&path) {
-        Some(text) => serde_json::from_str(text).unwrap_or_else(|_| Value::String(text.to_owned())),
-        None => body.json()?.unwrap_or_default(),
-    };
-    if unsupported::policy(&path).is_some()
-        && matches!(level, Level::Namespace(_))
-        && [Value::Null, json!(false), json!(-1)].contains(&value)
-    {
-        return Ok(NoContent);
-    }
-    let policy = level.find(&path)?;
-    if policy.kind == Kind::Switch && value.is_null() {
-        value = json!(true);
-    }
-    check_value(&service, &caller, &level, policy, &path, &value).await?;
-    level.set(&service, policy.property, value).await
+    let edit = Edit::writing(&service, &caller, &level, &path, &params, &body).await?;
+    level.store(&service, edit).await
 }
 
 /// Checks the policies of a namespace that is about to be created, as if the caller set each of them.
@@ -324,7 +390,7 @@ async fn check_value(
     }
     match (kind, level) {
         (Kind::DeadLetters, _) => dead_letters::check_target(service, caller, value).await,
-        (Kind::Persistence, _) if !service.ownership.is_shared() => check_ensemble(service, value).await,
+        (Kind::Persistence, _) => check_ensemble(service, value).await,
         (Kind::Clusters, Level::Namespace(namespace)) => {
             check_clusters(service, namespace, value, false).await
         }
@@ -335,38 +401,40 @@ async fn check_value(
     }
 }
 
-/// Rejects an ensemble size above a standalone's bookie count. No bookie can join a running standalone, so
-/// its topics would stall at their next ledger.
+/// Rejects an ensemble size above the number of bookies, because its topics would stall at their next ledger. A cluster's
+/// bookies count while they are stopped, and a cluster without any is still being set up.
 async fn check_ensemble(service: &BrokerService, persistence: &Value) -> AdminResult<()> {
+    let size = &persistence["bookkeeperEnsemble"];
+    let Some(wanted) = size.as_u64().or_else(|| size.as_str()?.trim().parse().ok()) else { return Ok(()) };
     let bookies = Bookies::read(&service.metadata).await.map_err(StoreError::from)?;
-    let count = bookies.writable().chain(bookies.read_only()).count();
-    match persistence["bookkeeperEnsemble"].as_u64() {
-        Some(wanted) if wanted > count as u64 => Err(AdminError::precondition(format!(
-            "an ensemble of {wanted} needs {wanted} bookies, but this standalone has {count}; start it \
-             with --bookies {wanted}"
-        ))),
-        _ => Ok(()),
+    let running = bookies.writable().chain(bookies.read_only()).count() as u64;
+    if !service.ownership.is_shared() {
+        if wanted > running {
+            return Err(AdminError::precondition(format!(
+                "an ensemble of {wanted} needs {wanted} bookies, but this standalone has {running}; start it \
+                 with --bookies {wanted}"
+            )));
+        }
+        return Ok(());
     }
+    let known =
+        running.max(service.metadata.children(layout::COOKIES).await.map_err(StoreError::from)?.len() as u64);
+    if known > 0 && wanted > known {
+        return Err(AdminError::precondition(format!(
+            "an ensemble of {wanted} needs {wanted} bookies, but this cluster has {known}; start more bookies first"
+        )));
+    }
+    Ok(())
 }
 
 async fn remove(service: Service, level: Level, Last(path): Last<String>) -> AdminResult<NoContent> {
-    if unsupported::policy(&path).is_some() {
-        return Ok(NoContent);
-    }
-    level.set(&service, level.find(&path)?.property, Value::Null).await
+    level.store(&service, Edit::removing(&level, &path)?).await
 }
 
-/// Removes all policies of the topic, so that the namespace's apply. Kafka's topic id is stored beside them and must stay,
-/// because committed offsets are valid only with it.
+/// Removes all policies of the topic, so that the namespace's apply.
 async fn remove_all(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<NoContent> {
     check_whole_topic(&service, &topic, &params).await?;
-    let keep_only_id = |own: &mut Map<String, Value>| {
-        let id = own.get(OWN_PROPERTY).and_then(|kafka| kafka.get("id")).cloned();
-        *own = Map::from_iter(id.map(|id| (OWN_PROPERTY.to_owned(), json!({ "id": id }))));
-    };
-    service.store.update_topic_policies(&topic, keep_only_id).await?;
-    service.confirm_policies().await?;
-    Ok(NoContent)
+    Level::Topic(topic).store(&service, Some(Edit::RemoveAll)).await
 }
 
 async fn backlog_quotas(
@@ -390,26 +458,17 @@ async fn set_backlog_quota(
     body: JsonBody<Map<String, Value>>,
 ) -> AdminResult<NoContent> {
     level.check_namespace(&service).await?;
-    let kind = quota_type(&params)?;
-    let quota = body.json()?;
-    let set = |record: &mut _| drop(object_at(record, BACKLOG_QUOTAS).insert(kind.into(), json!(quota)));
-    level.edit(&service, set).await
+    level.store(&service, Some(Edit::of_backlog_quota(&params, Some(body.json()?))?)).await
 }
 
 async fn remove_backlog_quota(service: Service, level: Level, params: Params) -> AdminResult<NoContent> {
-    let kind = quota_type(&params)?;
-    let unset = |record: &mut Map<String, Value>| {
-        if let Some(Value::Object(quotas)) = record.get_mut(BACKLOG_QUOTAS) {
-            quotas.remove(kind);
-        }
-    };
-    level.edit(&service, unset).await
+    level.store(&service, Some(Edit::of_backlog_quota(&params, None)?)).await
 }
 
-fn quota_type(params: &Params) -> AdminResult<&str> {
+fn quota_type(params: &Params) -> AdminResult<&'static str> {
     match params.get("backlogQuotaType") {
-        None => Ok("destination_storage"),
-        Some(kind @ ("destination_storage" | "message_age")) => Ok(kind),
+        None | Some("destination_storage") => Ok("destination_storage"),
+        Some("message_age") => Ok("message_age"),
         Some(other) => Err(AdminError::precondition(format!(
             "{other} is not a backlog quota type; use destination_storage or message_age"
         ))),
@@ -481,25 +540,26 @@ pub(super) async fn change(
     mut edit: impl FnMut(&mut Map<String, Value>) + Send,
 ) -> AdminResult<NoContent> {
     let apply = |policies: &mut Policies| {
-        let invalid =
-            |error: serde_json::Error| StoreError::Invalid(format!("invalid namespace policies: {error}"));
-        let mut record = match serde_json::to_value(&*policies).map_err(invalid)? {
-            Value::Object(record) => record,
-            other => {
-                return Err(StoreError::Invalid(format!(
-                    "the namespace policies are not a JSON object: {other}"
-                )));
-            }
-        };
-        edit(&mut record);
-        record.retain(|_, value| !value.is_null());
-        *policies = serde_json::from_value(Value::Object(record)).map_err(invalid)?;
+        *policies = edited(policies, &mut edit)?;
         Ok(())
     };
     service.store.update_namespace(name, apply).await?;
     service.apply_policies_now(name, None).await;
     service.confirm_policies().await?;
     Ok(NoContent)
+}
+
+/// Returns a copy of a namespace's policies after an edit of their JSON.
+pub(super) fn edited(
+    policies: &Policies,
+    edit: impl FnOnce(&mut Map<String, Value>),
+) -> Result<Policies, StoreError> {
+    let invalid =
+        |error: serde_json::Error| StoreError::Invalid(format!("invalid namespace policies: {error}"));
+    let mut record = serde_json::to_value(policies).and_then(serde_json::from_value).map_err(invalid)?;
+    edit(&mut record);
+    record.retain(|_, value| !value.is_null());
+    serde_json::from_value(Value::Object(record)).map_err(invalid)
 }
 
 /// Returns the JSON object and key under which a namespace's record stores `property`. Some properties are

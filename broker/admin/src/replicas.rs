@@ -20,9 +20,18 @@ pub(super) fn routes() -> Routes {
         .route("/bookies/replicas", get(Metrics, count).query(&["topic", "cached"]))
         .route(
             "/bookies/losses",
-            get(Superuser, preview).query(&["topic"]).post(Superuser, accept).query(&["topic", "confirm"]),
+            get(Superuser, preview)
+                .query(&["topic"])
+                .post(Superuser, accept)
+                .warning("The entries that no bookie has are given up, and readers skip them.")
+                .query(&["topic", "confirm"]),
         )
-        .route("/bookies/recovery-pause", put(Superuser, pause).delete(Superuser, resume))
+        .route(
+            "/bookies/recovery-pause",
+            put(Superuser, pause)
+                .warning("Lost replicas are not restored until the recovery is resumed.")
+                .delete(Superuser, resume),
+        )
 }
 
 fn unavailable(reason: impl std::fmt::Display) -> AdminError {

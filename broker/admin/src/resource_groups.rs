@@ -23,6 +23,7 @@ use super::responses::{JsonOf, OrNoContent};
 use super::routes::Requirement::{Superuser, TenantAdmin};
 use super::routes::{get, post};
 use super::{Routes, Service};
+use crate::plan;
 
 /// A resource group in Pulsar's JSON format. A rate of −1 means no limit.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -41,7 +42,12 @@ pub(super) fn routes() -> Routes {
         .route("/resourcegroups", get(Superuser, list))
         .route(
             "/resourcegroups/{group}",
-            get(Superuser, read).put(Superuser, write).post(Superuser, write).delete(Superuser, remove),
+            get(Superuser, read)
+                .put(Superuser, write)
+                .planned(plan::writes::set_limits)
+                .post(Superuser, write)
+                .planned(plan::writes::set_limits)
+                .delete(Superuser, remove),
         )
         .route(
             "/namespaces/{tenant}/{namespace}/resourcegroup",

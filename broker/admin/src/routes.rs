@@ -16,6 +16,7 @@ use magnetar_broker_core::access::rules;
 use magnetar_broker_core::service::BrokerService;
 
 use crate::openapi::{Described, Signature};
+use crate::plan::Planner;
 
 type State = Arc<BrokerService>;
 
@@ -48,7 +49,7 @@ pub(super) enum Requirement {
 }
 
 /// The facts about one method of a route.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(super) struct Operation {
     pub(super) method: Method,
     pub(super) requirement: Requirement,
@@ -58,6 +59,7 @@ pub(super) struct Operation {
     pub(super) signature: Option<Signature>,
     /// The names of the query parameters that the handler reads.
     pub(super) query: &'static [&'static str],
+    pub(super) planner: Planner,
 }
 
 /// The operations of each route pattern.
@@ -115,7 +117,13 @@ pub(super) fn undescribed<T: 'static>(
 
 /// Gives all handlers one type. Axum otherwise compiles its layers for each of them, which slows the build.
 #[derive(Clone)]
-struct BoxedHandler(Arc<dyn Fn(Request, State) -> BoxFuture<'static, Response> + Send + Sync>);
+pub(super) struct BoxedHandler(Arc<dyn Fn(Request, State) -> BoxFuture<'static, Response> + Send + Sync>);
+
+impl BoxedHandler {
+    fn new<T: 'static>(handler: impl Handler<T, State>) -> Self {
+        BoxedHandler(Arc::new(move |request, state| handler.clone().call(request, state).boxed()))
+    }
+}
 
 impl Handler<(), State> for BoxedHandler {
     type Future = BoxFuture<'static, Response>;
@@ -135,15 +143,35 @@ impl Methods {
     ) -> Self {
         let filter = MethodFilter::try_from(method.clone()).expect("a route has one of the standard methods");
         let name = std::any::type_name_of_val(&handler);
-        self.requirements.push(Operation { method, requirement, handler: name, signature, query: &[] });
-        let boxed =
-            BoxedHandler(Arc::new(move |request, state| handler.clone().call(request, state).boxed()));
-        Self { router: self.router.on(filter, boxed), ..self }
+        self.requirements.push(Operation {
+            method,
+            requirement,
+            handler: name,
+            signature,
+            query: &[],
+            planner: Planner::Harmless,
+        });
+        Self { router: self.router.on(filter, BoxedHandler::new(handler)), ..self }
     }
 
     /// Names the query parameters of the handler that was added last.
     pub(super) fn query(mut self, names: &'static [&'static str]) -> Self {
         self.requirements.last_mut().expect("a handler comes before its parameters").query = names;
+        self
+    }
+
+    /// Names the function that plans the changes of the handler that was added last.
+    pub(super) fn planned<T: 'static>(self, planner: impl Handler<T, State>) -> Self {
+        self.with_planner(Planner::Computed(BoxedHandler::new(planner)))
+    }
+
+    /// Gives every plan of the handler that was added last this warning.
+    pub(super) fn warning(self, text: &'static str) -> Self {
+        self.with_planner(Planner::Warning(text))
+    }
+
+    fn with_planner(mut self, planner: Planner) -> Self {
+        self.requirements.last_mut().expect("a handler comes before its planner").planner = planner;
         self
     }
 }

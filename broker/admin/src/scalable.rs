@@ -22,6 +22,7 @@ use super::extract::{InPath, Last, Namespace, OptionalBody, Params, Subscription
 use super::routes::Requirement::{Consume, List, Lookup, TenantAdmin};
 use super::routes::{get, post, put};
 use super::{Routes, Service, scalable_stats, targets};
+use crate::plan;
 
 pub(super) fn routes() -> Routes {
     let topic_routes = Routes::new()
@@ -31,6 +32,7 @@ pub(super) fn routes() -> Routes {
                 .put(TenantAdmin, create)
                 .query(&["numInitialSegments"])
                 .delete(TenantAdmin, remove)
+                .planned(plan::deletions::delete_topic)
                 .query(&["force"]),
         )
         .route("/migrate", post(TenantAdmin, migrate).query(&["force"]))
@@ -42,10 +44,19 @@ pub(super) fn routes() -> Routes {
         .route("/subscriptions", get(Consume, subscriptions))
         .route(
             "/subscriptions/{subscription}",
-            put(Consume, subscribe).delete(Consume, unsubscribe).query(&["force"]),
+            put(Consume, subscribe)
+                .delete(Consume, unsubscribe)
+                .planned(plan::deletions::unsubscribe)
+                .query(&["force"]),
         )
-        .route("/subscriptions/{subscription}/seek", post(Consume, seek).query(&["timestamp"]))
-        .route("/subscriptions/{subscription}/skip-all", post(Consume, skip_all));
+        .route(
+            "/subscriptions/{subscription}/seek",
+            post(Consume, seek).planned(plan::deletions::seek).query(&["timestamp"]),
+        )
+        .route(
+            "/subscriptions/{subscription}/skip-all",
+            post(Consume, skip_all).planned(plan::deletions::skip_all),
+        );
     Routes::new()
         .route("/{tenant}/{namespace}", get(List, list).query(&["property"]))
         .nest("/{tenant}/{namespace}/{topic}", topic_routes)

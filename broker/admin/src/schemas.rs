@@ -54,7 +54,11 @@ pub(super) fn routes() -> Routes {
     Routes::new()
         .route(
             "/schemas/{tenant}/{namespace}/{topic}/schema",
-            get(read, latest).post(write, add).delete(delete, remove).query(&["force"]),
+            get(read, latest)
+                .post(write, add)
+                .delete(delete, remove)
+                .warning("Consumers may be unable to decode the stored messages that use the schema.")
+                .query(&["force"]),
         )
         .route("/schemas/{tenant}/{namespace}/{topic}/schema/{version}", get(read, version))
         .route("/schemas/{tenant}/{namespace}/{topic}/schemas", get(read, all))

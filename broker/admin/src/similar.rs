@@ -17,6 +17,7 @@ use magnetar_common::topic_name::{Form, NamespaceName, TopicName};
 
 use super::error::AdminError;
 use super::extract::{Namespace, Subscription, Tenant, Topic};
+use super::plan::Planning;
 
 /// The request header with which the command line and the console opt in to hints.
 pub const HINTS: &str = "x-magnetar-hints";
@@ -35,7 +36,16 @@ pub(super) async fn suggest(
     else {
         return response;
     };
-    hint(&service, &mut head).await.map_or(response, |hint| error.with_hint(hint).into_response())
+    match hint(&service, &mut head).await {
+        Some(hint) => {
+            let mut hinted = error.with_hint(hint).into_response();
+            if let Some(planning) = response.extensions().get::<Planning>() {
+                hinted.extensions_mut().insert(*planning);
+            }
+            hinted
+        }
+        None => response,
+    }
 }
 
 /// Returns a hint for the first missing resource in the path, checking from the tenant down to the

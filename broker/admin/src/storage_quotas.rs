@@ -20,6 +20,7 @@ use super::error::{AdminError, AdminResult};
 use super::extract::{JsonBody, Namespace, Tenant};
 use super::routes::Requirement::{Metrics, TenantAdmin};
 use super::routes::{Routes, get};
+use crate::plan;
 
 /// The usage under the quota of a tenant or a namespace.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -47,7 +48,10 @@ pub(super) fn routes() -> Routes {
         .route("/tenants/{tenant}/storage-quotas", get(TenantAdmin, of_tenant))
         .route(
             "/namespaces/{tenant}/{namespace}/storageQuota",
-            get(TenantAdmin, of_namespace).post(TenantAdmin, set).delete(TenantAdmin, remove),
+            get(TenantAdmin, of_namespace)
+                .post(TenantAdmin, set)
+                .planned(plan::writes::set_storage_quota)
+                .delete(TenantAdmin, remove),
         )
 }
 

@@ -27,6 +27,7 @@ use super::routes::{get, post, put};
 use super::subscription_changes::{self, Selection};
 use super::topics::check_properties_size;
 use super::{Routes, Service, backlog, entries, targets};
+use crate::plan;
 
 pub(super) fn names() -> Routes {
     Routes::new().route("/{tenant}/{namespace}/{topic}/subscriptions", get(Consume, list))
@@ -34,23 +35,32 @@ pub(super) fn names() -> Routes {
 
 pub(super) fn routes() -> Routes {
     let subscription_routes = Routes::new()
-        .route("/", put(Consume, create).delete(Consume, remove).query(&["force"]))
-        .route("/skip_all", post(Consume, skip_all))
-        .route("/skip/{count}", post(Consume, skip))
-        .route("/skipByMessageIds", post(Consume, skip_ids))
-        .route("/resetcursor", post(Consume, reset_to_message))
-        .route("/resetcursor/{count}", post(Consume, reset_to_time))
-        .route("/expireMessages", post(Consume, expire_up_to))
-        .route("/expireMessages/{count}", post(Consume, expire))
+        .route(
+            "/",
+            put(Consume, create)
+                .delete(Consume, remove)
+                .planned(plan::deletions::unsubscribe)
+                .query(&["force"]),
+        )
+        .route("/skip_all", post(Consume, skip_all).planned(plan::deletions::skip_all))
+        .route("/skip/{count}", post(Consume, skip).planned(plan::deletions::skip))
+        .route(
+            "/skipByMessageIds",
+            post(Consume, skip_ids).warning("The subscription never receives the named messages."),
+        )
+        .route("/resetcursor", post(Consume, reset_to_message).planned(plan::deletions::reset_to_message))
+        .route("/resetcursor/{count}", post(Consume, reset_to_time).planned(plan::deletions::reset_to_time))
+        .route("/expireMessages", post(Consume, expire_up_to).planned(plan::deletions::expire_up_to))
+        .route("/expireMessages/{count}", post(Consume, expire).planned(plan::deletions::expire))
         .route("/properties", get(Consume, properties).put(Consume, set_properties))
         .route("/analyzeBacklog", post(Consume, backlog::analyze))
         .route("/replicatedSubscriptionStatus", get(Consume, is_replicated).post(Consume, set_replicated));
     names()
         .route(
             "/{tenant}/{namespace}/{topic}/all_subscription/expireMessages/{count}",
-            post(ConsumeAll, expire_all),
+            post(ConsumeAll, expire_all).planned(plan::deletions::expire_all),
         )
-        .route("/{tenant}/{namespace}/{topic}/followSource", post(ConsumeAll, follow_source))
+        .route("/{tenant}/{namespace}/{topic}/followSource", post(ConsumeAll, follow_source).warning("The subscriptions skip the messages that the source cluster's subscriptions have acknowledged."))
         .nest("/{tenant}/{namespace}/{topic}/subscription/{subscription}", subscription_routes)
 }
 

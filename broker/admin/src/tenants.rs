@@ -10,6 +10,7 @@ use super::extract::{InPath, JsonBody, OptionalBody, Params};
 use super::routes::Requirement::{Superuser, TenantAdmin};
 use super::routes::get;
 use super::{Routes, Service};
+use crate::plan;
 
 pub(super) fn routes() -> Routes {
     Routes::new().route("/tenants", get(Superuser, list)).route(
@@ -18,6 +19,7 @@ pub(super) fn routes() -> Routes {
             .put(Superuser, create)
             .post(Superuser, update)
             .delete(Superuser, remove)
+            .planned(plan::deletions::delete_tenant)
             .query(&["force"]),
     )
 }

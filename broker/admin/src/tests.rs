@@ -2,6 +2,7 @@
 
 mod applied;
 mod concurrent;
+mod plans;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -23,6 +23,7 @@ use super::responses::JsonOf;
 use super::routes::Requirement::{Consume, List, Lookup, TenantAdmin};
 use super::routes::{delete, get, post, put};
 use super::{Routes, Service, internal_info, partitions, targets};
+use crate::plan;
 
 /// Maximum size of the properties of a topic or a subscription, which take room in the metadata store.
 const PROPERTY_BYTES_MAX: usize = 32 << 10;
@@ -46,12 +47,22 @@ pub(super) fn routes() -> Routes {
         .route("/{tenant}/{namespace}", get(List, list).query(&["bundle", "includeSystemTopic"]))
         .route(
             "/{tenant}/{namespace}/{topic}",
-            get(List, list_in_bundle).put(TenantAdmin, create).delete(TenantAdmin, remove).query(&["force"]),
+            get(List, list_in_bundle)
+                .put(TenantAdmin, create)
+                .delete(TenantAdmin, remove)
+                .planned(plan::deletions::delete_topic)
+                .query(&["force"]),
         )
         .route("/{tenant}/{namespace}/{topic}/internal-info", get(Lookup, internal_info::read))
         .route("/{tenant}/{namespace}/{topic}/lastMessageId", get(Consume, last_message_id))
-        .route("/{tenant}/{namespace}/{topic}/terminate", post(TenantAdmin, terminate))
-        .route("/{tenant}/{namespace}/{topic}/truncate", delete(TenantAdmin, truncate))
+        .route(
+            "/{tenant}/{namespace}/{topic}/terminate",
+            post(TenantAdmin, terminate).planned(plan::writes::terminate),
+        )
+        .route(
+            "/{tenant}/{namespace}/{topic}/truncate",
+            delete(TenantAdmin, truncate).planned(plan::deletions::truncate),
+        )
         .route("/{tenant}/{namespace}/{topic}/trim", post(TenantAdmin, trim))
         .route(
             "/{tenant}/{namespace}/{topic}/compaction",

@@ -53,7 +53,7 @@ pub(super) fn routes() -> Routes {
         .route("/coordinatorStats", get(Superuser, coordinator_stats).query(&["coordinatorId"]))
         .route("/slowTransactions/{age_ms}", get(Login, slow).query(&["coordinatorId"]))
         .route("/transactionMetadata/{coordinator}/{number}", get(Login, describe))
-        .route("/abortTransaction/{coordinator}/{number}", post(AnyAdmin, abort))
+        .route("/abortTransaction/{coordinator}/{number}", post(AnyAdmin, abort).warning("No consumer receives the messages of the transaction."))
         .route("/transactionCoordinator/replicas", post(Superuser, scale))
         .route("/transactionBufferStats/{tenant}/{namespace}/{topic}", get(Lookup, topic_stats))
         .route(

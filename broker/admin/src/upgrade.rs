@@ -48,9 +48,12 @@ pub struct Server {
 }
 
 pub(super) fn routes() -> Routes {
-    Routes::new()
-        .route("/upgrade", get(Metrics, show))
-        .route("/upgrade/finalize", post(Superuser, finalize).query(&["force"]))
+    Routes::new().route("/upgrade", get(Metrics, show)).route(
+        "/upgrade/finalize",
+        post(Superuser, finalize)
+            .warning("The cluster cannot return to an earlier release afterwards.")
+            .query(&["force"]),
+    )
 }
 
 async fn show(service: Service) -> AdminResult<Json<UpgradeStatus>> {

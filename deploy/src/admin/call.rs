@@ -5,12 +5,13 @@ use std::io::{BufRead, BufReader};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use magnetar_broker_admin::{HINTS, PARTIAL};
+use magnetar_broker_admin::{HINTS, PARTIAL, plan};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use ureq::http::{HeaderValue, Request, Response, header};
 
 use super::Reply;
+use super::planning::Planned;
 use crate::login::{Login, is_plaintext_peer};
 
 /// Number of requests that a bulk operation sends at a time, for which a pool keeps connections.
@@ -26,11 +27,14 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// its object store is silent.
 const OWNER_READ_TIMEOUT: Duration = Duration::from_secs(45);
 
+/// Timeout for a plan. A broker stops counting messages long before it.
+const PLAN_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// Maximum size of a response body that is read into memory for printing.
 const RESPONSE_BYTES_MAX: u64 = 256 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Method {
+pub(crate) enum Method {
     Get,
     Put,
     Post,
@@ -48,12 +52,12 @@ impl Method {
     }
 }
 
-#[derive(Debug)]
-pub(super) struct Call {
-    pub(super) method: Method,
+#[derive(Clone, Debug)]
+pub(crate) struct Call {
+    pub(crate) method: Method,
     /// The request path, including the query string.
-    pub(super) path: String,
-    pub(super) body: Option<Value>,
+    pub(crate) path: String,
+    pub(crate) body: Option<Value>,
 }
 
 /// The error for a response that is no success.
@@ -179,6 +183,37 @@ impl Rest {
         let response = self.open(call, Some(TIMEOUT))?;
         let is_partial = response.headers().contains_key(PARTIAL);
         Ok(Reply { text: read(response.into_body())?, is_partial })
+    }
+
+    /// Asks what a request would change. Fails if the request itself would not reach its handler.
+    pub(crate) fn plan(&self, call: &Call) -> Result<Planned> {
+        let url = format!("{}{}{}", self.base, plan::PATH, call.path);
+        let authorization = self.login.credentials().read()?.header();
+        let response = match call.send_to(&agent(&url, &self.login, Some(PLAN_TIMEOUT))?, &url, authorization)
+        {
+            Ok(response) => response,
+            Err(ureq::Error::Timeout(_)) => {
+                return Ok(Planned::Unknown(anyhow!(
+                    "{} did not respond within {PLAN_TIMEOUT:?}",
+                    self.base
+                )));
+            }
+            Err(error) => return Err(transport_error(&url, &error, PLAN_TIMEOUT)),
+        };
+        let Some(stage) = response.headers().get(plan::HEADER).cloned() else {
+            return Ok(Planned::Unsupported);
+        };
+        let status = response.status();
+        let text = read(response.into_body())?;
+        if status.is_success() {
+            return Ok(Planned::Plan(self.decode(&text)?));
+        }
+        let message = error_message(status.as_u16(), &text, self.flag_prefix);
+        let error = Refused { status: status.as_u16(), message }.into();
+        if stage == plan::NOT_ADMITTED {
+            return Err(error);
+        }
+        Ok(if status.is_client_error() { Planned::Refused(error) } else { Planned::Unknown(error) })
     }
 
     fn open(&self, call: &Call, mut overall_timeout: Option<Duration>) -> Result<Response<ureq::Body>> {

@@ -9,6 +9,7 @@ mod convert;
 mod gathered;
 mod output;
 mod path;
+mod planning;
 mod readers;
 pub(crate) mod replicas;
 mod summary;
@@ -19,19 +20,22 @@ mod verbs;
 
 use clap::{ArgMatches, Command, FromArgMatches};
 
-use self::call::Call;
+use self::call::{Call, Method};
 pub(crate) use self::call::{REQUESTS_AT_A_TIME, Refused, Rest};
 pub(crate) use self::output::Output;
 pub(crate) use self::path::{encode, topic_path};
 use self::verb::Verb;
+use crate::plan::{Approval, Plan};
 
 /// A parsed admin command, ready to be sent.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Request {
     /// The command's name for error messages, e.g. "topics stats".
     what: String,
     call: Call,
     note: Option<&'static str>,
+    /// A warning for each size or duration that was given without a unit.
+    bare_numbers: Vec<String>,
 }
 
 pub(crate) struct Reply {
@@ -41,6 +45,16 @@ pub(crate) struct Reply {
 }
 
 impl Request {
+    /// Returns the plan of the request, or `None` if it only reads. Blocks.
+    pub(crate) fn plan(&self, rest: &Rest, approval: Approval) -> anyhow::Result<Option<Plan>> {
+        if self.call.method == Method::Get {
+            return Ok(None);
+        }
+        let mut plan = self.call.plan(rest, approval).map_err(|error| error.context(self.what.clone()))?;
+        plan.warnings.splice(0..0, self.bare_numbers.clone());
+        Ok(Some(plan))
+    }
+
     /// Sends the request, follows redirects to the owning broker, and returns what to print. Blocks, and
     /// does not retry.
     pub(crate) fn run(&self, rest: &Rest, output: Output) -> anyhow::Result<Reply> {
@@ -91,7 +105,7 @@ impl FromArgMatches for Request {
         let call = verb
             .call(of_verb)
             .map_err(|error| clap::Error::raw(ErrorKind::ValueValidation, format!("{what}: {error}")))?;
-        Ok(Request { what, call, note: verb.note })
+        Ok(Request { what, call, note: verb.note, bare_numbers: verb.bare_numbers(of_verb) })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

@@ -38,6 +38,8 @@ pub(super) struct Arg {
     pub(super) place: ArgKind,
     pub(super) required: bool,
     pub(super) many: bool,
+    /// The unit of a number that is given without one, if the argument is a size or a duration.
+    pub(super) unit: Option<&'static str>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -54,15 +56,15 @@ pub(super) enum ArgKind {
 pub(super) struct Values(BTreeMap<&'static str, Vec<String>>);
 
 pub(super) const fn positional(name: &'static str, help: &'static str) -> Arg {
-    Arg { name, help, place: ArgKind::Positional, required: true, many: false }
+    Arg { name, help, place: ArgKind::Positional, required: true, many: false, unit: None }
 }
 
 pub(super) const fn option(name: &'static str, short: Option<char>, help: &'static str) -> Arg {
-    Arg { name, help, place: ArgKind::Option(short), required: false, many: false }
+    Arg { name, help, place: ArgKind::Option(short), required: false, many: false, unit: None }
 }
 
 pub(super) const fn flag(name: &'static str, short: Option<char>, help: &'static str) -> Arg {
-    Arg { name, help, place: ArgKind::Flag(short), required: false, many: false }
+    Arg { name, help, place: ArgKind::Flag(short), required: false, many: false, unit: None }
 }
 
 impl Arg {
@@ -73,6 +75,14 @@ impl Arg {
     /// Allows the argument to be repeated or given as a comma-separated list.
     pub(super) const fn many(self) -> Self {
         Arg { many: true, ..self }
+    }
+
+    pub(super) const fn duration(self) -> Self {
+        Arg { unit: Some("seconds"), ..self }
+    }
+
+    pub(super) const fn size(self) -> Self {
+        Arg { unit: Some("bytes"), ..self }
     }
 
     fn clap(&self) -> clap::Arg {
@@ -169,6 +179,20 @@ impl Verb {
         let (first, rest) = self.about.split_at(1);
         let about = format!("{}{rest}", first.to_uppercase());
         Command::new(self.name).about(about).args(self.args.iter().map(Arg::clap))
+    }
+
+    /// Returns a warning for each size or duration that has no unit.
+    pub(super) fn bare_numbers(&self, matches: &ArgMatches) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for Arg { name, unit, .. } in self.args {
+            if let Some(unit) = unit
+                && let Some(text) = matches.get_one::<String>(name)
+                && text.parse::<u64>().is_ok_and(|number| number > 0)
+            {
+                warnings.push(format!("--{name} {text} has no unit, so it counts in {unit}."));
+            }
+        }
+        warnings
     }
 
     /// Builds the REST request from the parsed arguments.

@@ -4,6 +4,7 @@
 //! depending on the bookie's internals.
 
 pub(crate) mod address;
+pub(crate) mod drain_plan;
 pub(crate) mod recovery;
 pub(crate) mod rollout;
 pub(crate) mod safe_to_stop;

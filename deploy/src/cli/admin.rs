@@ -8,6 +8,7 @@ use super::PARTIAL_EXIT_CODE;
 use crate::admin::{Output, Request, Rest, top};
 use crate::login::Login;
 use crate::output;
+use crate::plan::Approval;
 
 /// Flags of `magnetar admin`.
 #[derive(Debug, clap::Args)]
@@ -17,6 +18,8 @@ pub(crate) struct Args {
     /// Output format
     #[arg(long, default_value = "table", global = true)]
     output: Output,
+    #[command(flatten)]
+    approval: Approval,
     #[command(subcommand)]
     what: AdminCommand,
     #[command(flatten)]
@@ -51,11 +54,31 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let rest = args.at.rest(&args.login)?;
     let output = args.output;
     let reply = match args.what {
-        AdminCommand::Request(request) => output::waiting(move || request.run(&rest, output)).await?,
+        AdminCommand::Request(request) => {
+            if !is_approved(request.clone(), rest.clone(), args.approval, output).await? {
+                return Ok(ExitCode::SUCCESS);
+            }
+            output::waiting(move || request.run(&rest, output)).await?
+        }
         AdminCommand::Top(top) => top::run(top, rest, output).await?,
     };
     if !reply.text.is_empty() {
         output::print(&reply.text)?;
     }
     Ok(if reply.is_partial { ExitCode::from(PARTIAL_EXIT_CODE) } else { ExitCode::SUCCESS })
+}
+
+/// Plans a request that changes something, and returns whether to send it.
+async fn is_approved(
+    request: Request,
+    rest: Rest,
+    approval: Approval,
+    output: Output,
+) -> anyhow::Result<bool> {
+    let Some(plan) = output::waiting(move || request.plan(&rest, approval)).await? else { return Ok(true) };
+    if approval.dry_run && matches!(output, Output::Json) {
+        output::print(&serde_json::to_string_pretty(&plan)?)?;
+        return Ok(false);
+    }
+    approval.review(&plan).await
 }

@@ -224,9 +224,9 @@ fn without_empty_variables(
 fn empty_flag(matches: &clap::ArgMatches) -> Option<String> {
     let (role, matches) = matches.subcommand()?;
     let is_empty = |id: &str| {
-        let typed = matches.value_source(id) == Some(ValueSource::CommandLine);
+        // The ids include the global flags of subcommands, for which only `try_get_raw` does not panic.
         let mut values = matches.try_get_raw(id).ok().flatten().into_iter().flatten();
-        typed && values.any(OsStr::is_empty)
+        values.any(OsStr::is_empty) && matches.value_source(id) == Some(ValueSource::CommandLine)
     };
     let mut ids = matches.ids().map(clap::Id::as_str).filter(|_| settings::ROLES.contains(&role));
     ids.find(|id| is_empty(id)).map(|id| id.replace('_', "-"))

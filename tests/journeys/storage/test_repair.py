@@ -207,12 +207,24 @@ class Repair(unittest.TestCase):
         consumer = on.client.subscribe("t", "s")
         self.assertEqual([len(consumer.receive(SOON * 1000).data()) for _ in sizes], sizes)
 
+    def test_a_change_that_needs_more_bookies_is_refused_before_it_touches_anything(self):
+        on = self.start()
+        on.send("t", ["before"])
+        for line in (f"bookie drain b0 {self.etcd}", "admin namespaces set-persistence public/default -e 5 -w 5 -a 3"):
+            for flag in ("", "--dry-run"):
+                refused = on.attempt(f"{line} {flag}")
+                self.assertEqual(refused.returncode, 1, refused)
+                self.assertRegex(refused.stderr, "start (another bookie|more bookies) first")
+        self.assertIn("accept no message", on.run(f"bookie drain b0 {self.etcd} --force --dry-run"))
+        self.assertIn("was not being drained", on.run(f"bookie drain b0 {self.etcd} --cancel"))
+        on.send("fresh", ["after"])
+
     def test_a_blocked_drain_gives_the_reason(self):
         on = self.start()
         on.send("t", ["stored"])
         on.admin("topics unload t")
         on.admin("bookies pause-recovery")
-        drain = on.spawn(f"bookie drain b0 {self.etcd}")
+        drain = on.spawn(f"bookie drain b0 --force {self.etcd}")
         timeout = threading.Timer(SOON, drain.kill)
         timeout.start()
         self.addCleanup(timeout.cancel)

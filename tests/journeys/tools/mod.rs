@@ -34,3 +34,8 @@ fn the_rest_api_agrees_with_its_openapi_description() -> Result<()> {
 fn doctor_checks_the_version_of_each_etcd_member() -> Result<()> {
     run("tools/etcd_versions", etcd::program().map(drop))
 }
+
+#[test]
+fn a_change_is_planned_before_it_is_applied() -> Result<()> {
+    run("tools/plans", etcd::program().map(drop))
+}

@@ -22,7 +22,7 @@ use crate::{Service, targets};
 /// The value of `groupNamespace` that selects the reader that is not a Kafka group.
 const NO_NAMESPACE: &str = "none";
 
-pub(super) async fn preview_reset(
+pub(crate) async fn preview_reset(
     service: Service,
     Extension(caller): Extension<Caller>,
     Topic(topic): Topic,
@@ -115,6 +115,17 @@ pub(super) async fn remove(
         }
     }
     Ok(NoContent)
+}
+
+/// Returns the reader that [`remove`] would delete.
+pub(crate) async fn to_delete(
+    service: &Arc<BrokerService>,
+    caller: &Caller,
+    topic: TopicName,
+    name: &str,
+    params: &Params,
+) -> AdminResult<Reader> {
+    Ok(Chosen::find(service, caller, topic, name, params, Operation::Delete).await?.reader)
 }
 
 fn number<T: std::str::FromStr>(name: &str, text: &str) -> AdminResult<T> {

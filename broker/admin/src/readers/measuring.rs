@@ -7,7 +7,7 @@ use std::time::Duration;
 use magnetar_broker_topic::{
     Handle, History, Read, SeekTarget, StartPosition, TopicError, is_internal_cursor,
 };
-use magnetar_proto_base::ids::Position;
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use serde::{Deserialize, Serialize};
 
 use super::{Lag, Member};
@@ -77,6 +77,52 @@ pub(super) async fn survey(topic: &Handle, only: Option<&str>, wanted: Vec<u64>)
     }
     let times_ms = times_at(topic, wanted, offsets).await?;
     Ok(Survey { subscriptions, offsets, times_ms })
+}
+
+/// The place from which a partition's messages are counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Start {
+    First,
+    /// The first message from this time on, in ms since 1970.
+    Time(u64),
+    Entry {
+        ledger: u64,
+        entry: u64,
+    },
+}
+
+impl Start {
+    pub(crate) fn at(position: Position) -> Start {
+        Start::Entry { ledger: position.ledger_id.0, entry: position.entry_id.0 }
+    }
+}
+
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Stored {
+    pub(crate) messages: Lag,
+    /// The size of one copy of the whole partition.
+    pub(crate) bytes: u64,
+}
+
+impl Stored {
+    pub(crate) fn add(&mut self, other: Stored) {
+        self.messages.add(other.messages);
+        self.bytes += other.bytes;
+    }
+}
+
+pub(super) async fn stored(topic: &Handle, from: Start) -> AdminResult<Stored> {
+    let gauges = topic.gauges().await?;
+    let history = topic.history(None).await?;
+    let position = match from {
+        Start::First => history.first(),
+        Start::Time(unix_ms) => history.since(unix_ms).await?,
+        Start::Entry { ledger, entry } => {
+            Position::new(LedgerId(ledger), EntryId(entry)).max(history.first())
+        }
+    };
+    let backlog = measure(&history, position, history.left_from(position), gauges.indexes).await?;
+    Ok(Stored { messages: backlog.lag, bytes: gauges.storage_bytes })
 }
 
 /// Counts the unacknowledged messages from a position on, which lie in this number of entries.

@@ -16,27 +16,35 @@ use magnetar_common::text::count;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::changing::{preview_reset, to_delete};
 pub(crate) use self::listing::{Wanted, list};
+pub(crate) use self::measuring::{Start, Stored};
 pub(super) use self::owner::{WORK, serve};
 pub(crate) use self::owner::{Work, at_owner};
 use super::routes::Requirement::{Consume, Lookup};
 use super::routes::{Routes, delete, get, post};
+use crate::plan;
 
 /// Maximum number of members that a reader lists.
 const MEMBERS_MAX: usize = 200;
 const RESET_PARAMETERS: &[&str] = &["to", "since", "offset", "partition", "groupNamespace"];
 
 pub(super) fn routes() -> Routes {
-    let reset = get(Consume, changing::preview_reset).query(RESET_PARAMETERS);
+    let reset = get(Consume, preview_reset).query(RESET_PARAMETERS);
     Routes::new()
         .route("/{tenant}/{namespace}/{topic}/readers", get(Lookup, listing::serve).query(&["name"]))
         .route(
             "/{tenant}/{namespace}/{topic}/reader/{subscription}",
-            delete(Consume, changing::remove).query(&["force", "groupNamespace"]),
+            delete(Consume, changing::remove)
+                .planned(plan::deletions::delete_reader)
+                .query(&["force", "groupNamespace"]),
         )
         .route(
             "/{tenant}/{namespace}/{topic}/reader/{subscription}/reset",
-            reset.post(Consume, changing::reset).query(RESET_PARAMETERS),
+            reset
+                .post(Consume, changing::reset)
+                .planned(plan::deletions::reset_reader)
+                .query(RESET_PARAMETERS),
         )
         .route(
             "/{tenant}/{namespace}/{topic}/reader/{subscription}/pause",
@@ -122,7 +130,7 @@ impl Lag {
         Lag { messages, is_estimate: false }
     }
 
-    fn add(&mut self, other: Lag) {
+    pub fn add(&mut self, other: Lag) {
         self.messages += other.messages;
         self.is_estimate |= other.is_estimate;
     }

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::measuring::{self, Target};
+use super::measuring::{self, Start, Target};
 use crate::error::{AdminError, AdminResult};
 use crate::{kafka_groups, partitioners, targets};
 
@@ -30,6 +30,10 @@ pub(crate) enum Work {
     Locate {
         target: Target,
         needs_offset: bool,
+    },
+    /// Returns the [`measuring::Stored`] messages from a place on.
+    Count {
+        from: Start,
     },
     Move {
         subscription: String,
@@ -99,6 +103,7 @@ async fn perform(service: &Arc<BrokerService>, owned: &TopicName, work: Work) ->
             json!(measuring::survey(&load().await?, only.as_deref(), offsets).await?)
         }
         Work::Locate { target, needs_offset } => json!(target.locate(&load().await?, needs_offset).await?),
+        Work::Count { from } => json!(measuring::stored(&load().await?, from).await?),
         Work::Move { subscription, target } => {
             target.apply(&load().await?, &subscription).await?;
             Value::Null

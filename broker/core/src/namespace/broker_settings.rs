@@ -270,6 +270,28 @@ fn join(policies: &mut Policies, property: String, value: Value) {
     }
 }
 
+fn check_setting(name: &str, text: Option<&str>) -> Result<(), StoreError> {
+    let found = SETTINGS.iter().find(|(setting, ..)| *setting == name);
+    let Some((_, kind, _)) = found else {
+        let text = format!(
+            "{name} is not a dynamic setting; list-dynamic-config shows the settings that can be \
+                 changed at runtime"
+        );
+        return Err(StoreError::Invalid(text));
+    };
+    if text.is_some_and(|text| kind.parse(text).is_none()) {
+        return Err(StoreError::Invalid(format!("{name} must be {}", kind.describe())));
+    }
+    Ok(())
+}
+
+fn put_setting(texts: &mut BTreeMap<String, String>, name: &str, text: Option<&str>) {
+    match text {
+        Some(text) => drop(texts.insert(name.to_owned(), text.to_owned())),
+        None => drop(texts.remove(name)),
+    }
+}
+
 impl NamespaceStore {
     /// Returns the current dynamic settings. The result is cached until the next policy change.
     #[magnetar_common::boxed]
@@ -279,16 +301,36 @@ impl NamespaceStore {
         if let Some((_, settings)) = cached.filter(|(at, _)| *at == changes) {
             return Ok(settings);
         }
-        let read = |key| self.records.get::<BTreeMap<String, String>>(key);
-        let (installed, stored) =
-            try_join(read(INSTALLED_DEFAULTS), read(layout::DYNAMIC_CONFIGURATION)).await?;
-        let mut texts = installed.unwrap_or_default();
-        texts.extend((*self.started_with).clone());
-        texts.extend(stored.unwrap_or_default());
-        let settings = Arc::new(BrokerSettings { texts });
+        let settings = Arc::new(self.read_broker_settings(|_| {}).await?);
         let mut cached = self.settings.lock();
         *cached = Some((changes, Arc::clone(&settings)));
         Ok(settings)
+    }
+
+    /// Returns the settings that would apply after [`Self::set_broker_setting`], or its refusal. It changes nothing.
+    #[magnetar_common::boxed]
+    pub async fn broker_settings_after(
+        &self,
+        name: &str,
+        text: Option<&str>,
+    ) -> Result<BrokerSettings, StoreError> {
+        check_setting(name, text)?;
+        self.read_broker_settings(|stored| put_setting(stored, name, text)).await
+    }
+
+    async fn read_broker_settings(
+        &self,
+        edit_stored: impl FnOnce(&mut BTreeMap<String, String>),
+    ) -> Result<BrokerSettings, StoreError> {
+        let read = |key| self.records.get::<BTreeMap<String, String>>(key);
+        let (installed, stored) =
+            try_join(read(INSTALLED_DEFAULTS), read(layout::DYNAMIC_CONFIGURATION)).await?;
+        let mut stored = stored.unwrap_or_default();
+        edit_stored(&mut stored);
+        let mut texts = installed.unwrap_or_default();
+        texts.extend((*self.started_with).clone());
+        texts.extend(stored);
+        Ok(BrokerSettings { texts })
     }
 
     /// Returns the settings that operators have set, without defaults. Despite its name, this function only
@@ -301,22 +343,9 @@ impl NamespaceStore {
     /// Changes a dynamic setting for all brokers. `None` restores the default.
     #[magnetar_common::boxed]
     pub async fn set_broker_setting(&self, name: &str, text: Option<&str>) -> Result<(), StoreError> {
-        let found = SETTINGS.iter().find(|(setting, ..)| *setting == name);
-        let Some((_, kind, _)) = found else {
-            let text = format!(
-                "{name} is not a dynamic setting; list-dynamic-config shows the settings that can be \
-                 changed at runtime"
-            );
-            return Err(StoreError::Invalid(text));
-        };
-        if text.is_some_and(|text| kind.parse(text).is_none()) {
-            return Err(StoreError::Invalid(format!("{name} must be {}", kind.describe())));
-        }
+        check_setting(name, text)?;
         let change = |texts: &mut BTreeMap<String, String>| {
-            match text {
-                Some(text) => drop(texts.insert(name.to_owned(), text.to_owned())),
-                None => drop(texts.remove(name)),
-            }
+            put_setting(texts, name, text);
             Ok(())
         };
         let what = "the dynamic broker configuration";

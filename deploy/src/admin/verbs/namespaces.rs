@@ -29,7 +29,7 @@ pub(super) const VERBS: &[Verb] = &[
     get("topics", "/namespaces/{namespace}/topics", &[NAMESPACE], "List the topics of a namespace"),
     get("policies", "/namespaces/{namespace}", &[NAMESPACE], "Show all policies of a namespace"),
 get("get-storage-quota", STORAGE_QUOTA, &[NAMESPACE], "Show the storage quotas of a namespace and its tenant, with their usage"),
-post("set-storage-quota", STORAGE_QUOTA, &[NAMESPACE, option("limit", Some('l'), "Maximum size of all copies of the messages on the bookies, such as 500G").required()], "Hold the producers of a namespace while it stores more than a limit").body(storage_limit),
+post("set-storage-quota", STORAGE_QUOTA, &[NAMESPACE, option("limit", Some('l'), "Maximum size of all copies of the messages on the bookies, such as 500G").size().required()], "Hold the producers of a namespace while it stores more than a limit").body(storage_limit),
 delete("remove-storage-quota", STORAGE_QUOTA, &[NAMESPACE], "Remove the storage quota of a namespace"),
     put(
         "create",

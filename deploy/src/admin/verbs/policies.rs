@@ -30,11 +30,11 @@ macro_rules! policies {
 
 pub(super) const POLICIES: &[Verb] = policies! {
     "retention", "retention", "the retention policy: how much acknowledged data is kept, and for how long", [
-        option("size", Some('s'), "Maximum size of acknowledged messages to keep per topic, e.g. 10G; -1 means no limit").required(),
-        option("time", Some('t'), "Time to keep acknowledged messages, e.g. 3h or 7d; -1 keeps them forever").required()
+        option("size", Some('s'), "Maximum size of acknowledged messages to keep per topic, e.g. 10G; -1 means no limit").size().required(),
+        option("time", Some('t'), "Time to keep acknowledged messages, e.g. 3h or 7d; -1 keeps them forever").duration().required()
     ], retention;
     "message-ttl", "messageTTL", "the message TTL: the age at which unacknowledged messages expire", [
-        option("messageTTL", None, "Age at which a message is acknowledged automatically, e.g. 1h; 0 disables expiry").required()
+        option("messageTTL", None, "Age at which a message is acknowledged automatically, e.g. 1h; 0 disables expiry").duration().required()
     ], |values| Ok(Some(json!(seconds(values.get("messageTTL")?)?)));
     "persistence", "persistence", "the replication settings: ensemble size, write quorum and ack quorum", [
         option("bookkeeper-ensemble", Some('e'), "Number of bookies that each ledger is spread over").required(),
@@ -52,7 +52,7 @@ pub(super) const POLICIES: &[Verb] = policies! {
     ], |values| Ok(Some(json!(values.get("compatibility")?.to_uppercase())));
     "compaction-threshold", "compactionThreshold", "the size at which topics are compacted automatically", [
         option("threshold", Some('t'), "Amount of uncompacted data that triggers a compaction, e.g. 100M; 0 disables automatic \
-             compaction").required()
+             compaction").size().required()
     ], |values| Ok(Some(json!(bytes(values.get("threshold")?)?)));
     "max-producers-per-topic", "maxProducersPerTopic", "the maximum number of producers per topic", [MAX], max;
     "max-consumers-per-topic", "maxConsumersPerTopic", "the maximum number of consumers per topic", [MAX], max;
@@ -65,14 +65,14 @@ pub(super) const POLICIES: &[Verb] = policies! {
     "max-topics-per-namespace", "maxTopicsPerNamespace", "the maximum number of topics in the namespace", [MAX], max;
     "inactive-topic-policies", "inactiveTopicPolicies", "the policy for deleting inactive topics", [
         flag("disable-delete-while-inactive", Some('d'), "Never delete inactive topics"),
-        option("max-inactive-duration", Some('t'), "Time without activity after which a topic is deleted, e.g. 10m [default: 1m]"),
+        option("max-inactive-duration", Some('t'), "Time without activity after which a topic is deleted, e.g. 10m [default: 1m]").duration(),
         option("delete-mode", Some('m'), "Condition for deletion: delete_when_no_subscriptions (default) or \
              delete_when_subscriptions_caught_up")
     ], inactive;
     "subscription-expiration-time", "subscriptionExpirationTime",
         "the time after which subscriptions without consumers are deleted (stored in minutes)", [
         option("time", Some('t'), "Time without a consumer after which a subscription is deleted, e.g. 7d; 0 never deletes \
-             subscriptions").required()
+             subscriptions").duration().required()
     ], expiration;
 };
 
@@ -87,12 +87,14 @@ pub(super) const OTHERS: &[Verb] = &[
         "/namespaces/{namespace}/backlogQuota",
         &[
             NAMESPACE,
-            option("limit", Some('l'), "Maximum size of a topic's backlog, e.g. 10G [default: no limit]"),
+            option("limit", Some('l'), "Maximum size of a topic's backlog, e.g. 10G [default: no limit]")
+                .size(),
             option(
                 "limitTime",
                 None,
                 "Maximum age of the oldest message in a topic's backlog, e.g. 1d [default: no limit]",
-            ),
+            )
+            .duration(),
             option("policy", Some('p'), ACTIONS).required(),
             QUOTA_TYPE,
         ],

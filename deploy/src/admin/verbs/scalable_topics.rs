@@ -174,7 +174,7 @@ pub(super) const VERBS: &[Verb] = &[
         &[
             TOPIC,
             SUBSCRIPTION,
-            option("time", Some('t'), "Target time, as a duration before now, e.g. 2h").required(),
+            option("time", Some('t'), "Target time, as a duration before now, e.g. 2h").duration().required(),
         ],
         "Move a subscription to a publish time",
     ),

@@ -92,7 +92,8 @@ pub(super) const VERBS: &[Verb] = &[
         &[
             TOPIC,
             SUBSCRIPTION,
-            option("time", Some('t'), "Move to this publish time, given as a duration before now, e.g. 2h"),
+            option("time", Some('t'), "Move to this publish time, given as a duration before now, e.g. 2h")
+                .duration(),
             option(
                 "messageId",
                 Some('m'),
@@ -114,7 +115,9 @@ pub(super) const VERBS: &[Verb] = &[
         &[
             TOPIC,
             SUBSCRIPTION,
-            option("expireTime", Some('t'), "Expire messages that are older than this, e.g. 1h").required(),
+            option("expireTime", Some('t'), "Expire messages that are older than this, e.g. 1h")
+                .duration()
+                .required(),
         ],
         "Skip the messages of a subscription that are older than a given age",
     ),

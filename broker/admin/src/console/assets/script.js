@@ -182,6 +182,16 @@ function callOf(form) {
   return built;
 }
 
+// Returns the text that the visitor must confirm: the form's own question, and the broker's plan if it has warnings.
+async function questionOf(form, { url, body }) {
+  const response = await call(`/admin/plan${url}`, { method: form.dataset.method, body });
+  const plan = await outcomeOf(response);
+  // The change itself reports a refusal.
+  const warnings = response.status >= 500 ? [`The change could not be planned: ${plan.reason ?? response.status}.`] : plan.warnings;
+  if (!warnings?.length) return form.dataset.question;
+  return [...(plan.effects ?? []), ...warnings, form.dataset.question ?? "Apply the change?"].join("\n\n");
+}
+
 async function act(form) {
   let built;
   try {
@@ -189,10 +199,11 @@ async function act(form) {
   } catch (error) {
     return showNotice(error.message);
   }
-  if (form.dataset.question && !confirm(form.dataset.question)) return;
   form.inert = true;
   showNotice("Sending…");
   try {
+    const question = await questionOf(form, built);
+    if (question && !confirm(question)) return showNotice("");
     const response = await call(built.url, { method: form.dataset.method, body: built.body });
     const outcome = await outcomeOf(response);
     const failure = failureOf(response, outcome);

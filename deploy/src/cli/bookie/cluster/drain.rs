@@ -8,7 +8,9 @@ use magnetar_ledger::replication::names;
 use magnetar_proto_bookkeeper::BookieId;
 
 use super::{connect, print_line};
+use crate::bookie::drain_plan::Facts;
 use crate::cli::metadata;
+use crate::plan::Approval;
 
 /// Interval between progress checks.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -24,8 +26,13 @@ pub(in crate::cli::bookie) struct Args {
     #[arg(long, conflicts_with = "cancel")]
     no_wait: bool,
     /// Cancel the drain; data that was already copied stays on the other bookies
-    #[arg(long)]
+    #[arg(long, conflicts_with = "dry_run")]
     cancel: bool,
+    /// Drain the bookie although too few writable bookies remain; producers stop until you add one
+    #[arg(long, conflicts_with = "cancel")]
+    force: bool,
+    #[command(flatten)]
+    approval: Approval,
 }
 
 pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> {
@@ -42,6 +49,13 @@ pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> 
     names::cookie(&store, &bookie).await?;
     if args.cancel {
         print_line(&format!("bookie {bookie} was not being drained"));
+        return Ok(ExitCode::SUCCESS);
+    }
+    let facts = Facts::read(&store, &env.clock, &bookie).await?;
+    if let Some(reason) = facts.refusal(&bookie).filter(|_| !args.force) {
+        anyhow::bail!(reason);
+    }
+    if !args.approval.review(&facts.plan(&bookie)).await? {
         return Ok(ExitCode::SUCCESS);
     }
     drain::request(&store, &bookie).await?;

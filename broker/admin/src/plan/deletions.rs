@@ -1,0 +1,347 @@
+//! Plans the changes that delete or skip messages at once.
+
+use std::sync::Arc;
+
+use axum::body::{Body, to_bytes};
+use axum::extract::{Request, State};
+use axum::http::Method;
+use axum::{Extension, Json};
+use magnetar_broker_core::access::Caller;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_topic::{COMPACTION_CURSOR, StartPosition};
+use magnetar_common::topic_name::{NamespaceName, TopicName};
+use serde_json::Value;
+
+use super::unread::{self, Cut, Kept, Readers};
+use super::{Plan, Planned, no_plan};
+use crate::error::{AdminError, AdminResult};
+use crate::extract::{JsonBody, Last, Namespace, Params, Subscription, Tenant, Topic};
+use crate::message_id::MessageId;
+use crate::readers::{self, Lag, Start};
+use crate::{BODY_BYTES_MAX, Service, protocols, targets};
+
+type Who = Extension<Caller>;
+
+const DELETES: &str = "The change deletes";
+const SKIPS: &str = "The change skips";
+
+pub(crate) async fn delete_topic(service: Service, caller: Who, Topic(topic): Topic) -> Planned {
+    let topics = unread::parts_of(&service, &topic).await?;
+    let effect = format!("The topic {topic} is deleted with its subscriptions and its policies.");
+    Ok(delete_all(&service, &caller, topics, effect).await)
+}
+
+pub(crate) async fn truncate(service: Service, caller: Who, Topic(topic): Topic) -> Planned {
+    let topics = unread::parts_of(&service, &topic).await?;
+    Ok(delete_all(&service, &caller, topics, format!("The topic {topic} is emptied.")).await)
+}
+
+pub(crate) async fn delete_namespace(
+    service: Service,
+    caller: Who,
+    Namespace(name): Namespace,
+    params: Params,
+) -> Planned {
+    targets::policies(&service, &name).await?;
+    let what = format!("namespace {name}");
+    delete_namespaces(&service, &caller, &what, &[name], &params).await
+}
+
+pub(crate) async fn delete_tenant(
+    service: Service,
+    caller: Who,
+    Tenant(name): Tenant,
+    params: Params,
+) -> Planned {
+    let namespaces = service.store.namespaces(&name).await?;
+    delete_namespaces(&service, &caller, &format!("tenant {name}"), &namespaces, &params).await
+}
+
+async fn delete_namespaces(
+    service: &Arc<BrokerService>,
+    caller: &Caller,
+    what: &str,
+    namespaces: &[NamespaceName],
+    params: &Params,
+) -> Planned {
+    if !params.flag("force") {
+        return Ok(Json(Plan::with_effect(format!("The {what} is deleted if it is empty."))));
+    }
+    let topics = unread::topics_of(service, namespaces).await?;
+    let effect = format!("The {what} is deleted with {}.", unread::topics(topics.len()));
+    Ok(delete_all(service, caller, topics, effect).await)
+}
+
+async fn delete_all(
+    service: &Arc<BrokerService>,
+    caller: &Caller,
+    topics: Vec<TopicName>,
+    effect: String,
+) -> Json<Plan> {
+    let mut plan = Plan::with_effect(effect);
+    let tally =
+        unread::count_alike(service, caller, topics, &[Cut::deleting(Readers::All, Kept::Nothing)]).await;
+    let stored = tally.stored.messages;
+    tally.report(DELETES, &mut plan);
+    if stored.messages > plan.unread_messages.messages {
+        plan.warnings.push(format!("It deletes {} in all.", unread::messages(stored, "stored")));
+    }
+    Json(plan)
+}
+
+pub(crate) async fn unsubscribe(
+    service: Service,
+    caller: Who,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+) -> Planned {
+    if name == COMPACTION_CURSOR {
+        let warning = format!(
+            "The change deletes the compacted view of {topic}, which may hold the only copy of a key."
+        );
+        return Ok(Json(Plan { warnings: vec![warning], ..Plan::default() }));
+    }
+    let Json(mut plan) =
+        skip_in_topic(&service, &caller, &topic, Readers::Cursor(name.clone()), Kept::Nothing).await?;
+    plan.effects.push(format!("The subscription {name:?} of {topic} is deleted."));
+    Ok(Json(plan))
+}
+
+pub(crate) async fn skip_all(
+    service: Service,
+    caller: Who,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+) -> Planned {
+    skip_in_topic(&service, &caller, &topic, Readers::Cursor(name), Kept::Nothing).await
+}
+
+pub(crate) async fn skip(
+    service: Service,
+    caller: Who,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+    Last(entries): Last<u64>,
+) -> Planned {
+    skip_in_topic(&service, &caller, &topic, Readers::Cursor(name), Kept::AllButOldest(entries)).await
+}
+
+pub(crate) async fn reset_to_time(
+    service: Service,
+    caller: Who,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+    Last(unix_ms): Last<u64>,
+) -> Planned {
+    skip_in_topic(&service, &caller, &topic, Readers::Cursor(name), Kept::From(Start::Time(unix_ms))).await
+}
+
+pub(crate) async fn seek(
+    service: Service,
+    caller: Who,
+    topic: Topic,
+    subscription: Subscription,
+    params: Params,
+) -> Planned {
+    let unix_ms = params.get("timestamp").and_then(|text| text.parse().ok());
+    let unix_ms = unix_ms.ok_or_else(|| AdminError::bad_request("timestamp must be a whole number"))?;
+    reset_to_time(service, caller, topic, subscription, Last(unix_ms)).await
+}
+
+pub(crate) async fn reset_to_message(
+    service: Service,
+    caller: Who,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+    body: JsonBody<MessageId>,
+) -> Planned {
+    let kept = match body.json()?.start()? {
+        StartPosition::Earliest => Kept::AllButOldest(0),
+        StartPosition::Latest => Kept::Nothing,
+        StartPosition::At { position, .. } => Kept::From(Start::at(position)),
+    };
+    skip_in_topic(&service, &caller, &topic, Readers::Cursor(name), kept).await
+}
+
+pub(crate) async fn expire_up_to(
+    service: Service,
+    caller: Who,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+    body: JsonBody<MessageId>,
+) -> Planned {
+    let kept = match body.json()?.entry()? {
+        None => Kept::AllButOldest(0),
+        Some((last, is_included)) => Kept::From(Start::Entry {
+            ledger: last.ledger_id.0,
+            entry: last.entry_id.0.saturating_add(is_included.into()),
+        }),
+    };
+    skip_in_topic(&service, &caller, &topic, Readers::Cursor(name), kept).await
+}
+
+pub(crate) async fn expire(
+    service: Service,
+    caller: Who,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+    Last(age_seconds): Last<u64>,
+) -> Planned {
+    skip_in_topic(&service, &caller, &topic, Readers::Cursor(name), younger_than(&service, age_seconds)).await
+}
+
+pub(crate) async fn expire_all(
+    service: Service,
+    caller: Who,
+    Topic(topic): Topic,
+    Last(age_seconds): Last<u64>,
+) -> Planned {
+    skip_in_topic(&service, &caller, &topic, Readers::Cursors, younger_than(&service, age_seconds)).await
+}
+
+fn younger_than(service: &BrokerService, age_seconds: u64) -> Kept {
+    Kept::From(Start::Time(service.clock.unix_ms().saturating_sub(age_seconds.saturating_mul(1_000))))
+}
+
+async fn skip_in_topic(
+    service: &Arc<BrokerService>,
+    caller: &Caller,
+    topic: &TopicName,
+    readers: Readers,
+    kept: Kept,
+) -> Planned {
+    let topics = unread::parts_of(service, topic).await?;
+    let tally = unread::count_alike(service, caller, topics, &[Cut::deleting(readers.clone(), kept)]).await;
+    let mut plan = Plan::default();
+    if let Readers::Cursor(name) = readers
+        && tally.is_complete()
+        && !tally.has_reader
+    {
+        plan.effects.push(format!("No stored part of {topic} has a subscription {name:?}."));
+    }
+    tally.report(SKIPS, &mut plan);
+    Ok(Json(plan))
+}
+
+pub(crate) async fn skip_in_namespace(
+    service: Service,
+    caller: Who,
+    Namespace(namespace): Namespace,
+    Subscription(name): Subscription,
+) -> Planned {
+    skip_everywhere(&service, &caller, namespace, Readers::Cursor(name)).await
+}
+
+pub(crate) async fn skip_all_in_namespace(
+    service: Service,
+    caller: Who,
+    Namespace(namespace): Namespace,
+) -> Planned {
+    skip_everywhere(&service, &caller, namespace, Readers::Cursors).await
+}
+
+async fn skip_everywhere(
+    service: &Arc<BrokerService>,
+    caller: &Caller,
+    namespace: NamespaceName,
+    readers: Readers,
+) -> Planned {
+    targets::policies(service, &namespace).await?;
+    let topics = unread::topics_of(service, &[namespace]).await?;
+    let mut plan = Plan::default();
+    unread::count_alike(service, caller, topics, &[Cut::deleting(readers, Kept::Nothing)])
+        .await
+        .report(SKIPS, &mut plan);
+    Ok(Json(plan))
+}
+
+pub(crate) async fn reset_reader(
+    service: Service,
+    caller: Who,
+    topic: Topic,
+    Subscription(name): Subscription,
+    params: Params,
+) -> Planned {
+    let Json(reset) =
+        readers::preview_reset(service, caller, topic, Subscription(name.clone()), params).await?;
+    let mut skipped = Lag::default();
+    let mut lag = Lag::default();
+    for partition in &reset.partitions {
+        let messages = partition.lag_before.messages.saturating_sub(partition.lag_after.messages);
+        skipped.add(Lag {
+            messages,
+            is_estimate: partition.lag_before.is_estimate || partition.lag_after.is_estimate,
+        });
+        lag.add(partition.lag_after);
+    }
+    let mut plan = losing(SKIPS, skipped, &format!("the reader {name:?}"));
+    plan.effects.push(format!("The lag of the reader {name:?} becomes {lag}."));
+    plan.warnings.extend(reset.warning);
+    Ok(Json(plan))
+}
+
+pub(crate) async fn delete_reader(
+    service: Service,
+    caller: Who,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+    params: Params,
+) -> Planned {
+    let reader = readers::to_delete(&service, &caller, topic, &name, &params).await?;
+    let what = format!("the {} {name:?}", reader.kind.name());
+    let mut plan = losing(SKIPS, reader.lag, &what);
+    plan.effects.push(format!("The position of {what} is deleted."));
+    Ok(Json(plan))
+}
+
+fn losing(lead: &str, unread_messages: Lag, reader: &str) -> Plan {
+    let mut plan = Plan { unread_messages, ..Plan::default() };
+    if unread_messages.messages > 0 {
+        plan.warnings.push(format!("{lead} {} of {reader}.", unread::messages(unread_messages, "unread")));
+    }
+    plan
+}
+
+/// Plans the changes of queues, exchanges and bindings in RabbitMQ's management API, which has no routes here.
+pub(super) async fn of_management_api(service: Arc<BrokerService>, request: Request) -> Planned {
+    let (mut head, _) = request.into_parts();
+    let path = head.uri.path().to_owned();
+    let segments = Vec::from_iter(path.split('/').skip(1));
+    let (vhost, queue) = match (&head.method, &segments[..]) {
+        (&Method::DELETE, ["api", "queues", vhost, queue] | ["api", "queues", vhost, queue, "contents"]) => {
+            (vhost, queue)
+        }
+        (&Method::DELETE, ["api", "exchanges", _, _]) => {
+            let effect = "The exchange is deleted with its bindings, so its publishers reach no queue.";
+            return Ok(Json(Plan::with_effect(effect.to_owned())));
+        }
+        (&Method::PUT | &Method::POST, ["api", "queues" | "exchanges", ..])
+        | (_, ["api", "bindings", ..]) => {
+            return Ok(Json(Plan::default()));
+        }
+        _ => return Err(no_plan()),
+    };
+    head.method = Method::GET;
+    head.uri = format!("/api/queues/{vhost}/{queue}").parse().map_err(AdminError::internal)?;
+    let state = read_json(service, Request::from_parts(head, Body::empty())).await?;
+    let Some(messages) = state["messages"].as_u64() else {
+        let warning = "The messages of the queue were not counted, because its owner has not reported them.";
+        return Ok(Json(Plan { warnings: vec![warning.to_owned()], ..Plan::default() }));
+    };
+    let reader = format!("the queue {:?}", state["name"].as_str().unwrap_or(queue));
+    Ok(Json(losing(DELETES, Lag { messages, is_estimate: false }, &reader)))
+}
+
+async fn read_json(service: Arc<BrokerService>, request: Request) -> AdminResult<Value> {
+    let response = protocols::fallback(State(service), request).await?;
+    let status = response.status();
+    let body = to_bytes(response.into_body(), BODY_BYTES_MAX).await.map_err(AdminError::internal)?;
+    let value: Value = serde_json::from_slice(&body).unwrap_or_default();
+    if !status.is_success() {
+        return Err(AdminError::new(
+            status,
+            value["reason"].as_str().unwrap_or("the queue could not be read"),
+        ));
+    }
+    Ok(value)
+}

@@ -1,0 +1,145 @@
+//! Plans a change without applying it: what it stores, which unread messages it deletes, and whether it stops producers.
+//!
+//! A request for a plan is the change's own request, with [`PATH`] in front of its path. A broker that cannot plan therefore
+//! answers 404 and changes nothing. The request passes the guard as the change would, and then goes to the route's
+//! [`Planner`]. It never reaches a handler or another broker's route.
+
+mod consequences;
+pub(super) mod deletions;
+pub(super) mod policies;
+mod unread;
+pub(super) mod writes;
+
+use std::sync::Arc;
+
+use axum::extract::{MatchedPath, OriginalUri, Request, State};
+use axum::handler::Handler;
+use axum::http::{HeaderValue, Uri};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json, Router};
+use magnetar_broker_core::service::BrokerService;
+use serde::{Deserialize, Serialize};
+use tower::ServiceExt;
+
+use crate::error::{AdminError, AdminResult};
+use crate::readers::Lag;
+use crate::routes::{BoxedHandler, Requirements};
+
+/// The prefix that turns the path of a change into the path of its plan.
+pub const PATH: &str = "/admin/plan";
+
+/// The header of every response to a request for a plan. A broker that cannot plan does not send it.
+pub const HEADER: &str = "x-magnetar-plan";
+/// The value of [`HEADER`] if the guard has refused the request, as it would refuse the change.
+pub const NOT_ADMITTED: &str = "not-admitted";
+const ADMITTED: &str = "admitted";
+
+/// The effects that a change would have now. Each text is a sentence.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Plan {
+    /// What the change stores or removes, with units.
+    pub effects: Vec<String>,
+    /// Each harm that the change does, and each part that could not be checked.
+    pub warnings: Vec<String>,
+    /// The unread messages that the change deletes or skips. A topic counts with its reader that loses most.
+    pub unread_messages: Lag,
+    /// Whether the change stops producers.
+    pub stops_writes: bool,
+}
+
+impl Plan {
+    /// Returns whether a person should confirm the change.
+    pub fn is_harmful(&self) -> bool {
+        !self.warnings.is_empty()
+    }
+
+    pub fn with_effect(effect: String) -> Plan {
+        Plan { effects: vec![effect], ..Plan::default() }
+    }
+
+    pub fn stop_writes(&mut self, warning: String) {
+        self.stops_writes = true;
+        self.warnings.push(warning);
+    }
+}
+
+type Planned = AdminResult<Json<Plan>>;
+
+/// The way in which a route's changes are planned.
+#[derive(Clone)]
+pub(super) enum Planner {
+    /// The change deletes no unread message and stops no producer. A test lists these routes.
+    Harmless,
+    /// The change always does this harm.
+    Warning(&'static str),
+    /// A function with the same extractors as a handler makes the plan. It must change nothing.
+    Computed(BoxedHandler),
+}
+
+/// The extension that marks a request for a plan, and a planner's response. A client cannot set it.
+#[derive(Clone, Copy)]
+pub(super) struct Planning;
+
+/// Returns a router that marks the requests below [`PATH`], and passes all requests to `rest`.
+pub(super) fn before(rest: Router) -> Router {
+    Router::new().fallback(move |mut request: Request| async move {
+        let change = path_of_change(request.uri());
+        let is_planning = change.is_some();
+        if let Some(uri) = change {
+            request.extensions_mut().insert(Planning);
+            request.extensions_mut().insert(OriginalUri(uri.clone()));
+            *request.uri_mut() = uri;
+        }
+        let Ok(mut response) = rest.oneshot(request).await;
+        if is_planning {
+            let value =
+                if response.extensions().get::<Planning>().is_some() { ADMITTED } else { NOT_ADMITTED };
+            response.headers_mut().insert(HEADER, HeaderValue::from_static(value));
+        }
+        response
+    })
+}
+
+fn path_of_change(uri: &Uri) -> Option<Uri> {
+    let rest = uri.path_and_query()?.as_str().strip_prefix(PATH)?;
+    if rest.starts_with('/') { rest.parse().ok() } else { None }
+}
+
+/// Answers a request for a plan, and lets every other request pass.
+pub(super) async fn intercept(
+    State((service, requirements)): State<(Arc<BrokerService>, Arc<Requirements>)>,
+    request: Request,
+    next: Next,
+) -> Response {
+    if request.extensions().get::<Planning>().is_none() {
+        return next.run(request).await;
+    }
+    (Extension(Planning), respond(service, &requirements, request).await).into_response()
+}
+
+async fn respond(service: Arc<BrokerService>, requirements: &Requirements, request: Request) -> Response {
+    if request.method().is_safe() {
+        return AdminError::bad_request("a plan needs the method of its change: PUT, POST or DELETE")
+            .into_response();
+    }
+    let Some(route) = request.extensions().get::<MatchedPath>() else {
+        return deletions::of_management_api(service, request).await.into_response();
+    };
+    let mut operations = requirements.get(route.as_str()).into_iter().flatten();
+    let Some(operation) = operations.find(|operation| operation.method == request.method()) else {
+        return no_plan().into_response();
+    };
+    match operation.planner.clone() {
+        Planner::Harmless => Json(Plan::default()).into_response(),
+        Planner::Warning(text) => {
+            Json(Plan { warnings: vec![text.to_owned()], ..Plan::default() }).into_response()
+        }
+        Planner::Computed(planner) => planner.call(request, service).await,
+    }
+}
+
+fn no_plan() -> AdminError {
+    AdminError::not_found("a plan for this path and method")
+}

@@ -1,0 +1,105 @@
+//! Plans the changes that can stop producers without deleting anything.
+
+use std::sync::Arc;
+
+use axum::{Extension, Json};
+use magnetar_broker_core::access::Caller;
+use magnetar_broker_core::namespace::StoreError;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::storage_quotas::QUOTA_FIELD;
+use magnetar_common::bookies::Bookies;
+use magnetar_common::text::size;
+use magnetar_common::topic_name::NamespaceName;
+use serde_json::Value;
+
+use super::unread::{self, Cut, Kept, Readers};
+use super::{Plan, Planned};
+use crate::error::AdminResult;
+use crate::extract::{InPath, JsonBody, Namespace, Topic};
+use crate::{Service, targets};
+
+/// Warns if too few bookies are writable now for a ledger with this ensemble size.
+pub(super) async fn check_writable(
+    service: &BrokerService,
+    ensemble: u32,
+    plan: &mut Plan,
+) -> AdminResult<()> {
+    let writable = Bookies::read(&service.metadata).await.map_err(StoreError::from)?.writable().count();
+    if writable < ensemble as usize {
+        plan.stop_writes(format!(
+            "A new ledger needs {ensemble} writable bookies, and there are {writable}, so producers stop."
+        ));
+    }
+    Ok(())
+}
+
+pub(crate) async fn terminate(service: Service, Topic(topic): Topic) -> Planned {
+    unread::parts_of(&service, &topic).await?;
+    let mut plan = Plan::default();
+    plan.stop_writes(format!("The topic {topic} never accepts a message again."));
+    Ok(Json(plan))
+}
+
+pub(crate) async fn shut_down(service: Service) -> Planned {
+    let mut plan = Plan::with_effect(format!("The broker {} stops.", service.advertised.http_url));
+    if service.calls.other_brokers().is_empty() {
+        plan.stop_writes("No other broker can take its topics, so all clients stop.".to_owned());
+    }
+    Ok(Json(plan))
+}
+
+pub(crate) async fn set_storage_quota(
+    service: Service,
+    Extension(caller): Extension<Caller>,
+    Namespace(name): Namespace,
+    body: JsonBody<u64>,
+) -> Planned {
+    targets::policies(&service, &name).await?;
+    limit_storage(&service, &caller, name.as_str(), std::slice::from_ref(&name), body.json()?).await
+}
+
+/// Plans the limits of a resource group, among which only a tenant's storage quota can stop producers.
+pub(crate) async fn set_limits(
+    service: Service,
+    Extension(caller): Extension<Caller>,
+    InPath(group): InPath<String>,
+    body: JsonBody<Value>,
+) -> Planned {
+    let bytes = body.json()?[QUOTA_FIELD].as_u64().filter(|bytes| *bytes > 0);
+    let Some((tenant, bytes)) = group.strip_prefix("tenant:").zip(bytes) else {
+        return Ok(Json(Plan::default()));
+    };
+    limit_storage(&service, &caller, tenant, &service.store.namespaces(tenant).await?, bytes).await
+}
+
+async fn limit_storage(
+    service: &Arc<BrokerService>,
+    caller: &Caller,
+    account: &str,
+    namespaces: &[NamespaceName],
+    quota_bytes: u64,
+) -> Planned {
+    let mut plan = Plan::with_effect(format!(
+        "The storage quota of {account} becomes {} for all copies.",
+        size(quota_bytes)
+    ));
+    let used_bytes = match service.storage_quotas.usage().get(account).and_then(|usage| usage.used_bytes) {
+        Some(used_bytes) => used_bytes,
+        // The brokers measure only the accounts that have a quota.
+        None => {
+            let topics = unread::topics_of(service, namespaces).await?;
+            let keeps_all = [Cut::deleting(Readers::Nobody, Kept::AllButOldest(0))];
+            let tally = unread::count_alike(service, caller, topics, &keeps_all).await;
+            let used_bytes = tally.stored.bytes.saturating_mul(service.config.write_quorum.into());
+            tally.report("", &mut plan);
+            used_bytes
+        }
+    };
+    if used_bytes >= quota_bytes {
+        plan.stop_writes(format!(
+            "The topics of {account} store about {}, so their producers are held.",
+            size(used_bytes)
+        ));
+    }
+    Ok(Json(plan))
+}

@@ -1,0 +1,150 @@
+"""A command shows what it will store and delete, asks on a terminal, and only warns a script."""
+
+import json
+import os
+import pty
+import shlex
+import subprocess
+import unittest
+
+import confluent_kafka as rdkafka
+import pika
+from stage import BINARY, SOON, Stage, wait_for
+
+
+class Plans(unittest.TestCase):
+    maxDiff = None
+
+    @classmethod
+    def setUpClass(cls):
+        cls.on = on = cls.enterClassContext(Stage())
+        etcd = on.etcd()
+        for number in range(3):
+            on.bookie(etcd, f"b{number}")
+        flags = f"broker {etcd} --lease 30 --kafka-port 0 --amqp-port 0"
+        on.serve(f"{flags} --bind 127.0.0.1 --broker-port 0 --http-port 0")
+        on.broker(flags)
+        wait_for(lambda: len(on.admin("brokers list standalone")) == 2)
+
+    def plan(self, line):
+        return self.on.admin(f"{line} --dry-run")
+
+    def loses(self, line):
+        return self.plan(line)["unreadMessages"]["messages"]
+
+    def backlog(self, topic, count=20, partitions=4):
+        self.on.admin(f"topics create-partitioned-topic {topic} -p {partitions}" if partitions else f"topics create {topic}")
+        self.on.admin(f"topics create-subscription {topic} -s billing")
+        self.on.send(topic, [f"order {number}" for number in range(count)])
+
+    def lag(self, topic):
+        return self.on.admin(f"readers list {topic}")["readers"][0]["lag"]["messages"]
+
+    def on_terminal(self, line, answer):
+        ours, theirs = pty.openpty()
+        self.addCleanup(os.close, ours)
+        os.write(ours, answer.encode())
+        done = subprocess.run([BINARY, *shlex.split(line)], env=self.on.variables, stdin=theirs, stderr=theirs, timeout=SOON, check=False)
+        os.write(theirs, b"\0")
+        os.close(theirs)
+        shown = b""
+        while not shown.endswith(b"\0"):
+            shown += os.read(ours, 4096)
+        return done.returncode, shown.decode()
+
+    def test_each_change_that_takes_unread_messages_counts_them_and_changes_nothing(self):
+        on = self.on
+        on.admin("tenants create shop --allowed-clusters standalone")
+        on.admin("namespaces create shop/eu")
+        self.backlog("shop/eu/orders")
+        self.backlog("shop/eu/plain", 5, partitions=0)
+        policies = on.admin("namespaces policies shop/eu")
+        expected = {
+            "topics delete-partitioned-topic shop/eu/orders": 20,
+            "topics truncate shop/eu/orders": 20,
+            "topics delete shop/eu/plain": 5,
+            "topics unsubscribe shop/eu/orders -s billing": 20,
+            "topics clear-backlog shop/eu/orders -s billing": 20,
+            "topics skip shop/eu/plain -s billing -n 2": 2,
+            "topics expire-messages shop/eu/orders -s billing -t 1h": 0,
+            "topics reset-cursor shop/eu/plain -s billing -m latest": 5,
+            "topics reset-cursor shop/eu/plain -s billing -m earliest": 0,
+            "readers reset shop/eu/orders billing --to latest --execute": 20,
+            "readers delete shop/eu/orders billing": 20,
+            "namespaces clear-backlog shop/eu": 25,
+            "namespaces unsubscribe shop/eu -s billing": 25,
+            "namespaces delete shop/eu --force": 25,
+            "tenants delete shop --force": 25,
+            "namespaces set-message-ttl shop/eu --messageTTL 5m": 25,
+            "namespaces set-message-ttl shop/eu --messageTTL 3d": 0,
+            "namespaces set-retention shop/eu --time 1m --size 1G": 0,
+            "namespaces set-subscription-expiration-time shop/eu --time 1d": 25,
+            "namespaces unload shop/eu": 0,
+        }
+        self.assertEqual({line: self.loses(line) for line in expected}, expected)
+        self.assertGreaterEqual(self.loses("brokers update-dynamic-config -c ttlDurationDefaultInSeconds -v 60"), 25)
+        for line in (
+            "topics terminate shop/eu/plain",
+            "namespaces set-backlog-quota shop/eu --limit 10 --policy producer_exception",
+            "namespaces set-storage-quota shop/eu --limit 10",
+        ):
+            self.assertTrue(self.plan(line)["stopsWrites"], line)
+        self.assertFalse(self.plan("namespaces set-backlog-quota shop/eu --limit 1G --policy producer_exception")["warnings"])
+        self.assertEqual((self.lag("shop/eu/orders"), self.lag("shop/eu/plain")), (20, 5))
+        self.assertEqual(on.admin("namespaces policies shop/eu"), policies)
+        self.assertEqual(on.admin("brokers get-all-dynamic-config"), {})
+
+    def test_a_script_is_warned_that_a_retention_without_units_deletes_a_groups_records(self):
+        on = self.on
+        on.admin("namespaces create public/kafka")
+        on.admin("topics create-partitioned-topic public/kafka/orders -p 1")
+        kafka = {"bootstrap.servers": on.process.told["kafka"], "log_level": 0}
+        producer = rdkafka.Producer(kafka)
+        for _ in range(100):
+            producer.produce("public/kafka/orders", "order")
+        self.assertEqual(producer.flush(SOON), 0)
+        group = rdkafka.Consumer(kafka | {"group.id": "billing"})
+        group.commit(offsets=[rdkafka.TopicPartition("public/kafka/orders", 0, 10)], asynchronous=False)
+        group.close()
+
+        self.assertEqual(on.attempt("admin namespaces set-retention public/kafka --time 7d --size 10G").stderr, "")
+        done = on.attempt("admin namespaces set-retention public/kafka --time 7 --size 10")
+        self.assertEqual((done.returncode, done.stdout), (0, ""))
+        for part in ("to 1 minute and 1.0 MiB", "--time 7 has no unit", '90 of the Kafka group "billing"'):
+            self.assertIn(part, done.stderr)
+        self.assertEqual(on.admin("namespaces get-retention public/kafka")["retentionTimeInMinutes"], 1)
+
+    def test_a_terminal_is_asked_only_before_harm(self):
+        self.backlog("asked")
+        line = "admin topics clear-backlog asked -s billing"
+        for answer in ("n\n", "\n", "\x04"):
+            code, shown = self.on_terminal(line, answer)
+            self.assertEqual((code, self.lag("asked")), (1, 20), shown)
+            self.assertRegex(shown, r"(?s)skips 20 unread messages.*\[y/N\]")
+        self.assertEqual((self.on_terminal(line, "y\n")[0], self.lag("asked")), (0, 0))
+        self.assertNotIn("[y/N]", self.on_terminal(line, "")[1])
+        self.on.send("asked", ["one more"])
+        self.assertEqual((self.on_terminal(f"{line} --yes", "")[0], self.lag("asked")), (0, 0))
+
+    def test_a_queues_messages_are_counted_before_a_purge(self):
+        connection = self.enterContext(pika.BlockingConnection(pika.URLParameters(f"amqp://{self.on.process.told['amqp']}")))
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_declare("jobs", durable=True)
+        for _ in range(3):
+            channel.basic_publish("", "jobs", "job")
+        self.assertEqual([self.loses(f"queues {verb} jobs") for verb in ("purge", "delete")], [3, 3])
+        self.assertEqual(channel.queue_declare("jobs", passive=True).method.message_count, 3)
+
+
+class Permissions(unittest.TestCase):
+    def test_a_plan_needs_the_permission_of_its_change_and_shows_no_password(self):
+        on = self.enterContext(Stage()).with_users()
+        on.admin("topics create secret")
+        status, answer = on.call("owner", "DELETE", "/admin/plan/admin/v2/persistent/public/default/secret")
+        self.assertEqual(status, 403, answer)
+        (on.folder / "new.txt").write_text("a-password-to-hide")
+        printed = on.run("admin users create eve --home shop/eu --new-password-file new.txt --dry-run")
+        self.assertIn("nothing was changed", printed)
+        self.assertNotIn("a-password-to-hide", printed)
+        self.assertNotIn("eve", json.dumps(on.admin("users list")))
