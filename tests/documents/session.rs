@@ -20,9 +20,9 @@ use super::page::{Block, root};
 /// The port numbers that the pages use. A session replaces each with its first free port plus the index in
 /// this array. The order starts with that in which `deploy/local-cluster` assigns ports from
 /// `MAGNETAR_PORT_BASE`; 0 is a port that no page mentions.
-const PORTS: [u16; 23] = [
+const PORTS: [u16; 25] = [
     2379, 0, 3181, 3182, 3183, 3184, 8001, 8002, 8003, 8004, 6650, 8080, 6660, 8090, 3185, 8005, 9092, 6651,
-    8443, 5672, 9876, 61616, 9192,
+    8443, 5672, 9876, 61616, 9192, 6670, 8100,
 ];
 /// Timeout for the commands of one block, long enough for a busy machine.
 const TIMEOUT_SECONDS: &str = "120";
