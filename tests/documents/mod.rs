@@ -40,10 +40,10 @@ fn test_names(page: &str) -> Vec<&str> {
 }
 
 #[test]
-fn every_test_that_the_compatibility_page_names_exists() -> Result<()> {
-    let page = fs::read_to_string(root().join("docs/protocols/compatibility.md"))?;
+fn every_test_that_the_page_of_results_names_exists() -> Result<()> {
+    let page = fs::read_to_string(root().join("docs/contribute/test-results.md"))?;
     let names = test_names(&page);
-    ensure!(!names.is_empty(), "docs/protocols/compatibility.md names no test");
+    ensure!(!names.is_empty(), "docs/contribute/test-results.md names no test");
     let mut all = String::new();
     each_file(&root().join("tests"), &mut |_, text| {
         all.push_str(text);
@@ -51,7 +51,7 @@ fn every_test_that_the_compatibility_page_names_exists() -> Result<()> {
     })?;
     for name in names {
         let exists = ["fn ", "def "].iter().any(|kind| all.contains(&format!("{kind}{name}(")));
-        ensure!(exists, "docs/protocols/compatibility.md names the test {name}, which does not exist");
+        ensure!(exists, "docs/contribute/test-results.md names the test {name}, which does not exist");
     }
     Ok(())
 }
@@ -102,6 +102,23 @@ fn the_index_lists_every_page() -> Result<()> {
             page.name
         );
     }
+    Ok(())
+}
+
+#[test]
+fn commit_hashes_appear_only_on_the_upgrade_page() -> Result<()> {
+    let hexadecimal = Regex::new(r"\b[0-9a-f]{7,40}\b")?;
+    let mut hashes = Vec::new();
+    for page in Page::all()?.iter().filter(|page| page.name != "docs/operate/upgrading.md") {
+        for found in hexadecimal.find_iter(&page.text) {
+            // Digits alone are a number, and letters alone a word.
+            let word = found.as_str();
+            if word.contains(char::is_numeric) && word.contains(char::is_alphabetic) {
+                hashes.push(format!("{}: {word}", page.name));
+            }
+        }
+    }
+    ensure!(hashes.is_empty(), "name these releases by number, or link to the upgrade page: {hashes:#?}");
     Ok(())
 }
 
