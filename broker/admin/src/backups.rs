@@ -24,7 +24,7 @@ use super::extract::{JsonBody, Params};
 use super::responses::JsonLines;
 use super::routes::Requirement::Superuser;
 use super::routes::{get, post};
-use super::{Routes, Service, offload};
+use super::{Routes, Service, offload, plan};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -48,9 +48,7 @@ pub(super) fn routes() -> Routes {
         )
         .route(
             "/admin/v2/backups/delete",
-            post(Superuser, delete)
-                .warning("The backup cannot be restored afterwards.")
-                .query(&["store", "id", "force"]),
+            post(Superuser, delete).planned(plan::deletions::delete_backups).query(&["store", "id", "force"]),
         )
         .route("/admin/v2/backups/detach", post(Superuser, detach).query(&["store"]))
         .route(
@@ -63,7 +61,7 @@ pub(super) fn routes() -> Routes {
         )
         .route(
             "/admin/v2/backups/prune",
-            post(Superuser, prune).warning("The pruned backups cannot be restored afterwards.").query(&[
+            post(Superuser, prune).planned(plan::deletions::delete_backups).query(&[
                 "store",
                 "keep",
                 "keepSeconds",

@@ -20,8 +20,7 @@ mod verbs;
 
 use clap::{ArgMatches, Command, FromArgMatches};
 
-use self::call::{Call, Method};
-pub(crate) use self::call::{REQUESTS_AT_A_TIME, Refused, Rest};
+pub(crate) use self::call::{Call, Method, REQUESTS_AT_A_TIME, Refused, Rest};
 pub(crate) use self::output::Output;
 pub(crate) use self::path::{encode, topic_path};
 use self::verb::Verb;

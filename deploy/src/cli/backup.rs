@@ -14,9 +14,10 @@ use serde_json::{Map, Value, json};
 use super::PARTIAL_EXIT_CODE;
 use super::admin::AdminUrl;
 use super::units;
-use crate::admin::{Output, Rest, encode};
+use crate::admin::{Call, Method, Output, Rest, encode};
 use crate::login::Login;
 use crate::output::{self, Status};
+use crate::plan::Approval;
 
 const BACKUPS: &str = "/admin/v2/backups";
 const DEFINITIONS: &str = "/admin/v2/definitions";
@@ -94,6 +95,8 @@ enum Verb {
         /// Delete it although it was restored; topics that still read from it lose those messages
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        approval: Approval,
     },
     /// Delete old backups, and the ledgers that no other backup needs
     Prune {
@@ -106,9 +109,8 @@ enum Verb {
         /// Also delete backups that were restored; topics that still read from them lose those messages
         #[arg(long)]
         force: bool,
-        /// Show what would be deleted, without deleting it
-        #[arg(long)]
-        dry_run: bool,
+        #[command(flatten)]
+        approval: Approval,
     },
     /// Print tenants, namespaces, topics, subscriptions, schemas, policies and grants as JSON, without messages
     Export {
@@ -133,9 +135,29 @@ fn interval(text: &str) -> Result<Duration, String> {
 
 pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     let rest = args.at.rest(&args.login)?;
+    if let Some((path, approval)) = deletion(&args.verb) {
+        let call = Call { method: Method::Post, path, body: None };
+        let rest = rest.clone();
+        if !approval.review(&output::waiting(move || call.plan(&rest, approval)).await?).await? {
+            return Ok(ExitCode::SUCCESS);
+        }
+    }
     let (text, is_partial) = tokio::task::spawn_blocking(move || perform(&rest, args)).await??;
     output::print(&text)?;
     Ok(if is_partial { ExitCode::from(PARTIAL_EXIT_CODE) } else { ExitCode::SUCCESS })
+}
+
+/// Returns the path by which a deletion is planned. The dry run of a prune is a job of its own, which names the backups.
+fn deletion(verb: &Verb) -> Option<(String, Approval)> {
+    match verb {
+        Verb::Delete { id, force, approval } => {
+            Some((format!("{BACKUPS}/delete?id={}&force={force}", encode(id)), *approval))
+        }
+        Verb::Prune { force, approval, .. } if !approval.dry_run => {
+            Some((format!("{BACKUPS}/prune?force={force}"), *approval))
+        }
+        _ => None,
+    }
 }
 
 /// Returns the output, and whether the job has left topics out.
@@ -176,12 +198,12 @@ fn perform(rest: &Rest, args: Args) -> Result<(String, bool)> {
             let options = [("intervalSeconds", Some(seconds)), ("keep", keep.map(|count| count.to_string()))];
             (rest.post(path(&format!("{BACKUPS}/schedule"), &options), Value::Null)?, schedule)
         }
-        Verb::Delete { id, force } => {
+        Verb::Delete { id, force, .. } => {
             (job("/delete", &[("id", Some(id)), ("force", Some(force.to_string()))])?, |result| {
                 pruned(result, "deleted")
             })
         }
-        Verb::Prune { keep, keep_within, force, dry_run } => {
+        Verb::Prune { keep, keep_within, force, approval: Approval { dry_run, .. } } => {
             let options = [
                 ("keep", keep.map(|count| count.to_string())),
                 ("keepSeconds", keep_within.map(|time| time.as_secs().to_string())),

@@ -294,6 +294,18 @@ pub(crate) async fn delete_reader(
     Ok(Json(plan))
 }
 
+/// Plans the deletion of one backup, or a prune. Without `force`, both keep the backups that topics read from.
+pub(crate) async fn delete_backups(params: Params) -> Planned {
+    let mut plan = Plan::default();
+    if let Some(id) = params.get("id") {
+        plan.warnings.push(format!("The backup {id} is deleted, and cannot be restored afterwards."));
+    }
+    if params.flag("force") {
+        plan.warnings.push("Topics that still read from a deleted backup lose those messages.".to_owned());
+    }
+    Ok(Json(plan))
+}
+
 fn losing(lead: &str, unread_messages: Lag, reader: &str) -> Plan {
     let mut plan = Plan { unread_messages, ..Plan::default() };
     if unread_messages.messages > 0 {

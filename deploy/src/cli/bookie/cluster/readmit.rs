@@ -2,11 +2,13 @@
 
 use std::process::ExitCode;
 
+use magnetar_ledger::replication::drain::{self, ForgetError};
 use magnetar_ledger::replication::readmission::{self, LedgersAtRisk};
 use magnetar_proto_bookkeeper::BookieId;
 
 use super::{connect, print_line};
 use crate::cli::metadata;
+use crate::plan::{Approval, Plan};
 
 /// Maximum number of ledger ids listed in the warning about possible data loss.
 const EXAMPLES: usize = 10;
@@ -18,17 +20,33 @@ pub(in crate::cli::bookie) struct Args {
     bookie: BookieId,
     #[command(flatten)]
     metadata: metadata::Args,
+    #[command(flatten)]
+    approval: Approval,
 }
 
 pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (store, env) = connect(args.metadata).await?;
     let bookie = args.bookie;
+    match drain::check_stopped(&store, &bookie).await {
+        Err(ForgetError::Registered(bookie)) => {
+            return Err(readmission::ReadmitError::Registered(bookie).into());
+        }
+        checked => checked?,
+    }
+    let at_stake = readmission::at_stake(&store, &env.clock, &[bookie.clone()].into()).await?;
+    let mut plan = Plan::with_effect(format!("Bookie {bookie} may start with empty directories."));
+    if !at_stake.is_nothing() {
+        plan.warnings.push(format!("{}.", warning(&at_stake)));
+    }
+    if !args.approval.review(&plan).await? {
+        return Ok(ExitCode::SUCCESS);
+    }
     readmission::allow(&store, &bookie).await?;
     print_line(&format!(
         "bookie {bookie} may rejoin with empty directories; start it, and follow its re-replication with \
          `magnetar admin bookies replicas`"
     ));
-    let at_stake = readmission::at_stake(&store, &env.clock, &[bookie].into()).await?;
+    // Scripts read the warning from standard output.
     if !at_stake.is_nothing() {
         print_line(&warning(&at_stake));
     }
