@@ -72,9 +72,9 @@ fn check_copy(original: &Path, copy: &Path) -> Result<()> {
 /// Checks that a man page has a section for every subcommand of the program.
 fn check_man_page(page: &str) -> Result<()> {
     let help = output(Command::new(binary()).arg("--help"))?;
-    let (_, list) = help.split_once("Commands:\n").context("the help lists no commands")?;
-    let commands = list.lines().map_while(|line| line.split_whitespace().next());
-    for command in commands.filter(|command| *command != "help") {
+    let (_, list) = help.split_once("Everyday:\n").context("the help lists no commands")?;
+    let commands = list.lines().filter_map(|line| line.strip_prefix("  ")?.split_whitespace().next());
+    for command in commands.filter(|command| !command.starts_with('-')) {
         let heading = format!(".SS magnetar {command}\n");
         ensure!(page.contains(&heading), "the man page has no section for {command}");
     }

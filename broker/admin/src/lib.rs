@@ -42,6 +42,7 @@ mod internal_info;
 mod isolation;
 mod kafka_groups;
 mod lookup;
+pub mod members;
 mod merged_stats;
 mod message_id;
 mod messages;
@@ -178,6 +179,7 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
         .merge(history::routes())
         .merge(dynamic_configuration::routes())
         .merge(bookies::routes())
+        .merge(members::routes())
         .merge(replicas::routes())
         .merge(upgrade::routes())
         .merge(secrets::routes())

@@ -82,7 +82,7 @@ async fn overview(
     Ok(Collected { is_partial, body: Overview::new(summary, storage, &replicas, &stores, further, restore) })
 }
 
-async fn cluster_summary(
+pub(super) async fn cluster_summary(
     service: Service,
     uri: OriginalUri,
     params: Params,
@@ -177,7 +177,14 @@ async fn own(service: &Arc<BrokerService>, query: SummaryQuery) -> Option<Summar
     let id = brokers::id(service).into();
     let version = env!("CARGO_PKG_VERSION").into();
     Some(Summary {
-        brokers: vec![Broker { id, version, time_ms, usage: summary.total, error: None }],
+        brokers: vec![Broker {
+            id,
+            version,
+            rack: service.config.rack.clone(),
+            time_ms,
+            usage: summary.total,
+            error: None,
+        }],
         ..summary
     })
 }

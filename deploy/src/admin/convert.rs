@@ -7,45 +7,23 @@ use serde_json::{Value, json};
 use super::verb::Values;
 use crate::cli::units;
 
-/// Parses a duration into seconds: "90s", "1h30m", "2d", "1w", "1y", or a plain number of seconds. -1
-/// (unlimited) is returned unchanged.
+/// The value of a size or a duration that has no limit.
+const UNLIMITED: &str = "-1";
+
+/// Parses a duration into seconds. A number without a unit counts in seconds, and -1 means no limit.
 pub(super) fn seconds(text: &str) -> Result<i64> {
-    // A year has 365 days, as in `pulsar-admin`.
-    let bare_or_years = scaled(text, |unit| (unit == 'y').then_some(365 * 86_400));
-    let with_units = || {
-        let time = units::any_duration(text.strip_prefix('+').unwrap_or(text))?;
-        i64::try_from(time.as_secs()).ok().filter(|_| time.subsec_nanos() == 0)
-    };
-    bare_or_years
-        .ok()
-        .or_else(with_units)
+    or_unlimited(text, units::seconds)
         .with_context(|| format!("'{text}' is not a duration; expected e.g. 90s, 5m, 3h, 2d or -1"))
 }
 
-/// Parses a size into bytes: "512K", "10M", "1G", "1T", or a plain number of bytes. -1 (unlimited) is
-/// returned unchanged.
+/// Parses a size into bytes. A number without a unit counts in bytes, and -1 means no limit.
 pub(super) fn bytes(text: &str) -> Result<i64> {
-    let unit = |last: char| match last.to_ascii_uppercase() {
-        'K' => Some(1 << 10),
-        'M' => Some(1 << 20),
-        'G' => Some(1 << 30),
-        'T' => Some(1 << 40),
-        _ => None,
-    };
-    scaled(text, unit).with_context(|| format!("'{text}' is not a size; expected e.g. 512K, 10M, 1G or -1"))
+    or_unlimited(text, units::bytes)
+        .with_context(|| format!("'{text}' is not a size; expected e.g. 512K, 10M, 1G or -1"))
 }
 
-fn scaled(text: &str, unit: impl Fn(char) -> Option<i64>) -> Result<i64> {
-    if text == "-1" {
-        return Ok(-1);
-    }
-    let (digits, factor) = match text.chars().last().and_then(|last| Some((last, unit(last)?))) {
-        Some((last, factor)) => (&text[..text.len() - last.len_utf8()], factor),
-        None => (text, 1),
-    };
-    let number: i64 = digits.parse()?;
-    ensure!(number >= 0, "the value must not be negative, except for -1");
-    number.checked_mul(factor).context("the value is too large")
+fn or_unlimited(text: &str, parse: fn(&str) -> Result<u64, String>) -> Option<i64> {
+    if text == UNLIMITED { Some(-1) } else { parse(text).ok()?.try_into().ok() }
 }
 
 /// Returns the Unix time in milliseconds that lies the duration `--time` in the past. If `--now`

@@ -7,6 +7,8 @@
 mod call;
 mod convert;
 mod gathered;
+mod lookups;
+mod members;
 mod output;
 mod path;
 mod planning;
@@ -23,7 +25,7 @@ use clap::{ArgMatches, Command, FromArgMatches};
 pub(crate) use self::call::{Call, Method, REQUESTS_AT_A_TIME, Refused, Rest};
 pub(crate) use self::output::Output;
 pub(crate) use self::path::{encode, topic_path};
-use self::verb::Verb;
+use self::verb::{Values, Verb};
 use crate::plan::{Approval, Plan};
 
 /// A parsed admin command, ready to be sent.
@@ -32,9 +34,10 @@ pub(crate) struct Request {
     /// The command's name for error messages, e.g. "topics stats".
     what: String,
     call: Call,
-    note: Option<&'static str>,
-    /// A warning for each size or duration that was given without a unit.
-    bare_numbers: Vec<String>,
+    verb: &'static Verb,
+    values: Values,
+    /// The warnings about the arguments, such as a size without a unit.
+    warnings: Vec<String>,
 }
 
 pub(crate) struct Reply {
@@ -50,7 +53,7 @@ impl Request {
             return Ok(None);
         }
         let mut plan = self.call.plan(rest, approval).map_err(|error| error.context(self.what.clone()))?;
-        plan.warnings.splice(0..0, self.bare_numbers.clone());
+        plan.warnings.splice(0..0, self.warnings.clone());
         Ok(Some(plan))
     }
 
@@ -58,7 +61,7 @@ impl Request {
     /// does not retry.
     pub(crate) fn run(&self, rest: &Rest, output: Output) -> anyhow::Result<Reply> {
         let response = rest.exchange(&self.call).map_err(|error| error.context(self.what.clone()))?;
-        if let Some(note) = self.note {
+        if let Some(note) = self.verb.note {
             crate::output::note(note);
         }
         Ok(Reply { text: output.text(&response.text), ..response })
@@ -101,10 +104,15 @@ impl FromArgMatches for Request {
         let (name, of_verb) = of_noun.subcommand().ok_or_else(missing)?;
         let verb = verbs::find(noun, name).ok_or_else(missing)?;
         let what = format!("{noun} {name}");
+        let mut values = verb.values(of_verb);
+        if let Some(arg) = verb.omitted_cluster(&values) {
+            // The other arguments are checked before a broker is asked for the name.
+            values.set_looked_up(arg.name, String::new());
+        }
         let call = verb
-            .call(of_verb)
+            .call(&values)
             .map_err(|error| clap::Error::raw(ErrorKind::ValueValidation, format!("{what}: {error}")))?;
-        Ok(Request { what, call, note: verb.note, bare_numbers: verb.bare_numbers(of_verb) })
+        Ok(Request { what, call, verb, values, warnings: verb.bare_numbers(of_verb) })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -147,6 +155,9 @@ mod tests {
                 "PUT /admin/v2/persistent/public/default/t/partitions 3",
             ),
             ("admin topics delete t --force", "DELETE /admin/v2/persistent/public/default/t?force=true"),
+            ("admin brokers list", "GET /admin/v2/brokers"),
+            ("admin topics create t", "PUT /admin/v2/persistent/public/default/t"),
+            ("admin topics create t -p 3", "PUT /admin/v2/persistent/public/default/t/partitions 3"),
             ("admin topics lookup t", "GET /lookup/v2/topic/persistent/public/default/t"),
             (
                 "admin topics reset-cursor t -s a/b -t 2m --now 1000000",

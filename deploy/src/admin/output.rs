@@ -1,5 +1,6 @@
 //! Formats admin API responses as text tables or as JSON.
 
+use magnetar_broker_admin::members::{BookieList, BrokerList};
 use magnetar_broker_admin::readers::{Listing, Reset};
 use magnetar_broker_admin::survey::Summary;
 use magnetar_broker_admin::upgrade::UpgradeStatus;
@@ -9,7 +10,7 @@ use magnetar_common::text::printable;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::{gathered, readers, replicas, summary, upgrade};
+use super::{gathered, members, readers, replicas, summary, upgrade};
 
 /// The output format of `magnetar admin`.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -40,6 +41,10 @@ impl Output {
                     readers::reset(&found)
                 } else if let Ok(found) = Listing::deserialize(&value) {
                     readers::table(&found)
+                } else if let Ok(found) = BrokerList::deserialize(&value) {
+                    members::brokers(&found)
+                } else if let Ok(found) = BookieList::deserialize(&value) {
+                    members::bookies(&found)
                 } else if let Ok(found) = UpgradeStatus::deserialize(&value) {
                     upgrade::table(&found)
                 } else if let Ok(found) = Gathered::deserialize(&value) {

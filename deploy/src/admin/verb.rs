@@ -9,7 +9,11 @@ use serde_json::Value;
 use super::call::{Call, Method};
 use super::path;
 
+/// The name of a value that is present if the broker reports partitions for the argument `topic`.
+pub(super) const IS_PARTITIONED: &str = "is-partitioned";
+
 /// The definition of one admin command, such as `topics stats`.
+#[derive(Debug)]
 pub(super) struct Verb {
     pub(super) name: &'static str,
     pub(super) about: &'static str,
@@ -28,10 +32,13 @@ pub(super) struct Verb {
     pub(super) confirmation: Option<&'static str>,
     /// A line for standard error after a success, which names what the command has left out.
     pub(super) note: Option<&'static str>,
+    pub(super) alias: Option<&'static str>,
+    /// Whether the broker accepts the command for a topic that does not exist, so that a misspelt name needs a warning.
+    pub(super) expects_topic: bool,
 }
 
 /// One command-line argument of an admin command.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Arg {
     pub(super) name: &'static str,
     pub(super) help: &'static str,
@@ -40,9 +47,11 @@ pub(super) struct Arg {
     pub(super) many: bool,
     /// The unit of a number that is given without one, if the argument is a size or a duration.
     pub(super) unit: Option<&'static str>,
+    /// Whether the argument defaults to the name of the only cluster.
+    pub(super) is_cluster: bool,
 }
 
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum ArgKind {
     /// A positional argument.
     Positional,
@@ -53,18 +62,39 @@ pub(super) enum ArgKind {
 }
 
 /// The parsed argument values, by argument name.
-pub(super) struct Values(BTreeMap<&'static str, Vec<String>>);
+#[derive(Clone, Debug)]
+pub(super) struct Values {
+    given: BTreeMap<&'static str, Vec<String>>,
+    /// The values that were asked from the broker.
+    looked_up: BTreeMap<&'static str, Vec<String>>,
+}
 
 pub(super) const fn positional(name: &'static str, help: &'static str) -> Arg {
-    Arg { name, help, place: ArgKind::Positional, required: true, many: false, unit: None }
+    Arg { name, help, place: ArgKind::Positional, required: true, many: false, unit: None, is_cluster: false }
 }
 
 pub(super) const fn option(name: &'static str, short: Option<char>, help: &'static str) -> Arg {
-    Arg { name, help, place: ArgKind::Option(short), required: false, many: false, unit: None }
+    Arg {
+        name,
+        help,
+        place: ArgKind::Option(short),
+        required: false,
+        many: false,
+        unit: None,
+        is_cluster: false,
+    }
 }
 
 pub(super) const fn flag(name: &'static str, short: Option<char>, help: &'static str) -> Arg {
-    Arg { name, help, place: ArgKind::Flag(short), required: false, many: false, unit: None }
+    Arg {
+        name,
+        help,
+        place: ArgKind::Flag(short),
+        required: false,
+        many: false,
+        unit: None,
+        is_cluster: false,
+    }
 }
 
 impl Arg {
@@ -83,6 +113,10 @@ impl Arg {
 
     pub(super) const fn size(self) -> Self {
         Arg { unit: Some("bytes"), ..self }
+    }
+
+    pub(super) const fn or_only_cluster(self) -> Self {
+        Arg { required: false, is_cluster: true, ..self }
     }
 
     fn clap(&self) -> clap::Arg {
@@ -107,11 +141,19 @@ impl Values {
     }
 
     pub(super) fn find(&self, name: &str) -> Option<&str> {
-        self.0.get(name).and_then(|values| values.first()).map(String::as_str)
+        self.all(name).first().copied()
     }
 
     pub(super) fn all(&self, name: &str) -> Vec<&str> {
-        self.0.get(name).map(|values| values.iter().map(String::as_str).collect()).unwrap_or_default()
+        self.given.get(name).or(self.looked_up.get(name)).into_iter().flatten().map(String::as_str).collect()
+    }
+
+    pub(super) fn is_given(&self, name: &str) -> bool {
+        self.given.contains_key(name)
+    }
+
+    pub(super) fn set_looked_up(&mut self, name: &'static str, value: String) {
+        self.looked_up.insert(name, vec![value]);
     }
 
     /// Returns a list of names without the spaces around its commas.
@@ -145,7 +187,10 @@ macro_rules! methods {
                 let query = &[];
                 let instead = None;
                 let confirmation = None;
-                Verb { name, about, method, path, args, query, body: empty, instead, confirmation, note: None }
+                Verb {
+                    name, about, method, path, args, query, body: empty, instead, confirmation,
+                    note: None, alias: None, expects_topic: false,
+                }
             }
         )*
     };
@@ -175,10 +220,23 @@ impl Verb {
         Verb { note: Some(note), ..self }
     }
 
+    pub(super) const fn alias(self, alias: &'static str) -> Self {
+        Verb { alias: Some(alias), ..self }
+    }
+
+    pub(super) const fn expects_topic(self) -> Self {
+        Verb { expects_topic: true, ..self }
+    }
+
+    /// Returns the argument that names a cluster, if the user has left it out.
+    pub(super) fn omitted_cluster(&self, values: &Values) -> Option<&Arg> {
+        self.args.iter().find(|arg| arg.is_cluster && !values.is_given(arg.name))
+    }
+
     pub(super) fn command(&self) -> Command {
         let (first, rest) = self.about.split_at(1);
         let about = format!("{}{rest}", first.to_uppercase());
-        Command::new(self.name).about(about).args(self.args.iter().map(Arg::clap))
+        Command::new(self.name).about(about).aliases(self.alias).args(self.args.iter().map(Arg::clap))
     }
 
     /// Returns a warning for each size or duration that has no unit.
@@ -195,8 +253,7 @@ impl Verb {
         warnings
     }
 
-    /// Builds the REST request from the parsed arguments.
-    pub(super) fn call(&self, matches: &ArgMatches) -> Result<Call> {
+    pub(super) fn values(&self, matches: &ArgMatches) -> Values {
         let mut values = BTreeMap::new();
         for arg in self.args {
             let given: Vec<String> = match arg.place {
@@ -209,14 +266,18 @@ impl Verb {
                 values.insert(arg.name, given);
             }
         }
-        let values = Values(values);
+        Values { given: values, looked_up: BTreeMap::new() }
+    }
+
+    /// Builds the REST request from the values of the arguments.
+    pub(super) fn call(&self, values: &Values) -> Result<Call> {
         let template = match self.instead {
             Some((name, path)) if values.find(name).is_some() => path,
             _ => self.path,
         };
         let is_absolute = ["/lookup/", "/admin/v3/", "/api/"].iter().any(|root| template.starts_with(root));
         let root = if is_absolute { "" } else { "/admin/v2" };
-        let mut path = format!("{root}{}", path::fill(template, &values)?);
+        let mut path = format!("{root}{}", path::fill(template, values)?);
         let mut separator = '?';
         for (name, key) in self.query {
             if let Some(value) = values.find(name) {
@@ -229,14 +290,14 @@ impl Verb {
         }
         let is_preview = self.confirmation.is_some_and(|name| values.find(name).is_none());
         let method = if is_preview { Method::Get } else { self.method };
-        Ok(Call { method, path, body: (self.body)(&values)? })
+        Ok(Call { method, path, body: (self.body)(values)? })
     }
 
     /// Checks that every name in the path templates and the query is a declared argument.
     #[cfg(test)]
     pub(super) fn check(&self) -> Result<()> {
         let paths = [Some(self.path), self.instead.map(|(_, path)| path)];
-        let known = |name: &str| self.args.iter().any(|arg| arg.name == name);
+        let known = |name: &str| name == IS_PARTITIONED || self.args.iter().any(|arg| arg.name == name);
         for name in paths.into_iter().flatten().flat_map(path::names) {
             if !known(path::argument_of(name)) {
                 anyhow::bail!("{{{name}}} is not a declared argument");

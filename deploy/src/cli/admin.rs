@@ -55,6 +55,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let output = args.output;
     let reply = match args.what {
         AdminCommand::Request(request) => {
+            let asked = rest.clone();
+            let request = output::waiting(move || request.completed(&asked)).await?;
             if !is_approved(request.clone(), rest.clone(), args.approval, output).await? {
                 return Ok(ExitCode::SUCCESS);
             }

@@ -51,7 +51,7 @@ pub(crate) struct Args {
     rack: Option<String>,
     /// Duration of this broker's lease in the metadata store, in seconds, from 2 (etcd's minimum) to 300;
     /// other brokers take over its bundles if the lease is not renewed in time
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(2..=300), value_name = "SECONDS")]
+    #[arg(long, default_value_t = 3, value_parser = super::units::seconds_in(2..=300), value_name = "SECONDS")]
     lease: u64,
     /// Ensemble size: the number of bookies that each ledger is spread over
     #[arg(long, default_value_t = 3)]

@@ -13,6 +13,7 @@ mod bundle;
 mod client;
 mod context;
 mod doctor;
+mod help;
 mod kafka;
 mod lines;
 mod memory;
@@ -169,9 +170,9 @@ pub(crate) fn parse(
     environment: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Command, ParseError> {
     let home = environment("HOME").filter(|home| !home.is_empty()).map(std::path::PathBuf::from);
-    let command = settings::expanding(without_empty_variables(Cli::command(), &environment), home.as_deref());
+    let command = settings::expanding(without_empty_variables(with_help(), &environment), home.as_deref());
     // `--help` must work even if the saved context cannot be loaded.
-    let unless_help = |error| match Cli::command().try_get_matches_from(arguments) {
+    let unless_help = |error| match with_help().try_get_matches_from(arguments) {
         Err(help) if !help.use_stderr() => ParseError::Help(help),
         _ => ParseError::Settings(error),
     };
@@ -194,6 +195,10 @@ pub(crate) fn parse(
         }
         None => Cli::from_arg_matches(&matches).map(|cli| cli.command).map_err(refuse),
     }
+}
+
+fn with_help() -> clap::Command {
+    help::grouped(Cli::command(), "magnetar")
 }
 
 /// Returns a warning for each `MAGNETAR_*` environment variable that resembles a setting of `command` but is

@@ -62,10 +62,10 @@ struct ProduceArgs {
     /// Total rate of all producers in messages per second; 0 publishes as fast as possible. At a fixed rate,
     /// latency is measured from each message's scheduled send time, so a stall counts against every message
     /// that it delays
-    #[arg(long, default_value_t = 0.0, value_parser = seconds)]
+    #[arg(long, default_value_t = 0.0, value_parser = number)]
     rate: f64,
-    /// Payload size of each message in bytes, at least 8
-    #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(8..))]
+    /// Payload size of each message, at least 8 bytes
+    #[arg(long, default_value_t = 1024, value_parser = payload_size)]
     size: u32,
     /// Number of producers per topic or partition
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
@@ -123,7 +123,7 @@ fn batch_limits(text: &str) -> Result<BatchLimits, String> {
     let whole = |text: &str| text.parse::<usize>().ok().filter(|number| (1..=LIMIT_MAX).contains(number));
     let parts = text.split(',').map(str::trim).collect::<Vec<_>>();
     let limits = match parts[..] {
-        [messages, bytes, delay_ms] => whole(messages).zip(whole(bytes)).zip(seconds(delay_ms).ok()),
+        [messages, bytes, delay_ms] => whole(messages).zip(whole(bytes)).zip(number(delay_ms).ok()),
         _ => None,
     };
     match limits {
@@ -135,6 +135,20 @@ fn batch_limits(text: &str) -> Result<BatchLimits, String> {
 }
 
 fn seconds(text: &str) -> Result<f64, String> {
+    match super::units::any_duration(text) {
+        Some(time) => number(&time.as_secs_f64().to_string()),
+        None => number(text).map_err(|rule| format!("{rule}, or a duration such as 30s")),
+    }
+}
+
+fn payload_size(text: &str) -> Result<u32, String> {
+    u32::try_from(super::units::bytes(text)?)
+        .ok()
+        .filter(|size| *size >= 8)
+        .ok_or_else(|| "must be from 8 bytes to 4GiB".into())
+}
+
+fn number(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(number) if number.is_finite() && (0.0..=1e9).contains(&number) => Ok(number),
         _ => Err("must be a number from 0 to 1000000000".into()),

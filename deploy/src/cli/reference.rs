@@ -1,5 +1,5 @@
-//! Generates the flag reference in `docs/reference/configuration.md` from the clap definitions, and tests that the page
-//! is up to date.
+//! Generates the flags in `docs/reference/configuration.md` and the commands in `docs/reference/commands.md` from the clap
+//! definitions, and tests that the pages are up to date.
 //!
 //! The generator reads the definitions before environment variables and the config file are applied, so its
 //! output is the same on every machine.
@@ -8,13 +8,9 @@ use std::path::Path;
 
 use clap::CommandFactory;
 
-use super::Cli;
+use super::{Cli, help};
 use crate::settings::ROLES;
 
-/// The line of the page after which the generated text starts.
-const BEGIN: &str = "<!-- BEGIN GENERATED FLAGS: edit deploy/src/cli, not this part -->\n";
-/// The line of the page before which the generated text ends.
-const END: &str = "<!-- END GENERATED FLAGS -->\n";
 /// The environment variable that makes the test rewrite the page instead of comparing it.
 const UPDATE_VARIABLE: &str = "MAGNETAR_UPDATE_DOCS";
 
@@ -142,23 +138,89 @@ fn reference() -> String {
     text + "\n"
 }
 
-#[test]
-fn the_configuration_reference_is_up_to_date() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/configuration.md");
-    let page = std::fs::read_to_string(&path).expect("docs/reference/configuration.md is readable");
-    let (before, rest) = page.split_once(BEGIN).expect("the page has the BEGIN marker");
-    let (actual, after) = rest.split_once(END).expect("the page has the END marker");
-    let expected = reference();
+/// The largest number of optional flags that the reference names for one command.
+const OPTIONAL_FLAGS_MAX: usize = 6;
+
+/// Returns a command's name with its arguments. Flags that it shares with its siblings are left out.
+fn synopsis(command: &clap::Command) -> String {
+    let mut words = vec![command.get_name().to_owned()];
+    if command.has_subcommands() || ROLES.contains(&command.get_name()) {
+        return words.join(" ");
+    }
+    for arg in command.get_positionals() {
+        let name =
+            arg.get_value_names().and_then(<[_]>::first).map_or(arg.get_id().as_str(), |name| name.as_str());
+        words.push(if arg.is_required_set() {
+            name.to_uppercase()
+        } else {
+            format!("[{}]", name.to_uppercase())
+        });
+    }
+    let mut optional = Vec::new();
+    for arg in command.get_arguments().filter(|arg| !arg.is_global_set() && !arg.is_hide_set()) {
+        if let Some(name) = arg.get_long() {
+            (if arg.is_required_set() { &mut words } else { &mut optional }).push(format!("--{name}"));
+        }
+    }
+    match optional.len() {
+        0 => {}
+        1..=OPTIONAL_FLAGS_MAX => words.push(format!("[{}]", optional.join(" "))),
+        _ => words.push("[…]".to_owned()),
+    }
+    words.join(" ")
+}
+
+/// Returns the table of a command's subcommands, followed by their own tables.
+fn commands(command: &clap::Command, path: &str) -> String {
+    let mut text = format!("\n## {path}\n\n| Command | Description |\n|---|---|\n");
+    let mut below = String::new();
+    let sections = help::sections(command, path);
+    for section in &sections {
+        if sections.len() > 1 {
+            text += &format!("| **{}** | |\n", section.title);
+        }
+        for command in &section.commands {
+            let path = format!("{path} {}", command.get_name());
+            let mut usage = format!("`{}`", synopsis(command));
+            if command.has_subcommands() {
+                usage = format!("[{usage}](#{})", path.replace(' ', "-"));
+                below += &commands(command, &path);
+            }
+            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+            text += &format!("| {usage} | {} |\n", markdown(&about));
+        }
+    }
+    text + &below
+}
+
+/// Compares the text between the markers of a page with `expected`, or replaces it.
+fn check_page(name: &str, part: &str, expected: &str) {
+    let begin = format!("<!-- BEGIN GENERATED {part}: edit deploy/src/cli, not this part -->\n");
+    let end = format!("<!-- END GENERATED {part} -->\n");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference").join(name);
+    let page = std::fs::read_to_string(&path).expect("the page is readable");
+    let (before, rest) = page.split_once(&begin).expect("the page has the BEGIN marker");
+    let (actual, after) = rest.split_once(&end).expect("the page has the END marker");
     if std::env::var_os(UPDATE_VARIABLE).is_some() {
-        std::fs::write(&path, [before, BEGIN, &expected, END, after].concat())
-            .expect("docs/reference/configuration.md is writable");
+        std::fs::write(&path, [before, &begin, expected, &end, after].concat())
+            .expect("the page is writable");
     } else {
         assert!(
             actual == expected,
-            "docs/reference/configuration.md does not match the flags; regenerate it with \
-             `{UPDATE_VARIABLE}=1 cargo test -p magnetar configuration_reference`"
+            "docs/reference/{name} does not match the program; regenerate it with \
+             `{UPDATE_VARIABLE}=1 cargo test -p magnetar reference`"
         );
     }
+}
+
+#[test]
+fn the_configuration_reference_is_up_to_date() {
+    check_page("configuration.md", "FLAGS", &reference());
+}
+
+#[test]
+fn the_command_reference_is_up_to_date() {
+    check_page("commands.md", "COMMANDS", &(commands(&Cli::command(), "magnetar") + "\n"));
 }
 
 #[test]

@@ -39,3 +39,8 @@ fn doctor_checks_the_version_of_each_etcd_member() -> Result<()> {
 fn a_change_is_planned_before_it_is_applied() -> Result<()> {
     run("tools/plans", etcd::program().map(drop))
 }
+
+#[test]
+fn the_everyday_commands_need_few_arguments() -> Result<()> {
+    run("tools/everyday", etcd::program().map(drop))
+}

@@ -74,6 +74,9 @@ pub struct Usage {
 pub struct Broker {
     pub id: String,
     pub version: String,
+    /// The broker's rack or zone, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rack: Option<String>,
     /// The broker's own clock when it built its summary, in milliseconds since the Unix epoch.
     pub time_ms: u64,
     pub usage: Usage,

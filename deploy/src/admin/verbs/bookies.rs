@@ -15,7 +15,8 @@ fn rack_info(values: &Values) -> Result<Option<Value>> {
 }
 
 pub(super) const VERBS: &[Verb] = &[
-    get("list-bookies", "/bookies/all", &[], "List all bookies, including stopped ones"),
+    get("status", "/bookies/status", &[], "Show the state, zone and disk usage of each bookie").alias("list"),
+    get("list-bookies", "/bookies/all", &[], "List the ids of all bookies, including stopped ones"),
     get("replicas", "/bookies/replicas", &[TOPIC], "Show how many good replicas the ledgers have, and what is being repaired")
         .query(&[("topic", "topic")]),
     put("pause-recovery", "/bookies/recovery-pause", &[], "Stop restoring and moving replicas, e.g. during maintenance"),

@@ -5,20 +5,19 @@ use crate::admin::verb::{Arg, Verb, delete, get, option, positional, post};
 const CONFIG: Arg = option("config", Some('c'), "Name of the setting, as in Pulsar's broker.conf").required();
 
 pub(super) const VERBS: &[Verb] = &[
+    get("status", "/broker-stats/brokers", &[], "Show the state, zone and load of each broker"),
     get(
         "list",
-        "/brokers/{cluster}",
-        &[positional("cluster", "Name of the cluster")],
-        "List the active brokers",
-    ),
+        "/brokers",
+        &[Arg { required: false, ..positional("cluster", "Name of the cluster [default: this broker's]") }],
+        "List the ids of the active brokers",
+    )
+    .or("cluster", "/brokers/{cluster}"),
     get("leader-broker", "/brokers/leaderBroker", &[], "Show the leader broker, which balances the load"),
     get(
         "namespaces",
         "/brokers/{cluster}/{url}/ownedNamespaces",
-        &[
-            positional("cluster", "Name of the cluster"),
-            option("url", None, "Id of the broker, as shown by `brokers list`").required(),
-        ],
+        &[super::CLUSTER, option("url", None, "Id of the broker, as shown by `brokers list`").required()],
         "List the bundles that a broker owns",
     ),
     get(

@@ -48,7 +48,7 @@ fn data(values: &Values) -> Result<Option<Value>> {
 
 pub(super) const VERBS: &[Verb] = &[
     get("list", "/clusters", &[], "List all clusters"),
-    get("get", "/clusters/{cluster}", &[CLUSTER], "Show the addresses of a cluster"),
+    get("get", "/clusters/{cluster}", &[super::CLUSTER], "Show the addresses of a cluster"),
     put("create", "/clusters/{cluster}", ARGS, "Register a cluster").body(data),
     post("update", "/clusters/{cluster}", ARGS, "Change a cluster's addresses").body(data),
     delete("delete", "/clusters/{cluster}", &[CLUSTER], "Delete the registration of a cluster"),

@@ -32,7 +32,7 @@ pub(in crate::admin) type Noun = (&'static str, &'static str, &'static [&'static
 /// All command groups of `magnetar admin`.
 pub(in crate::admin) const NOUNS: &[Noun] = &[
     ("brokers", "Inspect and configure brokers", &[brokers::VERBS]),
-    ("bookies", "List bookies and manage their racks and groups", &[bookies::VERBS]),
+    ("bookies", "Inspect bookies and replicas, and manage racks", &[bookies::VERBS]),
     ("bundles", "Show which broker owns each bundle", &[bundles::VERBS]),
     ("clusters", "Manage clusters and their limits", &[clusters::VERBS, resource_groups::CLUSTER_VERBS]),
     (
@@ -45,8 +45,9 @@ pub(in crate::admin) const NOUNS: &[Noun] = &[
         "Manage namespaces, their bundles, policies and permissions",
         &[
             namespaces::VERBS,
-            policies::POLICIES,
-            policies::OTHERS,
+            policies::OF_NAMESPACES,
+            policies::NAMESPACE_QUOTAS,
+            policies::RESOURCE_GROUP,
             offload::NAMESPACE_VERBS,
             dead_letters::NAMESPACE_VERBS,
             permissions::NAMESPACE_VERBS,
@@ -55,10 +56,12 @@ pub(in crate::admin) const NOUNS: &[Noun] = &[
     ),
     (
         "topics",
-        "Manage topics, their partitions and subscriptions",
+        "Manage topics, their partitions, policies and subscriptions",
         &[
             topics::VERBS,
             subscriptions::VERBS,
+            policies::OF_TOPICS,
+            policies::TOPIC_QUOTAS,
             dead_letters::TOPIC_VERBS,
             offload::TOPIC_VERBS,
             permissions::TOPIC_VERBS,
@@ -100,6 +103,7 @@ pub(in crate::admin) fn find(noun: &str, name: &str) -> Option<&'static Verb> {
     verbs.iter().copied().flatten().find(|verb| verb.name == name)
 }
 
+const CLUSTER: Arg = positional("cluster", "Name of the cluster [default: the only one]").or_only_cluster();
 const TENANT: Arg = positional("tenant", "Name of the tenant");
 const NAMESPACE: Arg = positional("namespace", "Namespace, as tenant/namespace");
 const TOPIC: Arg = positional("topic", "Topic, e.g. events or persistent://public/default/events");

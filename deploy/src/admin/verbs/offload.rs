@@ -16,14 +16,16 @@ const SIZE: Arg = option(
     "size",
     Some('s'),
     "Size of the newest closed ledgers that are not offloaded, e.g. 10G; 0 offloads each ledger at once [default: no limit]",
-);
+).size();
 const TIME: Arg =
-    option("time", Some('t'), "Time after which a closed ledger is offloaded, e.g. 1d [default: no limit]");
+    option("time", Some('t'), "Time after which a closed ledger is offloaded, e.g. 1d [default: no limit]")
+        .duration();
 const LAG: Arg = option(
     "lag",
     Some('l'),
     "Time for which the bookies keep an offloaded ledger; -1 keeps it [default: 4h]",
-);
+)
+.duration();
 
 const OF_NAMESPACE: &str = "/namespaces/{namespace}/offloadPolicies";
 const OF_TOPIC: &str = "/{topic}/offloadPolicies";

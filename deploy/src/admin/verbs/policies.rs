@@ -1,120 +1,152 @@
-//! Defines the `set-…`, `get-…` and `remove-…` commands of `admin namespaces` for each namespace policy.
+//! Defines the `set-…`, `get-…` and `remove-…` commands of `admin namespaces` and `admin topics` for each policy.
 
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use super::NAMESPACE;
+use super::{NAMESPACE, TOPIC};
 use crate::admin::convert::{bytes, number, seconds};
 use crate::admin::verb::{Arg, Values, Verb, delete, flag, get, option, post};
 
 const MAX: Arg = option("max", Some('c'), "Maximum number; 0 means no limit").required();
+const APPLIED: Arg = flag("applied", Some('a'), "Show the value that applies, even if the topic inherits it");
+const MESSAGE_RATE: Arg =
+    option("msg-dispatch-rate", None, "Maximum messages per second [default: no limit]");
+const BYTE_RATE: Arg =
+    option("byte-dispatch-rate", None, "Maximum bytes per second, e.g. 10M [default: no limit]");
 const REMOVE_HELP: &str = "Remove this policy, so that the broker's default applies";
+const REMOVE_FROM_TOPIC_HELP: &str = "Remove this policy, so that the namespace's applies";
 
-/// Defines the set, get and remove commands of each policy. A row is `name, path below the namespace, help
-/// text, [arguments of set-…], body of set-…`.
-macro_rules! policies {
-    ($( $name:literal, $path:literal, $help:literal, [$($arg:expr),*], $body:expr; )*) => {
-        &[$(
-            post(
-                concat!("set-", $name),
-                concat!("/namespaces/{namespace}/", $path),
-                &[NAMESPACE, $($arg),*],
-                concat!("set ", $help),
-            )
-            .body($body),
-            get(concat!("get-", $name), concat!("/namespaces/{namespace}/", $path), &[NAMESPACE], concat!("show ", $help)),
-            delete(concat!("remove-", $name), concat!("/namespaces/{namespace}/", $path), &[NAMESPACE], REMOVE_HELP),
-        )*]
+macro_rules! set {
+    ($name:literal, $path:expr, $owner:expr, $help:literal, [$($arg:expr),*], $body:expr) => {
+        post(concat!("set-", $name), $path, &[$owner, $($arg),*], concat!("set ", $help)).body($body)
     };
 }
 
-pub(super) const POLICIES: &[Verb] = policies! {
-    "retention", "retention", "the retention policy: how much acknowledged data is kept, and for how long", [
+/// Defines the set, get and remove commands of each policy. A row is `name, [path below a namespace], [path below a
+/// topic], help text, [arguments of set-…], body of set-…`. A level without a path lacks the policy.
+macro_rules! policies {
+    ($( $name:literal, [$($namespace:literal)?], [$($topic:literal)?], $help:literal, $args:tt, $body:expr; )*) => {
+        pub(super) const OF_NAMESPACES: &[Verb] = &[$($(
+            set!($name, concat!("/namespaces/{namespace}/", $namespace), NAMESPACE, $help, $args, $body),
+            get(concat!("get-", $name), concat!("/namespaces/{namespace}/", $namespace), &[NAMESPACE], concat!("show ", $help)),
+            delete(concat!("remove-", $name), concat!("/namespaces/{namespace}/", $namespace), &[NAMESPACE], REMOVE_HELP),
+        )?)*];
+        pub(super) const OF_TOPICS: &[Verb] = &[$($(
+            set!($name, concat!("/{topic}/", $topic), TOPIC, $help, $args, $body).expects_topic(),
+            get(concat!("get-", $name), concat!("/{topic}/", $topic), &[TOPIC, APPLIED], concat!("show ", $help))
+                .query(&[("applied", "applied")]),
+            delete(concat!("remove-", $name), concat!("/{topic}/", $topic), &[TOPIC], REMOVE_FROM_TOPIC_HELP),
+        )?)*];
+    };
+}
+
+policies! {
+    "retention", ["retention"], ["retention"], "the retention policy: how much acknowledged data is kept, and for how long", [
         option("size", Some('s'), "Maximum size of acknowledged messages to keep per topic, e.g. 10G; -1 means no limit").size().required(),
         option("time", Some('t'), "Time to keep acknowledged messages, e.g. 3h or 7d; -1 keeps them forever").duration().required()
     ], retention;
-    "message-ttl", "messageTTL", "the message TTL: the age at which unacknowledged messages expire", [
+    "message-ttl", ["messageTTL"], ["messageTTL"], "the message TTL: the age at which unacknowledged messages expire", [
         option("messageTTL", None, "Age at which a message is acknowledged automatically, e.g. 1h; 0 disables expiry").duration().required()
     ], |values| Ok(Some(json!(seconds(values.get("messageTTL")?)?)));
-    "persistence", "persistence", "the replication settings: ensemble size, write quorum and ack quorum", [
+    "persistence", ["persistence"], ["persistence"], "the replication settings: ensemble size, write quorum and ack quorum", [
         option("bookkeeper-ensemble", Some('e'), "Number of bookies that each ledger is spread over").required(),
         option("bookkeeper-write-quorum", Some('w'), "Number of replicas of each entry").required(),
         option("bookkeeper-ack-quorum", Some('a'), "Number of replicas that must be durable before an entry is acknowledged").required()
     ], persistence;
-    "clusters", "replication", "the clusters between which the namespace's topics are replicated", [
+    "clusters", ["replication"], ["replication"], "the clusters between which messages are replicated", [
         option("clusters", Some('c'), "Names of the clusters, including this one, comma-separated").required().many()
     ], |values| Ok(Some(json!(values.names("clusters"))));
-    "deduplication", "deduplication", "whether message deduplication is enabled", [
+    "deduplication", ["deduplication"], ["deduplicationEnabled"], "whether message deduplication is enabled", [
         flag("enable", Some('e'), "Enable deduplication; without this flag, it is disabled")
     ], |values| Ok(Some(json!(values.find("enable").is_some())));
-    "schema-compatibility-strategy", "schemaCompatibilityStrategy", "the compatibility rule that new schemas must satisfy", [
+    "schema-compatibility-strategy", ["schemaCompatibilityStrategy"], ["schemaCompatibilityStrategy"], "the compatibility rule that new schemas must satisfy", [
         option("compatibility", Some('c'), "Compatibility strategy: FULL, BACKWARD, FORWARD, BACKWARD_TRANSITIVE, …, ALWAYS_COMPATIBLE").required()
     ], |values| Ok(Some(json!(values.get("compatibility")?.to_uppercase())));
-    "compaction-threshold", "compactionThreshold", "the size at which topics are compacted automatically", [
+    "compaction-threshold", ["compactionThreshold"], ["compactionThreshold"], "the size at which topics are compacted automatically", [
         option("threshold", Some('t'), "Amount of uncompacted data that triggers a compaction, e.g. 100M; 0 disables automatic \
              compaction").size().required()
     ], |values| Ok(Some(json!(bytes(values.get("threshold")?)?)));
-    "max-producers-per-topic", "maxProducersPerTopic", "the maximum number of producers per topic", [MAX], max;
-    "max-consumers-per-topic", "maxConsumersPerTopic", "the maximum number of consumers per topic", [MAX], max;
-    "max-consumers-per-subscription", "maxConsumersPerSubscription", "the maximum number of consumers per subscription", [MAX], max;
-    "max-unacked-messages-per-consumer", "maxUnackedMessagesPerConsumer",
+    "max-producers-per-topic", ["maxProducersPerTopic"], ["maxProducers"], "the maximum number of producers per topic", [MAX], max;
+    "max-consumers-per-topic", ["maxConsumersPerTopic"], ["maxConsumers"], "the maximum number of consumers per topic", [MAX], max;
+    "max-consumers-per-subscription", ["maxConsumersPerSubscription"], ["maxConsumersPerSubscription"], "the maximum number of consumers per subscription", [MAX], max;
+    "max-unacked-messages-per-consumer", ["maxUnackedMessagesPerConsumer"], ["maxUnackedMessagesOnConsumer"],
         "the maximum number of unacknowledged messages per consumer", [MAX], max;
-    "max-unacked-messages-per-subscription", "maxUnackedMessagesPerSubscription",
+    "max-unacked-messages-per-subscription", ["maxUnackedMessagesPerSubscription"], ["maxUnackedMessagesOnSubscription"],
         "the maximum number of unacknowledged messages per subscription", [MAX], max;
-    "max-subscriptions-per-topic", "maxSubscriptionsPerTopic", "the maximum number of subscriptions per topic", [MAX], max;
-    "max-topics-per-namespace", "maxTopicsPerNamespace", "the maximum number of topics in the namespace", [MAX], max;
-    "inactive-topic-policies", "inactiveTopicPolicies", "the policy for deleting inactive topics", [
+    "max-subscriptions-per-topic", ["maxSubscriptionsPerTopic"], ["maxSubscriptionsPerTopic"], "the maximum number of subscriptions per topic", [MAX], max;
+    "max-topics-per-namespace", ["maxTopicsPerNamespace"], [], "the maximum number of topics in the namespace", [MAX], max;
+    "inactive-topic-policies", ["inactiveTopicPolicies"], ["inactiveTopicPolicies"], "the policy for deleting inactive topics", [
         flag("disable-delete-while-inactive", Some('d'), "Never delete inactive topics"),
         option("max-inactive-duration", Some('t'), "Time without activity after which a topic is deleted, e.g. 10m [default: 1m]").duration(),
         option("delete-mode", Some('m'), "Condition for deletion: delete_when_no_subscriptions (default) or \
              delete_when_subscriptions_caught_up")
     ], inactive;
-    "subscription-expiration-time", "subscriptionExpirationTime",
+    "subscription-expiration-time", ["subscriptionExpirationTime"], ["subscriptionExpirationTime"],
         "the time after which subscriptions without consumers are deleted (stored in minutes)", [
         option("time", Some('t'), "Time without a consumer after which a subscription is deleted, e.g. 7d; 0 never deletes \
              subscriptions").duration().required()
     ], expiration;
-};
+    "publish-rate", ["publishRate"], ["publishRate"], "the rate at which each partition accepts messages", [
+        Arg { name: "msg-publish-rate", ..MESSAGE_RATE }, Arg { name: "byte-publish-rate", ..BYTE_RATE }
+    ], publish_rate;
+    "dispatch-rate", ["dispatchRate"], ["dispatchRate"], "the rate at which each partition delivers messages",
+        [MESSAGE_RATE, BYTE_RATE], dispatch_rate;
+    "subscription-dispatch-rate", ["subscriptionDispatchRate"], ["subscriptionDispatchRate"],
+        "the rate at which each subscription gets the messages of a partition", [MESSAGE_RATE, BYTE_RATE], dispatch_rate;
+    "max-message-size", [], ["maxMessageSize"], "the maximum size of a message", [
+        option("max-message-size", Some('m'), "Maximum size, e.g. 1M; the brokers' limit still applies").size().required()
+    ], |values| Ok(Some(json!(bytes(values.get("max-message-size")?)?)));
+}
 
 const QUOTA_TYPE: Arg = option("type", Some('t'), "Quota type: destination_storage (default) or message_age");
 const ACTIONS: &str = "Action when the quota is exceeded: producer_request_hold, producer_exception or \
      consumer_backlog_eviction";
 
-/// The policy commands that do not fit the uniform set, get and remove pattern on a single path.
-pub(super) const OTHERS: &[Verb] = &[
-    post(
-        "set-backlog-quota",
-        "/namespaces/{namespace}/backlogQuota",
+const QUOTA_SIZE: Arg =
+    option("limit", Some('l'), "Maximum size of a topic's backlog, e.g. 10G [default: no limit]").size();
+const QUOTA_AGE: Arg = option(
+    "limitTime",
+    None,
+    "Maximum age of the oldest message in a topic's backlog, e.g. 1d [default: no limit]",
+)
+.duration();
+const QUOTA_ACTION: Arg = option("policy", Some('p'), ACTIONS).required();
+
+/// Defines the commands for backlog quotas, which have two paths below `$path`.
+macro_rules! backlog_quotas {
+    ($path:literal, $owner:expr, $remove_help:expr) => {
         &[
-            NAMESPACE,
-            option("limit", Some('l'), "Maximum size of a topic's backlog, e.g. 10G [default: no limit]")
-                .size(),
-            option(
-                "limitTime",
-                None,
-                "Maximum age of the oldest message in a topic's backlog, e.g. 1d [default: no limit]",
+            post(
+                "set-backlog-quota",
+                concat!($path, "/backlogQuota"),
+                &[$owner, QUOTA_SIZE, QUOTA_AGE, QUOTA_ACTION, QUOTA_TYPE],
+                "set a backlog quota",
             )
-            .duration(),
-            option("policy", Some('p'), ACTIONS).required(),
-            QUOTA_TYPE,
-        ],
-        "set a backlog quota",
-    )
-    .query(&[("type", "backlogQuotaType")])
-    .body(backlog_quota),
-    get(
-        "get-backlog-quotas",
-        "/namespaces/{namespace}/backlogQuotaMap",
-        &[NAMESPACE],
-        "show the backlog quotas",
-    ),
-    delete(
-        "remove-backlog-quota",
-        "/namespaces/{namespace}/backlogQuota",
-        &[NAMESPACE, QUOTA_TYPE],
-        REMOVE_HELP,
-    )
-    .query(&[("type", "backlogQuotaType")]),
+            .query(&[("type", "backlogQuotaType")])
+            .body(backlog_quota)
+            .expects_topic(),
+            get(
+                "get-backlog-quotas",
+                concat!($path, "/backlogQuotaMap"),
+                &[$owner],
+                "show the backlog quotas",
+            ),
+            delete(
+                "remove-backlog-quota",
+                concat!($path, "/backlogQuota"),
+                &[$owner, QUOTA_TYPE],
+                $remove_help,
+            )
+            .query(&[("type", "backlogQuotaType")]),
+        ]
+    };
+}
+
+pub(super) const NAMESPACE_QUOTAS: &[Verb] =
+    backlog_quotas!("/namespaces/{namespace}", NAMESPACE, REMOVE_HELP);
+pub(super) const TOPIC_QUOTAS: &[Verb] = backlog_quotas!("/{topic}", TOPIC, REMOVE_FROM_TOPIC_HELP);
+
+pub(super) const RESOURCE_GROUP: &[Verb] = &[
     post(
         "set-resource-group",
         "/namespaces/{namespace}/resourcegroup/{resource-group-name}",
@@ -193,4 +225,26 @@ fn inactive(values: &Values) -> Result<Option<Value>> {
 /// Converts `--time` to minutes, rounding up.
 fn expiration(values: &Values) -> Result<Option<Value>> {
     Ok(Some(json!((seconds(values.get("time")?)? + 59) / 60)))
+}
+
+/// Returns the limits in messages and in bytes, where -1 means none.
+fn rates(values: &Values, messages: &str, size: &str) -> Result<(i64, i64)> {
+    anyhow::ensure!(
+        values.is_given(messages) || values.is_given(size),
+        "give --{messages}, --{size} or both"
+    );
+    let messages = if values.is_given(messages) { values.count(messages)? } else { -1 };
+    Ok((messages, values.find(size).map_or(Ok(-1), bytes)?))
+}
+
+fn publish_rate(values: &Values) -> Result<Option<Value>> {
+    let (messages, bytes) = rates(values, "msg-publish-rate", "byte-publish-rate")?;
+    Ok(Some(json!({"publishThrottlingRateInMsg": messages, "publishThrottlingRateInByte": bytes})))
+}
+
+fn dispatch_rate(values: &Values) -> Result<Option<Value>> {
+    let (messages, bytes) = rates(values, MESSAGE_RATE.name, BYTE_RATE.name)?;
+    Ok(Some(
+        json!({"dispatchThrottlingRateInMsg": messages, "dispatchThrottlingRateInByte": bytes, "ratePeriodInSecond": 1}),
+    ))
 }

@@ -4,13 +4,12 @@
 use anyhow::Result;
 use serde_json::{Map, Value};
 
-use super::TENANT;
+use super::{CLUSTER, TENANT};
 use crate::admin::convert;
 use crate::admin::verb::{Arg, Values, Verb, delete, get, option, positional, put};
 
 const GROUP: Arg = positional("group", "Name of the resource group");
 
-const CLUSTER: Arg = positional("cluster", "Name of the cluster");
 const STORAGE: &str = "max-storage-bytes";
 /// The configurable limits, each as (option name, JSON field, help text).
 #[rustfmt::skip]
@@ -48,8 +47,12 @@ const fn limits_of(owner: Arg) -> [Arg; LIMITS.len() + 1] {
 fn limits(values: &Values) -> Result<Option<Value>> {
     let given = LIMITS.iter().filter(|(option, ..)| values.find(option).is_some());
     let limits = given.map(|(option, property, _)| {
-        let limit =
-            if *option == STORAGE { convert::bytes(values.get(option)?)? } else { values.count(option)? };
+        let is_size = option.contains("byte") && values.count(option).is_err();
+        let limit = if is_size || *option == STORAGE {
+            convert::bytes(values.get(option)?)?
+        } else {
+            values.count(option)?
+        };
         Ok(((*property).to_owned(), limit.into()))
     });
     Ok(Some(Value::Object(limits.collect::<Result<Map<_, _>>>()?)))

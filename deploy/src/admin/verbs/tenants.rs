@@ -1,6 +1,6 @@
 //! Defines the `admin tenants` commands.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::TENANT;
@@ -9,15 +9,27 @@ use crate::admin::verb::{Arg, Values, Verb, delete, flag, get, option, post, put
 const ROLES: Arg =
     option("admin-roles", Some('r'), "Roles that administer the tenant, comma-separated [default: none]")
         .many();
-const CLUSTERS: Arg =
-    option("allowed-clusters", Some('c'), "Clusters that the tenant may use, comma-separated")
-        .many()
-        .required();
+const CLUSTERS: Arg = option(
+    "allowed-clusters",
+    Some('c'),
+    "Clusters that the tenant may use, comma-separated [default: the only one]",
+)
+.many()
+.or_only_cluster();
 
 fn info(values: &Values) -> Result<Option<Value>> {
     let roles = values.names("admin-roles");
     let clusters = values.names("allowed-clusters");
     Ok(Some(json!({"adminRoles": roles, "allowedClusters": clusters})))
+}
+
+/// An update without any option would only remove the administrators.
+fn changed_info(values: &Values) -> Result<Option<Value>> {
+    ensure!(
+        values.is_given(ROLES.name) || values.is_given(CLUSTERS.name),
+        "give --admin-roles, --allowed-clusters or both"
+    );
+    info(values)
 }
 
 pub(super) const VERBS: &[Verb] = &[
@@ -30,7 +42,7 @@ pub(super) const VERBS: &[Verb] = &[
         &[TENANT, ROLES, CLUSTERS],
         "Replace the admin roles and allowed clusters of a tenant",
     )
-    .body(info),
+    .body(changed_info),
     delete(
         "delete",
         "/tenants/{tenant}",

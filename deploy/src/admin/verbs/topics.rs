@@ -5,7 +5,9 @@ use serde_json::Value;
 
 use super::{NAMESPACE, TOPIC};
 use crate::admin::convert::number;
-use crate::admin::verb::{Arg, Values, Verb, delete, flag, get, option, positional, post, put};
+use crate::admin::verb::{
+    Arg, IS_PARTITIONED, Values, Verb, delete, flag, get, option, positional, post, put,
+};
 
 const PARTITIONS: Arg = option("partitions", Some('p'), "Total number of partitions").required();
 const FORCE: Arg = flag("force", Some('f'), "Delete the topic even if clients are connected");
@@ -15,7 +17,7 @@ const SUBSCRIPTION: Arg = Arg {
 };
 
 fn partitions(values: &Values) -> Result<Option<Value>> {
-    number(values.get("partitions")?).map(Some)
+    values.find("partitions").map(number).transpose()
 }
 
 pub(super) const VERBS: &[Verb] = &[
@@ -42,8 +44,16 @@ pub(super) const VERBS: &[Verb] = &[
         &[NAMESPACE],
         "List the partitioned topics of a namespace",
     ),
-    put("create", "/{topic}", &[TOPIC], "Create a non-partitioned topic"),
-    delete("delete", "/{topic}", &[TOPIC, FORCE], "Delete a non-partitioned topic")
+    put(
+        "create",
+        "/{topic}",
+        &[TOPIC, option("partitions", Some('p'), "Number of partitions [default: a non-partitioned topic]")],
+        "Create a topic, with or without partitions",
+    )
+    .or("partitions", "/{topic}/partitions")
+    .body(partitions),
+    delete("delete", "/{topic}", &[TOPIC, FORCE], "Delete a topic with all of its partitions")
+        .or(IS_PARTITIONED, "/{topic}/partitions")
         .query(&[("force", "force")]),
     put(
         "create-partitioned-topic",

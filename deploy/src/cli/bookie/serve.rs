@@ -9,6 +9,7 @@ use magnetar_proto_bookkeeper::BookieId;
 
 use super::tuning;
 use crate::bookie::{Config, Role};
+use crate::cli::units;
 use crate::cli::{memory, metadata, security};
 use crate::output;
 use crate::standalone::StopSignals;
@@ -63,7 +64,7 @@ pub(super) struct Args {
     rack: Option<String>,
     /// Time in seconds after which the registration of a crashed or unreachable bookie expires in the
     /// metadata store
-    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..), value_name = "SECONDS")]
+    #[arg(long, default_value_t = 30, value_parser = units::seconds_in(1..=u64::MAX), value_name = "SECONDS")]
     session_timeout: u64,
     /// Disable auto-recovery in this process: it does not detect lost bookies, re-replicate their ledgers,
     /// or run integrity checks on its own data
@@ -71,19 +72,19 @@ pub(super) struct Args {
     no_auto_recovery: bool,
     /// Time in seconds that a bookie may be unavailable before its ledgers are re-replicated; the elected
     /// auditor's value applies, so use the same value on all bookies
-    #[arg(long, default_value_t = 300, value_name = "SECONDS")]
+    #[arg(long, default_value_t = 300, value_parser = units::seconds, value_name = "SECONDS")]
     lost_bookie_delay: u64,
     /// Time in seconds that the writer of an open ledger has to replace a lost bookie; after that the ledger
     /// is fenced, provided that enough bookies exist for the writer's next ledger
-    #[arg(long, default_value_t = 30, value_name = "SECONDS")]
+    #[arg(long, default_value_t = 30, value_parser = units::seconds, value_name = "SECONDS")]
     open_ledger_grace: u64,
     /// Maximum rate at which this process copies data for re-replication, in bytes per second; 0 means no
     /// limit
-    #[arg(long, default_value_t = 64 << 20, value_name = "BYTES")]
+    #[arg(long, default_value_t = 64 << 20, value_parser = units::bytes, value_name = "RATE")]
     copy_rate: u64,
     /// Interval in seconds between integrity checks, which compare the entries that this bookie stores with
     /// those that it should store; 0 disables the checks
-    #[arg(long, default_value_t = 86_400, value_name = "SECONDS")]
+    #[arg(long, default_value_t = 86_400, value_parser = units::seconds, value_name = "SECONDS")]
     integrity_interval: u64,
     #[command(flatten)]
     tuning: tuning::Args,

@@ -128,6 +128,6 @@ mod tests {
         assert_eq!((found.journal_device, found.journal_bytes), (JournalDevice::Buffered, 1 << 30));
         assert_eq!(found.gc_grace, Duration::from_secs(300));
         assert_eq!((found.compaction_bytes_per_second, found.scrub_bytes_per_second), (0, 8 << 20));
-        assert!(Line::try_parse_from(["x", "--scrub-rate", "4MB"]).is_err());
+        assert!(Line::try_parse_from(["x", "--scrub-rate", "4x"]).is_err());
     }
 }
