@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::settings::flag_value;
 
-const TOOLS: [&str; 7] = ["admin", "backup", "migrate", "client", "perf", "doctor", "bundle"];
+const TOOLS: [&str; 8] = ["admin", "apply", "backup", "migrate", "client", "perf", "doctor", "bundle"];
 const ADMIN: (&str, &str) = ("--admin-url", "MAGNETAR_ADMIN_URL");
 const SERVICE: (&str, &str) = ("--service-url", "MAGNETAR_CLIENT_SERVICE_URL");
 const LOGINS: [(&str, &str); 3] = [

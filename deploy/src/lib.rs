@@ -9,6 +9,7 @@
 
 mod admin;
 mod allocator;
+mod apply;
 mod bookie;
 mod broker;
 mod cli;

@@ -174,7 +174,7 @@ impl Rest {
 
     /// Sends a request and returns the body of a successful response. Blocks for at most two minutes per
     /// redirect hop.
-    pub(super) fn send(&self, call: &Call) -> Result<String> {
+    pub(crate) fn send(&self, call: &Call) -> Result<String> {
         Ok(self.exchange(call)?.text)
     }
 

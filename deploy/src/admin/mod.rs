@@ -26,6 +26,7 @@ pub(crate) use self::call::{Call, Method, REQUESTS_AT_A_TIME, Refused, Rest};
 pub(crate) use self::output::Output;
 pub(crate) use self::path::{encode, topic_path};
 use self::verb::{Values, Verb};
+pub(crate) use self::verbs::LIMITS;
 use crate::plan::{Approval, Plan};
 
 /// A parsed admin command, ready to be sent.

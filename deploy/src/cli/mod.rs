@@ -5,6 +5,7 @@
 
 mod admin;
 mod amqp;
+mod apply;
 mod backup;
 mod bookie;
 mod broker;
@@ -69,6 +70,8 @@ pub(crate) enum Command {
     Bookie(bookie::Args),
     /// Administer a cluster, with the same command names as pulsar-admin
     Admin(admin::Args),
+    /// Make a cluster match a file of tenants, topics, queues, policies and rules, or export such a file
+    Apply(apply::Args),
     /// Create, verify and restore backups, and export or import definitions
     Backup(backup::Args),
     /// Move in from a running Apache Pulsar, Apache Kafka, ActiveMQ or RabbitMQ
@@ -244,6 +247,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Standalone(args) => standalone::run(args).await,
         Command::Broker(args) => broker::run(args).await,
         Command::Admin(args) => return admin::run(args).await,
+        Command::Apply(args) => apply::run(args).await,
         Command::Backup(args) => return backup::run(args).await,
         Command::Migrate(args) => migrate::run(args).await,
         Command::Client(args) => client::run(args).await,

@@ -44,3 +44,8 @@ fn a_change_is_planned_before_it_is_applied() -> Result<()> {
 fn the_everyday_commands_need_few_arguments() -> Result<()> {
     run("tools/everyday", etcd::program().map(drop))
 }
+
+#[test]
+fn a_cluster_is_made_to_match_a_file() -> Result<()> {
+    run("tools/apply", Ok(()))
+}

@@ -24,6 +24,7 @@ mod transactions;
 mod upgrade;
 mod users;
 
+pub(crate) use self::resource_groups::LIMITS;
 use super::verb::{Arg, Verb, positional};
 
 /// A command group: its name, its help text and its commands.

@@ -13,7 +13,7 @@ const GROUP: Arg = positional("group", "Name of the resource group");
 const STORAGE: &str = "max-storage-bytes";
 /// The configurable limits, each as (option name, JSON field, help text).
 #[rustfmt::skip]
-const LIMITS: [(&str, &str, &str); 17] = [
+pub(crate) const LIMITS: [(&str, &str, &str); 17] = [
     ("msg-publish-rate", "publishRateInMsgs", "Maximum messages published per second, over all of the namespaces; -1 means no limit"),
     ("byte-publish-rate", "publishRateInBytes", "Maximum bytes published per second, over all of the namespaces; -1 means no limit"),
     ("msg-dispatch-rate", "dispatchRateInMsgs", "Maximum messages delivered per second, over all of the namespaces; -1 means no limit"),

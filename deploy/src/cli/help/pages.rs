@@ -34,7 +34,7 @@ pub(super) const PAGES: &[Page] = &[
         "magnetar",
         &["standalone", "client produce orders -m hello", "admin topics stats orders"],
         &[
-            group("Everyday", "standalone client admin doctor"),
+            group("Everyday", "standalone client admin apply doctor"),
             group("Run a cluster", "broker bookie"),
             group("Protect and move data", "backup migrate"),
             group("Measure and report", "perf bundle"),

@@ -1,0 +1,62 @@
+//! Finds the objects that `--prune` deletes: those that the file lacks, inside the tenants and namespaces that it lists.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, bail, ensure};
+
+use super::cluster::Cluster;
+use super::objects::{Kind, Name, Objects, uses};
+use super::settings::PARTITIONS;
+use super::step::{Stage, Step};
+
+pub(super) fn find(file: &Objects, cluster: &Cluster) -> Result<Vec<Step>> {
+    let topics =
+        BTreeMap::from_iter(cluster.queues_by_topic.iter().map(|(topic, stored)| (&stored.queue, topic)));
+    let mut steps = Vec::new();
+    for (name, values) in cluster.objects.iter().filter(|(name, _)| !file.contains_key(name)) {
+        let Some(parent) = name.parent() else { continue };
+        let is_namespace_deleted =
+            file.contains_key(&Name::new(Kind::Tenant, name.tenant())) && !uses(file, name.namespace());
+        if !is_namespace_deleted && (name.kind == Kind::Namespace || !file.contains_key(&parent)) {
+            continue;
+        }
+        if cluster.unmanaged.contains(name) {
+            ensure!(
+                !is_namespace_deleted,
+                "--prune would delete the {parent}, but never deletes its {name}; delete that first"
+            );
+            continue;
+        }
+        let delete = |stage, path| Step::delete(stage, format!("The {name} is deleted"), path);
+        steps.push(match name.kind {
+            Kind::Namespace if cluster.homes.contains(&name.text) => {
+                bail!("--prune would delete the {name}, which is the home of users; delete them first, or add it to the file")
+            }
+            Kind::Namespace => delete(Stage::RemovedNamespaces, name.path()),
+            Kind::Topic => {
+                let queue = cluster.queues_by_topic.get(name);
+                if queue.is_some_and(|stored| file.contains_key(&stored.queue)) {
+                    continue;
+                }
+                let suffix = if values.get(PARTITIONS).is_some_and(|count| count != 0) { "/partitions" } else { "" };
+                let step = delete(Stage::RemovedTopics, format!("{}{suffix}", name.path())).planned_if(true);
+                // The topic's queue may have taken it along.
+                Step { done_status: Some(404), ..step }
+            }
+            Kind::Queue => {
+                let kept_topic = topics.get(name).filter(|topic| file.contains_key(topic));
+                ensure!(
+                    kept_topic.is_none_or(|topic| !cluster.queues_by_topic[topic].is_owner),
+                    "--prune would delete the {name} with its topic, which the file lists; list both or neither"
+                );
+                // If the topic is deleted too, its plan counts the messages.
+                let is_planned = kept_topic.is_some() || !topics.contains_key(name);
+                delete(Stage::RemovedQueues, format!("{}?if-unused=true", name.path())).planned_if(is_planned)
+            }
+            Kind::Exchange => delete(Stage::RemovedExchanges, name.path()),
+            Kind::QueuePolicy => delete(Stage::RemovedQueuePolicies, name.path()),
+            Kind::ResourceGroup | Kind::Tenant => continue,
+        });
+    }
+    Ok(steps)
+}

@@ -1,0 +1,126 @@
+//! Implements `magnetar apply`, which makes a cluster match a file of definitions, and writes such a file.
+//!
+//! The command line calls this module. It reads the cluster's export, compares it with the file, and sends the same
+//! requests as `magnetar admin`, so each change has its usual checks, plan and audit record. It never writes a stored record.
+
+mod changes;
+mod checks;
+mod cluster;
+mod deletions;
+mod export;
+mod file;
+mod objects;
+mod settings;
+mod shape;
+mod step;
+
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use magnetar_common::text::printable;
+
+use self::cluster::Cluster;
+use self::objects::Kind;
+use self::step::Step;
+use crate::admin::{Refused, Rest};
+use crate::output;
+use crate::plan::{Approval, Plan};
+
+/// The requests that make a cluster match a file, in the order in which they are sent.
+pub(crate) struct Changes {
+    steps: Vec<Step>,
+    /// The number of further changes that `--prune` would make.
+    pub(crate) prunable: usize,
+}
+
+impl Changes {
+    /// Compares a file with the cluster. Fails if a change cannot work. Blocks.
+    pub(crate) fn find(rest: &Rest, path: &Path, prunes: bool) -> Result<Changes> {
+        let file = file::read(path)?;
+        let cluster = Cluster::read(rest, &|namespace| objects::concerns(&file, namespace))?;
+        checks::check(rest, &file, &cluster, prunes)?;
+        let steps = changes::between(&file, &cluster, prunes)?;
+        let with_prune = changes::between(&file, &cluster, true).map_or(0, |steps| steps.len());
+        Ok(Changes { prunable: with_prune.saturating_sub(steps.len()), steps })
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.steps.is_empty()
+    }
+
+    /// Combines the plans of all requests. Fails if a broker refuses one or cannot plan it. Blocks.
+    pub(crate) fn plan(&self, rest: &Rest) -> Result<Plan> {
+        // A dry run reports a refusal at once, and does not leave it to the change.
+        let strict = Approval { dry_run: true, yes: false };
+        let mut plan = Plan::default();
+        for step in &self.steps {
+            plan.effects.push(format!("{}.", step.effect));
+            plan.warnings.extend(step.warning.clone());
+            let Some(call) = &step.planned else { continue };
+            let own = call
+                .plan(rest, strict)
+                .with_context(|| format!("this change cannot be made: {}", step.effect))?;
+            plan.warnings.extend(own.warnings);
+            plan.unread_messages.add(own.unread_messages);
+            plan.stops_writes |= own.stops_writes;
+        }
+        match self.steps.iter().filter(|step| step.is_removal).count() {
+            0 => {}
+            removals => plan
+                .warnings
+                .push(format!("--prune deletes or removes what the file lacks, in {}.", changes(removals))),
+        }
+        Ok(plan)
+    }
+
+    /// Sends the requests, prints each change once it is made, and stops at the first failure. Blocks.
+    pub(crate) fn apply(&self, rest: &Rest) -> Result<()> {
+        let total = changes(self.steps.len());
+        for (done, step) in self.steps.iter().enumerate() {
+            let sent = rest.send(&step.call);
+            let sent = match step.done_status {
+                Some(status) => Refused::tolerate(status, sent).map(drop),
+                None => sent.map(drop),
+            };
+            sent.with_context(|| {
+                format!(
+                    "applied {done} of {total}, and a second run applies the rest; this one failed: {}",
+                    step.effect
+                )
+            })?;
+            // A closed output must not end the command halfway.
+            let _ = output::print(&format!("{}.", printable(&step.effect)));
+        }
+        output::print(&format!("Applied {total}."))
+    }
+}
+
+pub(crate) fn changes(count: usize) -> String {
+    format!("{count} change{}", if count == 1 { "" } else { "s" })
+}
+
+/// Prints the definitions of the cluster, or of one tenant or namespace, as a file. Blocks.
+pub(crate) fn export(rest: &Rest, scope: Option<&str>) -> Result<()> {
+    let is_in_scope = |name: &str| {
+        scope.is_none_or(|scope| {
+            name.strip_prefix(scope).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        })
+    };
+    let mut cluster = Cluster::read(rest, &is_in_scope)?;
+    cluster
+        .objects
+        .retain(|name, _| scope.is_none() || (name.kind != Kind::ResourceGroup && is_in_scope(&name.text)));
+    if let Some(scope) = scope {
+        let exists = cluster.objects.keys().any(|name| name.text == scope && name.kind <= Kind::Namespace);
+        ensure!(
+            exists,
+            "there is no tenant or namespace {scope:?}; `magnetar admin tenants list` shows the tenants"
+        );
+    }
+    output::print(&export::text(&cluster))?;
+    for (what, (count, example)) in &cluster.left_out {
+        let others = if *count > 1 { format!(" and {} more", count - 1) } else { String::new() };
+        output::note(&printable(&format!("The file leaves out {what}: {example}{others}.")));
+    }
+    Ok(())
+}

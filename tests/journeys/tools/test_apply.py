@@ -1,0 +1,186 @@
+"""`magnetar apply` makes a cluster match a file, and deletes only what it is asked to."""
+
+import os
+import pathlib
+import pty
+import subprocess
+import textwrap
+import unittest
+
+import pika
+from stage import BINARY, SOON, Stage, wait_for
+
+EVERYTHING = pathlib.Path(__file__).with_name("everything.toml").read_text(encoding="utf-8").split("\n\n", 1)[1]
+UNCHANGED = "The cluster has everything that the file defines, so nothing was changed.\n"
+
+
+class Applying(unittest.TestCase):
+    maxDiff = None
+
+    def apply(self, text, flags="", encoding="utf-8"):
+        (self.on.folder / "file.toml").write_text(textwrap.dedent(text), encoding=encoding)
+        return self.on.attempt(f"apply -f file.toml {flags}")
+
+    def applied(self, text, flags="", encoding="utf-8"):
+        done = self.apply(text, flags, encoding)
+        self.assertEqual(done.returncode, 0, done)
+        return done.stdout
+
+    def export(self, scope=""):
+        return self.on.run(f"apply --export {scope}")
+
+
+class RoundTrip(Applying):
+    def test_an_export_gives_an_empty_cluster_the_same_export_and_prune_takes_it_back(self):
+        on = self.on = self.enterContext(Stage())
+        (on.folder / "cold").mkdir()
+        on.broker(f"standalone --amqp-port 0 --object-store file://{on.folder}/cold")
+        empty = self.export()
+        self.assertIn("This was a dry run", self.applied(EVERYTHING, "--dry-run"))
+        self.assertEqual(self.export(), empty)
+
+        printed = self.applied(EVERYTHING.replace("\n", "\r\n"), encoding="utf-16")
+        self.assertLess(printed.index('effect = "deny"'), min(printed.index('host = "10.0.0.1"'), printed.index("CN=till")))
+        exported = on.attempt("apply --export")
+        self.assertEqual((exported.stdout, exported.stderr), (EVERYTHING, ""))
+        self.assertEqual(self.applied(EVERYTHING, "--prune"), UNCHANGED)
+        self.assertEqual(on.admin("namespaces get-retention shop/orders"), {"retentionSizeInMB": 10240, "retentionTimeInMinutes": 10080})
+
+        bare = '[resource-groups.cheap]\n\n[tenants.shop]\n\n[namespaces."shop/orders"]\n\n[topics."shop/orders/placed"]\npartitions = 2\n'
+        bare += '\n[exchanges."shop/orders/rest"]\ntype = "headers"\ninternal = true\n'
+        bare += '\n[queues."shop/orders/in/voices"]\ntype = "quorum"\narguments = { x-max-length = 1000 }\n'
+        self.assertEqual(self.applied(bare), UNCHANGED)
+        printed = self.applied(bare, "--prune")
+        self.assertGreater(printed.index('effect = "deny"'), max(printed.index('host = "10.0.0.1"'), printed.index("CN=till")))
+        self.assertEqual(self.applied(bare, "--prune"), UNCHANGED)
+        expected = bare.split("\n\n", 1)[1].replace("= 2\n", '= 2\nsubscriptions = ["a/b c", "billing"]\n')
+        expected = expected.replace('\n[topics', '\n[topics."shop/orders/in%2Fvoices"]\nmax-message-size = "1KiB"\n\n[topics')
+        self.assertEqual(self.export("shop"), expected)
+        self.applied("[tenants.shop]", "--prune")
+        self.assertEqual(on.admin("namespaces list shop"), [])
+        self.assertEqual(on.admin("namespaces list public"), ["public/default"])
+
+
+class Changes(Applying):
+    @classmethod
+    def setUpClass(cls):
+        cls.on = cls.enterClassContext(Stage()).broker("standalone --amqp-port 0")
+
+    def backlog(self, topic):
+        self.on.admin(f"topics create-subscription {topic} -s billing")
+        self.on.send(topic, ["a", "b", "c"])
+
+    def test_a_mistake_in_the_file_is_named_with_its_line(self):
+        rule = 'role = "a", operation = "read", resource = "topic", name = "t"'
+        for text, expected in {
+            '[topics.t]\n\nretenton = 1': "file.toml, line 3: topics.t.retenton: unknown key 'retenton'; did you mean 'retention'?",
+            "\n[topic.t]": "line 2: topic: unknown table 'topic'; did you mean 'topics'?",
+            f"[namespaces.'a/b']\nrules = [\n{{ {rule} }},\n{{ {rule}, efect = 'deny' }}]": "line 4: namespaces.\"a/b\".rules.1.efect",
+            "[topics.t]\nretention = { time = 7, size = '1G' }": "line 2: topics.t.retention.time: a number with a unit",
+            "[topics.t]\nretention = { time = '7d' }": "the key 'size' is missing",
+            "[topics.t]\nretention = { time = '7d', size = 0 }": "both be 0, or neither",
+            "[topics.t]\n[topics.'public/default/t']": "is defined twice",
+            "[topics.shop/eu/t]": "line 1",
+            "[topics]\npartitions = 2": "needs a header",
+            "# nothing": "defines nothing",
+        }.items():
+            done = self.apply(text)
+            self.assertEqual(done.returncode, 1, text)
+            self.assertIn(expected, done.stderr)
+
+    def test_a_change_that_cannot_work_is_refused_before_anything_is_touched(self):
+        self.applied("[topics.four]\npartitions = 4\n[topics.plain]\n[queues.kept]")
+        before = self.export()
+        five = "persistence = { ensemble = 5, write-quorum = 5, ack-quorum = 3 }"
+        for text, expected in {
+            "[topics.four]\npartitions = 2": "has 4 partitions, and cannot have fewer",
+            "[topics.plain]\npartitions = 2": "exists without partitions",
+            "[topics.huge]\npartitions = 5000": "at most 1024 partitions",
+            "[topics.'public/defualt/t']": "did you mean 'public/default'?",
+            "[queues.kept]\ntype = 'quorum'": 'cannot change its type from "classic" to "quorum"',
+            "[queues.new]\nbindings = [{ exchange = 'none' }]": "the exchange public/default/none does not exist",
+            f"[topics.plain]\n{five}": "needs 5 bookies",
+            f"[namespaces.'first/new']\n{five}": "needs 5 bookies",
+            "[namespaces.'first/new']\nclusters = ['standalone', 'east']": "east is not registered",
+        }.items():
+            done = self.apply(f"[tenants.first]\n{text}")
+            self.assertEqual(done.returncode, 1, text)
+            self.assertRegex(done.stderr, "^magnetar: nothing was changed: ")
+            self.assertIn(expected, done.stderr)
+        self.assertEqual(self.export(), before)
+
+    def test_a_failure_halfway_lists_what_was_applied_and_a_second_run_finishes(self):
+        on = self.on
+        on.admin("namespaces create public/half")
+        on.admin("namespaces set-max-topics-per-namespace public/half --max 1")
+        text = "[topics.'public/half/a']\n[topics.'public/half/b']\nmessage-ttl = '1d'"
+        done = self.apply(text)
+        self.assertEqual((done.returncode, done.stdout), (1, "The topic public/half/a is created.\n"))
+        self.assertIn("applied 1 of 3 changes", done.stderr)
+        on.admin("namespaces remove-max-topics-per-namespace public/half")
+        self.assertIn("Applied 2 changes.", self.applied(text))
+        self.assertEqual(self.applied(text), UNCHANGED)
+
+    def test_prune_stays_inside_the_file_and_a_terminal_is_asked_once(self):
+        on = self.on
+        text = "[namespaces.'public/mine']\n[topics.'public/mine/listed']\n[topics.'public/theirs/listed']\n"
+        on.admin("namespaces create public/theirs")
+        self.applied(text)
+        for topic in ("mine/listed", "mine/stray", "theirs/stray"):
+            self.backlog(f"public/{topic}")
+        on.admin("scalable-topics create public/mine/scalable")
+        self.assertIn("leaves out scalable topics: public/mine/scalable", on.attempt("apply --export public/mine").stderr)
+        done = self.apply(text)
+        self.assertEqual(done.stdout, UNCHANGED)
+        self.assertIn("--prune would remove that in 1 change", done.stderr)
+
+        plan = self.applied(text.replace("listed']", "listed']\nmessage-ttl = '1m'", 1), "--prune --dry-run")
+        for topic in ("listed", "stray"):
+            self.assertRegex(plan, f"Warning: .* 3 unread messages.*public/mine/{topic}")
+        for answer, code, topics in (("n", 1, 2), ("y", 0, 1)):
+            ours, theirs = pty.openpty()
+            self.addCleanup(os.close, ours)
+            self.addCleanup(os.close, theirs)
+            os.write(ours, f"{answer}\n".encode())
+            line = [BINARY, "apply", "-f", on.folder / "file.toml", "--prune"]
+            done = subprocess.run(line, env=on.variables, stdin=theirs, stdout=theirs, stderr=theirs, timeout=SOON, check=False)
+            self.assertEqual((done.returncode, self.export("public/mine").count("[topics")), (code, topics))
+        self.assertEqual(on.backlog("public/theirs/stray", "billing"), 3)
+        self.assertEqual(len(on.admin("scalable-topics list public/mine")), 1)
+
+    def test_prune_counts_a_queues_messages_and_spares_its_consumers_and_a_streams_retention(self):
+        on = self.on
+        kept = "[namespaces.'public/amqp']\n[queues.'public/amqp/log']\ntype = 'stream'\n[topics.'public/amqp/log']\n"
+        self.applied(f"{kept}[queues.'public/amqp/old']\ntype = 'quorum'")
+        host, port = on.process.told["amqp"].rsplit("/", 1)[-1].split(":")
+        with pika.BlockingConnection(pika.ConnectionParameters(host, int(port), "amqp")) as connection:
+            channel = connection.channel()
+            channel.confirm_delivery()
+            channel.basic_publish("", "old", "invoice")
+            self.assertEqual(self.applied(kept, "--prune --dry-run").count("1 unread message"), 1)
+            channel.basic_consume("old", print)
+            self.assertIn("applied 0 of", self.apply(kept, "--prune").stderr)
+        wait_for(lambda: self.apply(kept, "--prune").returncode == 0)
+        self.assertEqual(on.admin("topics list public/amqp"), ["persistent://public/amqp/log"])
+        self.assertEqual(on.admin("topics get-retention public/amqp/log")["retentionTimeInMinutes"], -1)
+
+    def test_a_topic_gets_its_own_retention_before_its_namespace_gets_a_shorter_one(self):
+        self.applied("[namespaces.'public/short']\n[topics.'public/short/long']")
+        printed = self.applied("""
+            [namespaces."public/short"]
+            retention = { time = "90s", size = "1M" }
+            [topics."public/short/long"]
+            retention = { time = "1y", size = -1 }
+        """)
+        self.assertRegex(printed, r'(?s)^The topic .*time = "365d".*The namespace .*time = "2m"')
+
+
+class Secured(Applying):
+    def test_an_export_has_no_secret_and_prune_deletes_no_user(self):
+        on = self.on = self.enterContext(Stage()).with_users()
+        exported = on.attempt("apply --export shop")
+        self.assertEqual(exported.stdout, '[tenants.shop]\n\n[namespaces."shop/eu"]\n')
+        self.assertIn("leaves out users: owner", exported.stderr)
+        self.assertIn("the home of users", self.apply("[tenants.shop]", "--prune").stderr)
+        self.assertIn("no AMQP listener", self.apply("[queues.q]").stderr)
+        self.assertIn("superuser", self.apply("[tenants.shop]", "--user owner --password-file owner.txt").stderr)
