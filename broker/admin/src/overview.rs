@@ -22,6 +22,7 @@ use super::routes::get;
 use super::targets::other_brokers;
 use super::{Routes, Service, brokers, targets};
 use crate::responses::Collected;
+use crate::survey::consumers::{self, Tallies};
 use crate::survey::{Broker, Overview, Storage, Summary, SummaryQuery, object_stores, restore_mode};
 
 const ROWS_DEFAULT: usize = 50;
@@ -157,7 +158,11 @@ async fn summary(
     let own = own.ok_or_else(|| {
         AdminError::new(StatusCode::SERVICE_UNAVAILABLE, "the topics could not be counted; retry the request")
     })?;
-    let body = own.merge(others, &query);
+    let mut body = own.merge(others, &query);
+    if !params.flag(routes::THIS_BROKER) {
+        body.count_clients_once();
+        body.add_partitioned(service, &query).await;
+    }
     Ok(Collected { is_partial: body.is_partial(), body })
 }
 
@@ -166,10 +171,15 @@ async fn own(service: &Arc<BrokerService>, query: SummaryQuery) -> Option<Summar
     let time_ms = service.clock.unix_ms();
     let is_cluster_wide = query.tenant.is_none() && query.namespace.is_none();
     let skipped = service.meters.skipped(time_ms);
-    let count = move || Summary::of(&census, &query, time_ms).with_skipped(&skipped, &query);
+    let counted = query.clone();
+    let count = move || {
+        let summary = Summary::of(&census, &counted, time_ms).with_skipped(&skipped, &counted);
+        let attached = consumers::attached(&census, &counted, &summary.topics);
+        (summary, attached)
+    };
     // A cluster-wide summary bypasses the shared CPU queue, because operators need it most when the CPU is
     // busy.
-    let summary = if is_cluster_wide {
+    let (summary, attached) = if is_cluster_wide {
         spawn_blocking(count).await.ok()?
     } else {
         service.searches.counting.compute(count).await?
@@ -185,6 +195,7 @@ async fn own(service: &Arc<BrokerService>, query: SummaryQuery) -> Option<Summar
             usage: summary.total,
             error: None,
         }],
+        tallies: Tallies::read(service, &query, attached).await,
         ..summary
     })
 }

@@ -5,7 +5,9 @@
 //! topic.
 
 mod alerts;
+pub(crate) mod consumers;
 pub(crate) mod object_stores;
+mod partitioned;
 pub(crate) mod restore_mode;
 mod storage;
 mod summary;

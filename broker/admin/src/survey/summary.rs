@@ -11,6 +11,8 @@ use magnetar_common::topic_name::TopicName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::consumers::Tallies;
+
 /// Backlog age in seconds at which a subscription without consumers raises an alert.
 const ABANDONED_BACKLOG_SECONDS: u64 = 3_600;
 const TROUBLED_MAX: usize = 10;
@@ -35,6 +37,16 @@ pub struct Summary {
     /// Up to ten topics that have skipped a ledger in the last day because no bookie had it.
     #[serde(default)]
     pub skipped: Vec<String>,
+    /// The rows of `topics` that are partitioned topics without any used partition. The totals do not include them.
+    #[serde(default)]
+    pub unused: Vec<String>,
+    /// Whether such topics may be missing, because the metadata store has not responded or has too many records.
+    #[serde(default, rename = "mayLackUnused")]
+    pub may_lack_unused: bool,
+    /// The clients behind the numbers of consumers. Only brokers send them to each other.
+    #[serde(default, skip_serializing_if = "Tallies::is_empty")]
+    #[schemars(skip)]
+    pub(crate) tallies: Tallies,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -179,7 +191,7 @@ impl Usage {
 }
 
 impl SummaryQuery {
-    fn includes(&self, topic: &TopicName) -> bool {
+    pub(super) fn includes(&self, topic: &TopicName) -> bool {
         self.tenant.as_ref().is_none_or(|tenant| tenant == topic.namespace().tenant())
             && self.namespace.as_ref().is_none_or(|namespace| namespace == topic.namespace().as_str())
             && (self.text.is_empty() || has_part(topic.as_str(), &self.text))
@@ -246,7 +258,7 @@ impl Summary {
             brokers: Vec::new(),
             unmeasured: census.unmeasured.iter().filter(|topic| query.includes(topic)).count() as u64,
             damaged: damaged.take(TROUBLED_MAX).map(ToString::to_string).collect(),
-            skipped: Vec::new(),
+            ..Summary::default()
         }
     }
 
@@ -265,6 +277,7 @@ impl Summary {
         self.skipped.sort();
         self.skipped.dedup();
         self.skipped.truncate(TROUBLED_MAX);
+        self.tallies.add(other.tallies);
         self.brokers.extend(other.brokers);
         self.brokers.sort_by(|a, b| a.id.cmp(&b.id));
         Summary {
@@ -276,6 +289,15 @@ impl Summary {
     }
 }
 
+/// Returns a name without its partition, and does not allocate.
+pub(super) fn whole_name(topic: &TopicName) -> &str {
+    if topic.partition().is_none() {
+        return topic.as_str();
+    }
+    let name = topic.as_str().trim_end_matches(|last: char| last.is_ascii_digit());
+    name.strip_suffix("-partition-").unwrap_or(name)
+}
+
 /// Adds up partitions by their topic, and returns the top rows.
 fn whole_topics<'a>(
     partitions: impl Iterator<Item = (&'a TopicName, Usage)>,
@@ -284,8 +306,7 @@ fn whole_topics<'a>(
     let mut places = HashMap::<&str, usize>::new();
     let mut sums = Vec::<(&str, Usage)>::new();
     for (partition, usage) in partitions {
-        let name = partition.as_str().trim_end_matches(|last: char| last.is_ascii_digit());
-        let name = name.strip_suffix("-partition-").unwrap_or(name);
+        let name = whole_name(partition);
         let at = *places.entry(name).or_insert_with(|| {
             sums.push((name, Usage::default()));
             sums.len() - 1
