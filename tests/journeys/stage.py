@@ -45,6 +45,12 @@ def wait_for(condition, what=lambda: "", seconds=SOON):
         time.sleep(min(0.05 + 8 * (commands_cpu_seconds() - cpu_seconds_before), 0.5))
 
 
+def clock_set_back_to(unix_time):
+    """Returns the variables that start a program's clock at a time. Its TTLs and retention then see old data as new."""
+    offset = f"{unix_time - time.time():+.0f}"
+    return {"LD_PRELOAD": os.environ["MAGNETAR_FAKETIME"], "FAKETIME": offset, "FAKETIME_DONT_FAKE_MONOTONIC": "1", "NO_FAKE_STAT": "1"}
+
+
 def password_of(user):
     return f"the-password-of-{user}"
 

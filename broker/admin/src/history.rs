@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::OriginalUri;
 use futures::stream::StreamExt;
+use magnetar_broker_core::balance::BrokerRecord;
 use magnetar_broker_core::calls::routes;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::history::{Point, sum};
@@ -44,7 +45,7 @@ pub(super) fn topic_routes() -> Routes {
 }
 
 async fn of_cluster(service: Service, uri: OriginalUri, params: Params) -> Json<Vec<Sum>> {
-    Json(points(&service, None, uri.path(), &params).await)
+    Json(points(&service, None, uri.path(), other_brokers(&service, &params)).await)
 }
 
 async fn of_topic(
@@ -54,15 +55,27 @@ async fn of_topic(
     params: Params,
 ) -> AdminResult<Json<Vec<Sum>>> {
     let _permit = service.searches.admit(topic.namespace().tenant(), "history")?;
-    Ok(Json(points(&service, Some(&topic), uri.path(), &params).await))
+    Ok(Json(points(&service, Some(&topic), uri.path(), other_brokers(&service, &params)).await))
+}
+
+/// Returns a topic's points, for a request that needs them for a diagnosis.
+pub(super) async fn of_whole_cluster(service: &BrokerService, topic: &TopicName) -> Vec<Point> {
+    let path = format!("{}/history", routes::topic_path(topic));
+    let sums = points(service, Some(topic), &path, service.calls.other_brokers()).await;
+    sums.into_iter().map(|sum| sum.point).collect()
 }
 
 /// Asks every broker, because a topic may have moved within the hour.
-async fn points(service: &BrokerService, topic: Option<&TopicName>, path: &str, params: &Params) -> Vec<Sum> {
+async fn points(
+    service: &BrokerService,
+    topic: Option<&TopicName>,
+    path: &str,
+    brokers: Vec<BrokerRecord>,
+) -> Vec<Sum> {
     let mut all = service.history.points(topic);
     let mut unknown_brokers = 0;
     let call = routes::own_part::<Vec<Point>>(path, None).within(PEER_TIMEOUT);
-    let mut answers = service.calls.call_each(other_brokers(service, params), &call);
+    let mut answers = service.calls.call_each(brokers, &call);
     while let Some((_, answer)) = answers.next().await {
         match answer.required() {
             Ok(points) => all = sum(all.into_iter().chain(points)),

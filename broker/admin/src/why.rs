@@ -19,7 +19,7 @@ use super::extract::{Subscription, Topic};
 use super::routes::Requirement::{Consume, Lookup};
 use super::routes::get;
 use super::targets;
-use super::{Routes, Service, kafka_groups, readers, transactions};
+use super::{Routes, Service, history, kafka_groups, readers, transactions};
 use crate::readers::Wanted;
 use crate::survey::too_few_bookies;
 
@@ -61,11 +61,11 @@ async fn diagnose_subscription(
                 && topic.partition().is_none() =>
         {
             let mut why = kafka_groups::why(&service, &caller, &topic, &name).await?.ok_or(error)?;
-            // The assignment only adds to the diagnosis, and a broker of an earlier release cannot report it.
+            // The reader only adds to the diagnosis, and a broker of an earlier release cannot report it.
             let wanted = Wanted { name: Some(&name), has_groups: true };
             let listing = readers::list(&service, &caller, &topic, wanted).await.unwrap_or_default();
             if let Some(reader) = listing.readers.first() {
-                why.because += &reader.explain_assignment();
+                reader.explain_group(&history::of_whole_cluster(&service, &topic).await, &mut why);
             }
             if let Ok(publishing) = self::why(&service, &caller, &topic, None).await
                 && let Some((_, transaction)) = publishing.because.split_once("; readers stop at ")

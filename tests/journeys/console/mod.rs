@@ -22,5 +22,5 @@ fn every_action_of_the_console_works_for_an_allowed_role_and_for_no_other() -> R
 
 #[test]
 fn the_console_serves_the_users_of_kafka_and_amqp() -> Result<()> {
-    run("console/protocol_pages", variable("MAGNETAR_CHROMIUM").map(drop))
+    run("console/protocol_pages", variable("MAGNETAR_CHROMIUM").and(variable("MAGNETAR_FAKETIME")).map(drop))
 }

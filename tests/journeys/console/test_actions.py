@@ -64,13 +64,20 @@ class Actions(unittest.TestCase):
                 field.fill(value)
         return form.get_by_role("button")
 
+    def decline(self, button):
+        """Presses a button and declines its question, which appears once the broker has planned the change."""
+        self.is_confirmed = False
+        with self.page.expect_event("dialog"):
+            button.click()
+        expect(self.notice).to_be_empty()
+        self.is_confirmed = True
+
     def act(self, title, fields=None, within=None, destroys=False):
         """Performs an action, after it was declined and after a forbidden role has tried it."""
         button, before = self.fill(title, fields or {}, within), self.changes()
-        self.questions, self.is_confirmed = [], False
+        self.questions = []
         if destroys:
-            button.click()
-        self.is_confirmed = True
+            self.decline(button)
         self.page.evaluate(STORE, self.forbidden)
         button.click()
         expect(self.notice).to_contain_text('"other"')
@@ -182,22 +189,73 @@ class Actions(unittest.TestCase):
                 return json.loads(on.text(f"/admin/v2/{path}/{rest}") or "null")
 
             self.open("settings", **subject)
-            self.act("Retention of acknowledged messages", {"Minutes": "90", "Megabytes": "-1"}, destroys=True)
-            self.assertEqual(stored("retention"), {"retentionTimeInMinutes": 90, "retentionSizeInMB": -1})
-            expect(self.main).to_contain_text("minutes: 90, megabytes: unlimited")
+            self.act("Retention of acknowledged messages", {"Time": "36", "Unit of Time": ["hours"]}, destroys=True)
+            self.assertEqual(stored("retention"), {"retentionTimeInMinutes": 36 * 60, "retentionSizeInMB": -1})
+            expect(self.main).to_contain_text("time: 36 hours, size per partition: unlimited")
+            self.act("Retention of acknowledged messages", {"Size per partition": "2"}, destroys=True)
+            self.assertEqual(stored("retention"), {"retentionTimeInMinutes": 36 * 60, "retentionSizeInMB": 2048})
             self.act("Remove: Retention of acknowledged messages", destroys=True)
             self.assertEqual(stored("retention"), None)
-            self.act("Message TTL", {"Seconds": "60"}, destroys=True)
+            self.act("Message TTL", {"Expire after": "1", "Unit of Expire": ["minutes"]}, destroys=True)
             self.act("Deduplication", {"On": True})
-            self.act("Publish rate", {"Messages/s": "5", "Bytes/s": "-1"})
-            self.act("Backlog quota", {"Bytes": "1000"}, destroys=True)
+            self.act("Publish rate", {"Messages per second": "5"})
+            self.act("Backlog quota", {"Size": "1000", "Unit of Size": ["KiB"]}, destroys=True)
             self.act("Any other policy", {"Policy": ["maxSubscriptionsPerTopic"], "Value as JSON": "7"}, destroys=True)
             self.assertEqual([stored("messageTTL"), stored("maxSubscriptionsPerTopic")], [60, 7])
+            self.assertEqual(stored("backlogQuotaMap")["destination_storage"]["limitSize"], 1000 << 10)
             self.act("Grant permissions", {"Role": "app", "consume": True})
             self.assertEqual(stored("permissions"), {"app": ["consume"]})
             self.page.screenshot(path=ROOT / "target/console/settings.png", full_page=True)
             self.act("Revoke: app")
             self.assertEqual(stored("permissions"), {})
+
+    def test_a_harmful_setting_shows_its_plan_and_declining_changes_nothing(self):
+        on, topic = self.on, "shop/eu/planned"
+        on.admin(f"topics create-subscription {topic} -s billing")
+        on.send(topic, "abc")
+        self.open("settings", topic=topic)
+        expect(self.main).to_contain_text("size per partition: unlimited (inherited)")
+        button = self.fill("Message TTL", {"Expire after": "5", "Unit of Expire": ["minutes"]}, None)
+        self.decline(button)
+        (question,) = self.questions
+        self.assertIn("changes from none to 5 minutes", question)
+        self.assertIn('deletes 3 unread messages: 3 of the subscription "billing"', question)
+        self.assertEqual((json.loads(on.text(f"/admin/v2/persistent/{topic}/messageTTL") or "null"), on.backlog(topic, "billing")), (None, 3))
+        button.click()
+        expect(self.main).to_contain_text("expire after: 5 minutes")
+
+    def test_a_tenant_and_its_namespace_are_created_edited_and_deleted(self):
+        on = self.on
+        self.allowed = on.token
+        self.page.evaluate(STORE, self.allowed)
+
+        def submit(title, fields, notice):
+            self.fill(title, fields, None).click()
+            expect(self.notice).to_contain_text(notice)
+
+        self.open("tenants")
+        submit("Create a tenant", {"Name": "bank", "Administrators": f"ops\n{MARKUP}\n"}, "The tenant was created.")
+        self.assertEqual(on.admin("tenants get bank"), {"adminRoles": ["ops", MARKUP], "allowedClusters": ["standalone"]})
+        record = on.admin("tenants get bank") | {"owner": "treasury"}
+        on.text("/admin/v2/tenants/bank", record)
+        self.open("tenant", name="bank")
+        submit("Edit", {"standalone": False}, "Select at least one cluster.")
+        self.open("tenant", name="bank")
+        submit("Edit", {"Administrators": "audit"}, "The tenant was changed.")
+        self.assertEqual(on.admin("tenants get bank"), record | {"adminRoles": ["audit"]})
+        submit("Create a namespace", {"Name": "loans"}, "The namespace was created.")
+        submit("Delete", {}, "bank")
+
+        on.admin("topics create-partitioned-topic bank/loans/rates -p 2")
+        self.open("settings", topic="bank/loans/rates")
+        submit("Add partitions", {"New number": "5"}, "The partitions were added.")
+        self.open("topics", **{"in": "bank"})
+        expect(self.page.locator("tbody th")).to_have_text(["bank/loans/rates 5 partitions never used"])
+        on.admin("topics delete-partitioned-topic bank/loans/rates")
+        self.open("settings", namespace="bank/loans")
+        submit("Delete", {}, "The namespace was deleted.")
+        submit("Delete", {}, "The tenant was deleted.")
+        self.assertNotIn("bank", on.admin("tenants list"))
 
     def test_a_page_of_another_site_can_change_nothing(self):
         for headers in ({"origin": "http://other.invalid"}, {"sec-fetch-site": "cross-site"}):
@@ -216,11 +274,13 @@ class Actions(unittest.TestCase):
         receive(consumer, 20)
         self.open("topics", **{"in": "shop", "match": "clicks"})
         expect(self.page.locator("tbody tr")).to_have_text([re.compile(r"shop/eu/clicks 4 partitions20")])
+        expect(self.page.locator("tbody td").last).to_have_text("1")
         self.page.get_by_role("link", name=topic).click()
         expect(self.main.get_by_text("counter-1 at")).to_have_count(1)
         expect(self.page.locator("figure", has_text="Backlog")).to_contain_text("entries 20")
         self.page.get_by_role("link", name="Messages", exact=True).click()
         expect(self.page.locator(".messages pre")).to_have_count(20)
+        self.page.locator(".messages summary").first.click()
         self.assertEqual(self.page.locator(".messages pre").first.inner_text().count("\n"), 3)
         self.page.get_by_role("link", name="Schema", exact=True).click()
         expect(self.main).to_contain_text("Version 0STRING")

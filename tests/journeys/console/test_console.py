@@ -65,6 +65,7 @@ class Console(Case):
             "settings": ("settings?topic=orders", "Message TTL"),
             "cluster": ("cluster", r"writable\s+\d+ %"),
             "tenants": ("tenants", "publishRateInMsgs 50,000"),
+            "tenant": ("tenant?name=public", "public/default"),
             "connections": ("connections?protocol=pulsar", "Pulsar-CPP"),
             "users": ("users", "No matching users"),
             "rules": ("rules?namespace=public/default", "billing"),
@@ -93,6 +94,10 @@ class Console(Case):
         tab_to(self.page.get_by_label("Key"))
         self.page.keyboard.type("customer-11\n")
         expect(self.rows).to_have_text([re.compile("4711")])
+        tab_to(self.page.locator(".messages summary"))
+        expect(self.rows).to_be_hidden()
+        self.page.keyboard.press("Enter")
+        expect(self.rows).to_be_visible()
         self.page.go_back()
         expect(self.rows).to_have_count(50)
 
@@ -114,6 +119,7 @@ class Console(Case):
         consumer = self.on.dead_letters("mail", "abc", batch=3)
         ids = [letter["id"] for letter in self.on.browse("mail-s-DLQ")]
         self.page.goto("/console/letters?topic=mail-s-DLQ")
+        self.page.locator(".messages summary").nth(1).click()
         self.press(ids[1], "link")
         self.page.get_by_label("Payload").fill("B")
         self.press("Replay with these changes")
@@ -134,6 +140,8 @@ class Console(Case):
         self.page.goto(f"/console/topics?match={quoted}")
         for link, text in [(f"public/default/{name}", "Publishing"), ("backlog 1", "1 matches among"), (re.compile(r"^\d+:0$"), "Edit")]:
             self.assertEqual(self.page.locator("#planted").count(), 0)
+            if text == "Edit":
+                self.page.locator(".messages summary").click()
             self.press(link, "link")
             expect(self.main).to_contain_text(text)
             expect(self.main).to_contain_text(MARKUP)

@@ -3,6 +3,8 @@
 import json
 import os
 import re
+import struct
+import time
 import unittest
 import urllib.parse
 
@@ -11,7 +13,7 @@ import pika
 from confluent_kafka.admin import AdminClient, NewTopic
 from playwright.sync_api import expect, sync_playwright
 from releases import sample
-from stage import ROOT, SOON, Stage, wait_for
+from stage import ROOT, SOON, Stage, clock_set_back_to, wait_for
 
 MARKUP = '"><img id=planted src=x>{count}+%2F/é'
 
@@ -72,6 +74,91 @@ class Pages(unittest.TestCase):
         channel = connection.channel()
         channel.confirm_delivery()
         return channel
+
+    def listed_consumers(self, topic):
+        """Returns a topic's number of consumers in the console's list, and in the total of `topics list --sort`."""
+        self.open("topics", match=topic)
+        summary = json.loads(self.on.text(f"/admin/v2/broker-stats/summary?match={topic}"))
+        return int(self.page.locator("tbody td").last.inner_text()), summary["total"]["consumers"]
+
+    def test_a_partitioned_topic_is_listed_with_all_its_partitions_before_its_first_use(self):
+        self.on.admin("topics create-partitioned-topic fresh -p 6")
+        for parameters, text in (({}, "This partition has no stored messages."), ({"offset": 0}, "has no messages yet")):
+            self.open("messages", topic="fresh", partition=2, **parameters)
+            expect(self.main).to_contain_text(text)
+        self.open("topics", match="fresh")
+        self.picture("unused-topic", "public/default/fresh 6 partitions never used")
+        self.assertIn("public/default/fresh", self.on.run("admin top --once --limit 100"))
+        self.on.send("fresh-partition-4", "a")
+        self.open("topics", match="fresh")
+        expect(self.page.locator("tbody th")).to_have_text(["public/default/fresh 6 partitions"])
+
+    def test_a_queue_shows_its_rates_and_only_the_consumers_that_it_has(self):
+        channel = self.channel()
+        channel.queue_declare("jobs", durable=True)
+        for number in range(5):
+            channel.basic_publish("", "jobs", str(number))
+        self.assertEqual(self.listed_consumers("jobs"), (0, 0))
+        self.open("queue", name="jobs")
+        expect(self.main).to_contain_text("No consumers.")
+        channel.basic_qos(prefetch_count=2)
+        next(channel.consume("jobs"))
+        consumers = self.page.get_by_role("region", name="Consumers").locator("tbody tr")
+        expect(consumers.locator("td:first-of-type")).to_have_text(["2"])
+        self.picture("queue-consumers", r"Consumers1Messages in/s[\d.]+Messages out/s[\d.]+Acknowledged/s0")
+        self.assertEqual(self.listed_consumers("jobs"), (1, 1))
+
+    def test_kafka_members_count_once_and_a_group_that_is_behind_is_not_green(self):
+        self.on.admin("topics create-partitioned-topic views -p 12")
+        settings = {"group.id": "counters", "enable.auto.commit": False, "heartbeat.interval.ms": 100}
+        members = [rdkafka.Consumer(self.kafka | settings) for _ in range(2)]
+        for member in members:
+            self.addCleanup(member.close)
+            member.subscribe(["views"])
+        wait_for(lambda: [member.poll(0) or len(member.assignment()) for member in members] == [6, 6])
+        for member in members:
+            member.commit(offsets=[rdkafka.TopicPartition("views", own.partition, 0) for own in member.assignment()], asynchronous=False)
+        wait_for(lambda: self.listed_consumers("views") == (2, 2), lambda: self.listed_consumers("views"))
+        self.open("topic", topic="views")
+        state = self.page.get_by_role("region", name="Kafka group counters").locator(".state")
+        expect(state).to_have_class("state good")
+
+        self.on.run("client produce views -m old", **clock_set_back_to(time.time() - 600))
+        self.open("topic", topic="views")
+        self.picture("group-behind", r"it is behind: the oldest of them was published \d+ min ago")
+        expect(state).to_have_class("state")
+        self.assertFalse(self.on.admin("topics why views counters")["flowing"])
+
+    def test_messages_are_chosen_by_partition_offset_time_and_binary_key(self):
+        self.on.admin("topics create-partitioned-topic meters -p 2")
+        producer = rdkafka.Producer(self.kafka | {"linger.ms": 1000})
+        keys = [struct.pack(">i", 42), struct.pack(">q", -7), b"\x00\x01meter-7", b"\xff\x00\x9c", MARKUP]
+        for number in range(10):
+            producer.produce("meters", json.dumps({"reading": number}), key=keys[number // 2], partition=number % 2)
+        self.assertEqual(producer.flush(SOON), 0)
+
+        def column(name):
+            return self.page.locator(f".messages .{name}")
+
+        self.open("messages", topic="meters")
+        expect(column("offset")).to_have_count(10)
+        self.page.get_by_label("From offset").fill("3")
+        self.page.get_by_role("button", name="Search").click()
+        expect(self.main).to_contain_text("choose a partition")
+        self.page.get_by_label("Partition").select_option("1")
+        self.page.get_by_role("button", name="Search").click()
+        expect(column("value")).to_have_text(['{"reading": 7}', '{"reading": 9}'])
+        expect(column("offset")).to_have_text(["3", "4"])
+        for parameters, text in (({"offset": 6}, "offsets go from 0 to 5"), ({"offset": "x"}, "whole number"), ({"since": "2999-01-01 08:15"}, "0 matches")):
+            self.open("messages", topic="meters", partition=1, **parameters)
+            expect(self.main).to_contain_text(text)
+
+        self.open("messages", topic="meters", partition=0, since="1h")
+        expect(column("key")).to_have_text(["42 int32", "-7 int64", r"\x00\x01meter-7", "0xff009c", MARKUP])
+        self.page.locator(".messages summary").first.click()
+        self.picture("kafka-messages", "key 0x0000002a")
+        self.page.get_by_role("link", name="0x0000002a").click()
+        expect(column("key")).to_have_text(["42 int32"] * 2)
 
     def test_one_flag_prints_how_to_connect_with_each_protocol(self):
         lines = dict(self.on.process.stdout.readline().split()[:2] for _ in range(5))
@@ -143,7 +230,7 @@ class Pages(unittest.TestCase):
         consumer.commit(offsets=[rdkafka.TopicPartition("prices", 0, 4), rdkafka.TopicPartition("prices", 1, 3)], asynchronous=False)
 
         self.open("topic", topic="prices")
-        self.picture("kafka-topic", "cleanup.policy=compact.*lag 3")
+        self.picture("kafka-topic", "lag 3.*cleanup.policy=compact")
         wait_for(lambda: self.open("readers") or MARKUP in self.main.inner_text())
         self.picture("readers", r"3\d+ s0Kafka grouppublic/default/prices")
         self.follow(MARKUP, "Kafka group")

@@ -1,8 +1,6 @@
 """This build opens the sample of each release whole, and its own after a kill. sample.py shows what they hold."""
 
 import json
-import os
-import time
 import unittest
 
 import confluent_kafka as rdkafka
@@ -12,15 +10,9 @@ import records
 from pulsar.schema import AvroSchema
 from releases import sample
 from releases.sample import NUMBERS, SPACE, STANDALONE, subscribe
-from stage import SOON, Stage, receive, wait_for
+from stage import SOON, Stage, clock_set_back_to, receive, wait_for
 
 END = b"-1"
-
-
-def clock_set_back_to(unix_time):
-    """Returns the variables that start a program's clock at a time. Its TTLs and retention then keep a sample for ever."""
-    offset = f"{unix_time - time.time():+.0f}"
-    return {"LD_PRELOAD": os.environ["MAGNETAR_FAKETIME"], "FAKETIME": offset, "FAKETIME_DONT_FAKE_MONOTONIC": "1", "NO_FAKE_STAT": "1"}
 
 
 class Sample(unittest.TestCase):

@@ -44,6 +44,9 @@ pub struct Message {
     /// The publish time according to the producer's clock, in UTC, so that the strings sort chronologically.
     pub time: String,
     pub key: Option<String>,
+    /// The key's bytes in hex, if they are not printable text. `key` may then be in base64.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_hex: Option<String>,
     pub properties: BTreeMap<String, String>,
     pub producer: String,
     /// Size of the uncompressed payload in bytes.
@@ -66,7 +69,11 @@ impl Message {
     /// Returns the approximate memory size of the message in bytes.
     pub(crate) fn cost(&self) -> usize {
         let properties = self.properties.iter().flat_map(|(key, value)| [key, value]);
-        let texts = properties.chain(&self.key).chain([&self.payload, &self.producer, &self.time]);
+        let texts = properties.chain(&self.key).chain(&self.key_hex).chain([
+            &self.payload,
+            &self.producer,
+            &self.time,
+        ]);
         size_of::<Self>() + texts.map(|text| size_of::<String>() + text.len()).sum::<usize>()
     }
 }

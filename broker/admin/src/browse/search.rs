@@ -10,7 +10,7 @@ use magnetar_broker_core::inspection::PropertyDecoder;
 use magnetar_broker_message::schemas::{Codec, Format};
 use magnetar_broker_message::selector::Selector;
 use magnetar_broker_topic::timestamp::iso8601;
-use magnetar_common::text::hex;
+use magnetar_common::text::{from_hex, hex};
 use magnetar_proto_base::ids::Position;
 use magnetar_proto_pulsar::message::decode_base64;
 use memchr::memmem::Finder;
@@ -65,20 +65,25 @@ struct Filter {
     query: Query,
     grep: Option<Finder<'static>>,
     selectors: Vec<Selector>,
-    /// Searchers for the wanted key in both of its stored forms: plain text and base64.
-    key: Option<[Finder<'static>; 2]>,
+    /// Searchers for the wanted key in its stored forms, plain and base64. The list is empty if any key will do.
+    key: Vec<Finder<'static>>,
+    /// The bytes that a wanted key such as `0x2a00` also stands for.
+    key_bytes: Option<Vec<u8>>,
 }
 
 impl Search {
     pub(crate) fn new(query: Query, next: Id, end: Id) -> Search {
         let page = Page { messages: Vec::new(), next, reached_ms: 0, searched: 0, entries_left: 0, end };
-        let key = query
-            .key
-            .as_ref()
-            .map(|key| [key, &BASE64_STANDARD_NO_PAD.encode(key)].map(|form| Finder::new(form).into_owned()));
+        let key_bytes = query.key.as_ref().and_then(|key| from_hex(key.strip_prefix("0x")?));
+        let mut key = Vec::new();
+        for bytes in query.key.iter().map(String::as_bytes).chain(key_bytes.as_deref()) {
+            key.push(Finder::new(bytes).into_owned());
+            key.push(Finder::new(&BASE64_STANDARD_NO_PAD.encode(bytes)).into_owned());
+        }
         let selectors = query.selectors().expect("a parsed query has valid selectors");
         let filter = Filter {
             key,
+            key_bytes,
             selectors,
             grep: query.grep.as_ref().map(|text| Finder::new(text).into_owned()),
             query,
@@ -208,6 +213,7 @@ impl Search {
             offset,
             time: iso8601(entry.metadata.publish_time),
             key: key(part).map(Cow::into_owned),
+            key_hex: binary_key(part).map(|bytes| hex(&bytes)),
             properties: part
                 .metadata
                 .properties
@@ -240,18 +246,27 @@ fn key(part: &UnpackedMessage) -> Option<Cow<'_, str>> {
     Some(stored.into())
 }
 
+/// Returns the bytes of a key that is not printable text.
+fn binary_key(part: &UnpackedMessage) -> Option<Cow<'_, [u8]>> {
+    let mut bytes = Cow::from(part.metadata.partition_key.as_deref()?.as_bytes());
+    if part.metadata.partition_key_b64_encoded() {
+        bytes = Vec::from(decode_base64(&bytes)?).into();
+    }
+    let is_text = str::from_utf8(&bytes).is_ok_and(|text| !text.contains(char::is_control));
+    (!is_text).then_some(bytes)
+}
+
 impl Filter {
     /// Returns whether a batch cannot contain the wanted key, which avoids unpacking most batches.
     fn rules_out(&self, entry: &UnpackedEntry) -> bool {
         entry.count() > 1
-            && self
-                .key
-                .as_ref()
-                .is_some_and(|forms| forms.iter().all(|form| form.find(&entry.payload).is_none()))
+            && !self.key.is_empty()
+            && self.key.iter().all(|form| form.find(&entry.payload).is_none())
     }
 
     fn has_key(&self, part: &UnpackedMessage) -> bool {
         self.query.key.as_deref().is_none_or(|wanted| key(part).as_deref() == Some(wanted))
+            || self.key_bytes.as_deref().is_some_and(|wanted| binary_key(part).as_deref() == Some(wanted))
     }
 
     fn has_text(&self, part: &UnpackedMessage, payload: &[u8]) -> bool {

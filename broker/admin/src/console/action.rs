@@ -1,7 +1,7 @@
 //! Renders the forms that change something. The console's script turns each into one call of the REST API.
 //!
-//! A field named `x` fills the placeholder `{x}` in the call's URL. A field named `.x` becomes the property `x` of the
-//! JSON body, and one named `.` is the whole body.
+//! A field named `x` fills the placeholder `{x}` in the call's URL and in that of the next page. A field named `.x` becomes
+//! the property `x` of the JSON body, and one named `.` is the whole body.
 
 use magnetar_common::topic_name::encode;
 use maud::{Markup, html};

@@ -1,11 +1,35 @@
-//! Declares the console's actions on topics and subscriptions.
+//! Declares the console's actions on namespaces, topics and subscriptions.
 
 use magnetar_broker_core::calls::routes::topic_path;
-use magnetar_common::topic_name::{Domain, TopicName, encode};
+use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, encode};
 use maud::{Markup, html};
 
 use super::action::{Action, checkbox, number, select, text};
 use super::visit::PageRequest;
+
+pub(super) fn of_namespace(name: &NamespaceName) -> Markup {
+    let delete =
+        Action::new("Delete", "DELETE", format!("/admin/v2/namespaces/{name}"), "The namespace was deleted.")
+            .destructive(format!("Delete the namespace {name} with its policies? This cannot be undone."))
+            .then(format!("/console/tenant?name={}", encode(name.tenant())));
+    html! { div.actions { (delete.folded("Delete the namespace", html! { p { "Only a namespace without topics can be deleted." } })) } }
+}
+
+/// Renders the form that adds partitions to a topic that has some.
+pub(super) fn add_partitions(topic: &TopicName, partitions: u32) -> Markup {
+    let grow = Action::new(
+        "Add partitions",
+        "POST",
+        format!("{}/partitions", topic_path(topic)),
+        "The partitions were added.",
+    )
+    .destructive(format!(
+        "Add partitions to {}? They cannot be removed, and many keys move to another partition.",
+        topic.local()
+    ));
+    let label = format!("New number of partitions (now {partitions})");
+    html! { @if partitions > 0 { div.actions { (grow.folded("Add", number(&label, ".", i64::from(partitions) + 1, None))) } } }
+}
 
 pub(super) fn create_topic(visit: &PageRequest) -> Markup {
     let scope = visit.parameter("in").unwrap_or("public/default");

@@ -1,21 +1,15 @@
-//! Renders the console's cluster-wide pages: the overview, brokers and bookies, and tenants.
+//! Renders the console's cluster-wide pages: the overview, and the brokers and bookies.
 
-use axum::http::StatusCode;
 use magnetar_broker_core::losses::Census;
 use magnetar_common::text::{count, size};
 use maud::{Markup, html};
-use serde_json::{Map, Value};
 
 use super::action::Action;
 use super::layout::Content;
 use super::parts::{USAGE, cluster_head, rate, table, tiles, topic_table, usage_cells};
-use super::topics::summary;
 use super::visit::PageRequest;
-use crate::storage_quotas::{AccountUsage, State};
-use crate::survey::{Bookie, BookieState, Overview, Row};
+use crate::survey::{Bookie, BookieState, Overview};
 use crate::upgrade::UpgradeStatus;
-
-const TENANTS_MAX: usize = 100;
 
 pub(super) async fn overview(visit: PageRequest) -> Content {
     let Overview { health, alerts, summary, .. } =
@@ -26,7 +20,7 @@ pub(super) async fn overview(visit: PageRequest) -> Content {
         ("Messages out/s", rate(total.msg_rate_out)),
         ("Backlog (entries)", count(total.msg_backlog)),
         ("Stored", size(total.storage_size)),
-        ("Topics", count(total.topics + summary.unmeasured)),
+        ("Topics in use", count(total.topics + summary.unmeasured)),
         ("Consumers", count(total.consumers)),
     ];
     Ok(html! {
@@ -45,7 +39,7 @@ pub(super) async fn overview(visit: PageRequest) -> Content {
             @if summary.topics.is_empty() {
                 p.empty { "No topics yet. Create one: " code { "magnetar client produce greetings -m hello" } }
             } @else {
-                (topic_table(&visit, &summary.topics, "topic"))
+                (topic_table(&visit, &summary, "topic"))
             }
         }
     })
@@ -163,62 +157,4 @@ fn bookies(bookies: &[Bookie]) -> Markup {
         }
     };
     table("Bookies", &["Bookie", "State", "Disk used", "Free"], rows)
-}
-
-pub(super) async fn tenants(visit: PageRequest) -> Content {
-    let mut tenants = summary(&visit, "limit=0").await?.tenants;
-    if visit.parameter("in").is_none() {
-        // Tenants without topics are added from the tenant list, which only a superuser may read.
-        let mut names: Vec<String> = visit.get("/admin/v2/tenants").await.unwrap_or_default();
-        names.retain(|name| tenants.iter().all(|row| row.name != *name));
-        tenants.extend(names.into_iter().map(|name| Row { name, usage: Default::default() }));
-    }
-    let rows = html! {
-        @for Row { name, usage } in tenants.iter().take(TENANTS_MAX) {
-            @let limits = limits(&visit, name).await;
-            @let quotas = visit.get::<Vec<AccountUsage>>(&format!("/admin/v2/tenants/{name}/storage-quotas")).await.ok();
-            tr {
-                th scope="row" { a href=(visit.link("topics", &[("in", name)])) { (name) } }
-                td { (count(usage.topics)) } (usage_cells(usage)) td { (count(usage.throttled)) } td { (storage_quotas(name, quotas)) }
-                td { (limits) }
-            }
-        }
-    };
-    Ok(html! {
-        h1 { "Tenants" @if let Some(scope) = visit.parameter("in") { small { " in " (scope) } } }
-        (table("Tenants", &[&["Tenant", "Topics"][..], &USAGE, &["Throttled", "Storage quota", "Limits"]].concat(), rows))
-        @if tenants.len() > TENANTS_MAX { p.muted { "Showing the " (TENANTS_MAX) " tenants that store the most data." } }
-    })
-}
-
-async fn limits(visit: &PageRequest, tenant: &str) -> Markup {
-    let record = visit.get::<Map<String, Value>>(&format!("/admin/v2/resourcegroups/tenant:{tenant}")).await;
-    html! {
-        @match record {
-            Ok(record) => @for (name, value) in record {
-                @if let Some(limit @ 1..) = value.as_u64() { div { span.muted { (name) } " " (count(limit)) } }
-            },
-            Err(page_error) => span.muted title=(page_error.reason) {
-                @if page_error.status == StatusCode::NOT_FOUND { "none" } @else { "not shown" }
-            },
-        }
-    }
-}
-
-/// Shows the usage under the quotas of a tenant and its namespaces. `quotas` is `None` if the visitor may not see them.
-fn storage_quotas(tenant: &str, quotas: Option<Vec<AccountUsage>>) -> Markup {
-    html! {
-        @match quotas {
-            None => span.muted { "not shown" },
-            Some(quotas) if quotas.is_empty() => span.muted { "none" },
-            Some(quotas) => @for AccountUsage { name, quota_bytes, used_bytes, state } in quotas {
-                div {
-                    @if name != tenant { span.muted { (name) } " " }
-                    @match used_bytes { Some(used) => (size(used)), None => "unknown" }
-                    " of " (size(quota_bytes))
-                    @if state == State::Full { " " strong { "full" } }
-                }
-            },
-        }
-    }
 }

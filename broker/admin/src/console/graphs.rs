@@ -24,8 +24,12 @@ type Line = (&'static str, &'static str, fn(&Point) -> f64);
 /// Renders the graphs of the history at a REST path, or nothing if the visitor may not read it.
 pub(super) async fn of(visit: &PageRequest, path: &str) -> Markup {
     let Ok(sums) = visit.get::<Vec<Sum>>(&format!("{path}/history")).await else { return html! {} };
+    draw(&sums)
+}
+
+pub(super) fn draw(sums: &[Sum]) -> Markup {
     let is_incomplete = sums.iter().any(|sum| sum.unknown_brokers > 0);
-    let points = Vec::from_iter(sums.into_iter().map(|sum| sum.point));
+    let points = Vec::from_iter(sums.iter().map(|sum| sum.point));
     if points.len() < 2 {
         return html! { p.empty { "The graphs appear within " (2 * STEP_SECONDS) " seconds." } };
     }

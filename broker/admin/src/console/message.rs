@@ -5,10 +5,11 @@ use magnetar_broker_core::calls::routes::topic_path;
 use maud::html;
 
 use super::layout::Content;
-use super::messages::{item, replay_path};
+use super::message_table::contents;
+use super::messages::replay_path;
 use super::parts::topic_head;
 use super::visit::{PageError, PageRequest};
-use crate::browse::{Id, Query};
+use crate::browse::{Id, Query, death};
 
 /// Maximum payload size that is shown for editing. An edited payload of this size still fits into a request
 /// body.
@@ -34,12 +35,14 @@ pub(super) async fn show(visit: PageRequest) -> Content {
         visit.link(page, &[("topic", topic.as_str()), ("subscription", replay_from.unwrap_or_default())]);
     Ok(html! {
         (topic_head(&visit, &topic, page))
-        ol.messages { (item(&visit, &topic, &message, None)) }
-        p.muted { "Published by " (message.producer) " at " (message.time) "." }
+        section.card.message aria-label="Message" {
+            @if let Some(death) = death(&message.properties) { p.state { (death) } }
+            (contents(&visit, &topic, &message, replay_from))
+        }
         @if message.note.is_none() {
             form #edit .card action=(action) data-id=(message.id) data-back=(back) data-replays[replay_from.is_some()] {
                 h2 { "Edit" }
-                label { "Key" input name="key" value=[&message.key]; }
+                label { "Key" @if message.key_hex.is_some() { input name="key" placeholder="the same binary key"; } @else { input name="key" value=[&message.key]; } }
                 label { "Payload" textarea name="payload" rows="8" spellcheck="false" { "\n" (message.payload) } }
                 p { button { (verb) } }
             }

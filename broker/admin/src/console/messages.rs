@@ -1,23 +1,23 @@
 //! Renders the console's message lists: search results, the live view and dead letters.
 
+use axum::http::StatusCode;
 use magnetar_broker_core::calls::routes::topic_path;
-use magnetar_broker_message::schemas::Format;
 use magnetar_broker_topic::is_internal_cursor;
-use magnetar_common::text::{count, size};
+use magnetar_common::text::count;
 use magnetar_common::topic_name::{TopicName, encode};
 use maud::{Markup, html};
 
+use super::action::select;
 use super::layout::Content;
-use super::parts::{field, hidden_fields, time, topic_head};
+use super::message_table::{row, table};
+use super::parts::{field, hidden_fields, topic_head};
 use super::visit::{PageError, PageRequest};
-use crate::browse::{Message, Progress, Query, death, own_properties};
+use crate::browse::{Message, Progress, Query};
 
 const ROWS: u64 = 50;
 /// Maximum number of messages fetched from all partitions together for the newest-first view.
 const NEWEST_MAX: u64 = 200;
-const PAYLOAD_BYTES: u64 = 600;
-/// Length of a JSON payload up to which it is readable on one line. A longer one is indented.
-const LINE_BYTES: usize = 40;
+const PAYLOAD_BYTES: u64 = 2_000;
 /// Time limit of a search. After it, the page shows the results so far and a link to continue.
 const SEARCH_SECONDS: u64 = 10;
 
@@ -58,64 +58,115 @@ fn continue_link(
 ) -> String {
     format!(
         "{}&{}",
-        visit.link(page, &[("topic", topic.as_str())]),
+        visit.link(
+            page,
+            &[("topic", topic.as_str()), ("partition", visit.parameter("partition").unwrap_or_default())]
+        ),
         Query { from: end.next.clone(), ..query.clone() }
     )
 }
 
+/// Returns the partition that the visitor has chosen, or else the whole topic.
+fn source(visit: &PageRequest, topic: &TopicName) -> Result<TopicName, PageError> {
+    match visit.parameter("partition").filter(|_| topic.partition().is_none()) {
+        None => Ok(topic.clone()),
+        Some(text) => match text.parse() {
+            Ok(number) => Ok(topic.with_partition(number)),
+            Err(_) => Err(PageError::bad_request(format!("partition must be a whole number, not {text:?}"))),
+        },
+    }
+}
+
 pub(super) async fn search(visit: PageRequest) -> Content {
     let topic = visit.topic()?;
+    let source = source(&visit, &topic)?;
     let query = search_query(&visit)?;
-    let is_search = query != Query::default();
-    let (messages, end) = if is_search {
-        visit.browse(&topic, &bounded(&query, SEARCH_SECONDS)).await?
+    let offset = visit.parameter("offset");
+    let is_search = query != Query::default() || offset.is_some();
+    let found = if is_search {
+        visit.browse_from(&source, &bounded(&query, SEARCH_SECONDS), offset).await
     } else {
-        newest(&visit, &topic, &query).await?
+        newest(&visit, &source, &query).await
     };
-    Ok(html! {
+    let head = html! {
         (topic_head(&visit, &topic, "messages"))
         form.fields role="search" action="/console/messages" {
-            (filters(&visit)) (field(&visit, "Since", "since", "24h or 2026-01-31")) button { "Search" }
+            (partition_choice(&visit, &topic).await)
+            (field(&visit, "From offset", "offset", ""))
+            (field(&visit, "Since (UTC)", "since", "2h or 2026-01-31"))
+            (filters(&visit))
+            button { "Search" }
         }
+    };
+    let (messages, end) = match found {
+        // The form stays, so that the visitor can correct it.
+        Err(error) if is_mistake(&error, &source) => {
+            return Ok(html! { (head) p #reason .alert { (error.reason) } });
+        }
+        found => found?,
+    };
+    Ok(html! {
+        (head)
         p.muted {
             @if is_search { (messages.len()) " matches among " (count(end.searched)) " messages, oldest first" } @else { "Newest first" }
             @if let Some(name) = &query.subscription { ", in the backlog of " (name) }
-            ". Times are in UTC."
+            "."
         }
-        @if messages.is_empty() && !is_search { p.empty { "This topic has no stored messages." } }
-        ol.messages { @for message in &messages { (item(&visit, &topic, message, None)) } }
+        @if !messages.is_empty() {
+            (table(html! { ol.messages { @for message in &messages { (row(&visit, &topic, message, None)) } } }))
+        } @else if !is_search {
+            p.empty { "This " @if source.partition().is_some() { "partition" } @else { "topic" } " has no stored messages." }
+        }
         @if is_search && end.entries_left > 0 {
             p { a href=(continue_link(&visit, "messages", &topic, &query, &end)) { "Continue searching" } }
         }
     })
 }
 
+/// Returns whether a search has failed because of a value in its form.
+fn is_mistake(error: &PageError, source: &TopicName) -> bool {
+    match error.status {
+        StatusCode::BAD_REQUEST | StatusCode::PRECONDITION_FAILED => true,
+        StatusCode::NOT_FOUND => source.partition().is_some(),
+        _ => false,
+    }
+}
+
+async fn partition_choice(visit: &PageRequest, topic: &TopicName) -> Markup {
+    let partitions = visit.partitions(topic).await.unwrap_or(0);
+    let numbers = Vec::from_iter((0..partitions).map(|number| number.to_string()));
+    let mut choices = vec![("", "all")];
+    choices.extend(numbers.iter().map(|number| (number.as_str(), number.as_str())));
+    html! { @if partitions > 1 { (select("Partition", "partition", &choices, visit.parameter("partition").unwrap_or_default())) } }
+}
+
 /// Renders the live view, whose script repeatedly fetches the `data-next` URL. Messages are skipped if they
 /// arrive faster than a person can read them.
 pub(super) async fn live(visit: PageRequest) -> Content {
     let topic = visit.topic()?;
+    let source = source(&visit, &topic)?;
     let query = search_query(&visit)?;
     let mut messages = Vec::new();
     let mut end = Progress::default();
     if !query.from.is_empty() {
-        (messages, end) = visit.browse(&topic, &bounded(&query, 1)).await?;
+        (messages, end) = visit.browse(&source, &bounded(&query, 1)).await?;
         messages.reverse();
     }
     let is_behind = end.entries_left > 0;
     let mut newer = Vec::new();
     if is_behind || query.from.is_empty() {
-        (newer, end) = newest(&visit, &topic, &Query { from: end.next, ..query.clone() }).await?;
+        (newer, end) = newest(&visit, &source, &Query { from: end.next, ..query.clone() }).await?;
     }
     Ok(html! {
         (topic_head(&visit, &topic, "live"))
-        form.fields role="search" action="/console/live" { (filters(&visit)) button { "Filter" } }
-        p.muted { "New messages appear at the top while Refresh is on. Times are in UTC." }
-        ol #live .messages data-next=(continue_link(&visit, "live", &topic, &query, &end)) {
-            @for message in &newer { (item(&visit, &topic, message, None)) }
-            @if is_behind { li.muted { "Messages are arriving too fast, so some may be skipped here. Use a filter to narrow them \
+        form.fields role="search" action="/console/live" { (partition_choice(&visit, &topic).await) (filters(&visit)) button { "Filter" } }
+        p.muted { "New messages appear at the top while Refresh is on and no row is expanded." }
+        (table(html! { ol #live .messages data-next=(continue_link(&visit, "live", &topic, &query, &end)) {
+            @for message in &newer { (row(&visit, &topic, message, None)) }
+            @if is_behind { li.gap.muted { "Messages are arriving too fast, so some may be skipped here. Use a filter to narrow them \
                  down." } }
-            @for message in &messages { (item(&visit, &topic, message, None)) }
-        }
+            @for message in &messages { (row(&visit, &topic, message, None)) }
+        } }))
     })
 }
 
@@ -146,7 +197,7 @@ pub(super) async fn letters(visit: PageRequest) -> Content {
         } @else {
             form #replay action=(replay_path(&topic, &name)) {
                 p.fields { button value="chosen" { "Replay selected" } button.quiet value="all" { "Replay all" } }
-                ol.messages { @for message in &messages { (item(&visit, &topic, message, Some(&name))) } }
+                (table(html! { ol.messages { @for message in &messages { (row(&visit, &topic, message, Some(&name))) } } }))
             }
         }
         @if end.entries_left > 0 { p { a href=(continue_link(&visit, "letters", &topic, &query, &end)) { "More" } } }
@@ -160,43 +211,8 @@ pub(super) fn replay_path(topic: &TopicName, subscription: &str) -> String {
 fn filters(visit: &PageRequest) -> Markup {
     html! {
         (hidden_fields(visit, &["topic", "subscription", "in"]))
-        (field(visit, "Key", "key", ""))
+        (field(visit, "Key", "key", "text or 0x2a"))
         (field(visit, "Contains", "grep", ""))
         (field(visit, "Property or field", "where", "region=eu"))
-    }
-}
-
-/// Renders one message as a list item. `replay_from` is the subscription from which the message can be replayed,
-/// if any.
-pub(super) fn item(
-    visit: &PageRequest,
-    topic: &TopicName,
-    message: &Message,
-    replay_from: Option<&str>,
-) -> Markup {
-    let id = message.id.to_string();
-    let link = visit.link(
-        "message",
-        &[("topic", topic.as_str()), ("id", &id), ("subscription", replay_from.unwrap_or_default())],
-    );
-    html! {
-        li {
-            p.facts {
-                @if replay_from.is_some() { input type="checkbox" name="letter" value=(id) aria-label={ "Choose " (id) }; }
-                a href=(link) { (id) }
-                @if let Some(offset) = message.offset { span { "offset " (offset) } }
-                (time(&message.time))
-                @if let Some(key) = &message.key { strong { bdi { (key) } } }
-                @for (name, value) in own_properties(&message.properties) { bdi.chip { (name) "=" (value) } }
-                span { (size(message.size as u64)) }
-                @if message.format == Format::Hex { em { "hex" } }
-                @if message.format == Format::Null { em { "no value" } }
-                @if let Some(note) = &message.note { em { (note) } }
-            }
-            @if let Some(death) = death(&message.properties) { p.state { (death) } }
-            // Browsers drop the first newline in a `pre` element, so one is added to preserve the payload's
-            // own.
-            pre { "\n" @if message.payload.len() > LINE_BYTES { (super::json::indented(&message.payload)) } @else { (message.payload) } }
-        }
     }
 }

@@ -6,6 +6,7 @@
 
 mod access;
 mod action;
+mod amounts;
 mod backups;
 mod changes;
 mod cluster;
@@ -15,6 +16,7 @@ mod graphs;
 mod json;
 mod layout;
 mod message;
+mod message_table;
 mod messages;
 mod parts;
 mod queue;
@@ -24,6 +26,7 @@ mod registry;
 mod replication;
 mod schema;
 mod settings;
+mod tenants;
 mod timeline;
 mod topic;
 mod topics;
@@ -53,7 +56,8 @@ pub fn beside(rest: Router) -> Router {
         .route("/console", get(Redirect::temporary("/console/")))
         .route("/console/", page("Overview", cluster::overview))
         .route("/console/cluster", page("Cluster", cluster::members))
-        .route("/console/tenants", page("Tenants", cluster::tenants))
+        .route("/console/tenants", page("Tenants", tenants::all))
+        .route("/console/tenant", page("Tenants", tenants::show))
         .route("/console/topics", page("Topics", topics::all))
         .route("/console/dead-letters", page("Dead letters", topics::dead_letter_topics))
         .route("/console/queues", page("Queues", queues::all))

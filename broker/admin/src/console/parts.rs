@@ -8,7 +8,7 @@ use maud::{Markup, html};
 use serde_json::Value;
 
 use super::visit::PageRequest;
-use crate::survey::{Row, Usage};
+use crate::survey::{Row, Summary, Usage};
 
 /// Renders a labelled text input, prefilled with the request's parameter of the same name.
 pub(super) fn field(visit: &PageRequest, label: &str, name: &str, example: &str) -> Markup {
@@ -120,15 +120,16 @@ pub(super) fn usage_cells(usage: &Usage) -> Markup {
 }
 
 /// Renders a table of topics in which each name links to the console page `page`.
-pub(super) fn topic_table(visit: &PageRequest, rows: &[Row], page: &str) -> Markup {
+pub(super) fn topic_table(visit: &PageRequest, summary: &Summary, page: &str) -> Markup {
     let rows = html! {
-        @for Row { name, usage } in rows {
+        @for Row { name, usage } in &summary.topics {
             tr {
                 th scope="row" {
                     a href=(visit.link(page, &[("topic", name)])) {
                         @for part in name.trim_start_matches("persistent://").split_inclusive('/') { (part) wbr; }
                     }
                     @if usage.topics > 1 { " " span.chip.muted { (count(usage.topics)) " partitions" } }
+                    @if summary.unused.contains(name) { " " span.chip.muted { "never used" } }
                 }
                 (usage_cells(usage))
                 td { @if usage.msg_backlog > 0 { "≈ " (age(usage.backlog_age_seconds)) } @else { "–" } }

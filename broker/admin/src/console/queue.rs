@@ -1,14 +1,19 @@
 //! Renders the page of one AMQP queue, from RabbitMQ's management API.
 
+use magnetar_broker_core::calls::routes::topic_path;
 use maud::{Markup, html};
 use serde_json::Value;
 
 use super::action::{Action, in_path, json_object, optional_text, text};
+use super::graphs;
 use super::layout::Content;
-use super::parts::{chips, figure, more, plain, table, tiles};
+use super::parts::{chips, figure, items, more, plain, rate, table, tiles, time};
 use super::visit::PageRequest;
 
 const BINDINGS_MAX: usize = 200;
+const CONSUMERS_MAX: usize = 200;
+/// The subscription through which a queue reads its topic.
+const SUBSCRIPTION: &str = "amqp";
 
 pub(super) async fn show(visit: PageRequest) -> Content {
     let host = visit.parameter("vhost").unwrap_or("/");
@@ -16,30 +21,78 @@ pub(super) async fn show(visit: PageRequest) -> Content {
     let path = format!("/api/queues/{}/{}", in_path(host), in_path(name));
     let queue: Value = visit.get(&path).await?;
     let bindings = visit.get::<Vec<Value>>(&format!("{path}/bindings")).await;
-    let figures = [
+    let topic = queue["topic"].as_str().and_then(|topic| topic.parse().ok()).map(|topic| topic_path(&topic));
+    let mut stats = None;
+    if let Some(topic) = &topic {
+        stats = Some(visit.get::<Value>(&format!("{topic}/stats")).await);
+    }
+    let known = stats.as_ref().and_then(|stats| stats.as_ref().ok()).unwrap_or(&Value::Null);
+    // The topic's rate includes the messages of other protocols, but a queue that is not durable has no topic.
+    let rate_in = known.get("msgRateIn").unwrap_or(&queue["message_stats"]["publish_details"]["rate"]);
+    let subscription = &known["subscriptions"][SUBSCRIPTION];
+    let mut figures = vec![
         ("Ready", figure(&queue["messages_ready"])),
         ("Unacknowledged", figure(&queue["messages_unacknowledged"])),
         ("Consumers", figure(&queue["consumers"])),
+        ("Messages in/s", per_second(rate_in)),
     ];
+    if topic.is_some() {
+        figures.push(("Messages out/s", per_second(&known["msgRateOut"])));
+    }
+    if topic.is_some() && queue["type"] != "stream" {
+        figures.push(("Acknowledged/s", per_second(&subscription["messageAckRate"])));
+    }
     Ok(html! {
         h1 { small { "Queue " } bdi { (name) } }
         p.facts {
             span { (plain(&queue["type"])) " in the virtual host " (host) }
             @if let Some(topic) = queue["topic"].as_str() {
-                a href=(visit.link("messages", &[("topic", topic), ("subscription", "amqp")])) { "Messages" }
+                a href=(visit.link("messages", &[("topic", topic), ("subscription", SUBSCRIPTION)])) { "Messages" }
                 a href=(visit.link("topic", &[("topic", topic)])) { "Its topic" }
             }
             (chips(&queue["arguments"]))
             (chips(&queue["effective_policy_definition"]))
         }
         (actions(&visit, host, name, &path))
-        div #fresh { (tiles(&figures)) }
+        div #fresh {
+            (tiles(&figures))
+            @if let Some(Err(error)) = &stats { p.alert { "The rates and the consumers could not be read: " (error.reason) } }
+            @if let Some(topic) = &topic { (graphs::of(&visit, topic).await) }
+            h2 { "Consumers" }
+            (consumers(&queue["consumers"], items(&subscription["consumers"])))
+        }
         h2 { "Bindings" }
         @match &bindings {
             Ok(bindings) => (binding_table(&visit, bindings)),
             Err(error) => p.muted { (error.reason) },
         }
     })
+}
+
+fn per_second(value: &Value) -> String {
+    value.as_f64().map_or_else(|| "unknown".to_owned(), rate)
+}
+
+fn consumers(number: &Value, listed: &[Value]) -> Markup {
+    let rows = html! {
+        @for consumer in listed.iter().take(CONSUMERS_MAX) {
+            tr {
+                th scope="row" { bdi { (plain(&consumer["consumerName"])) } (chips(&consumer["metadata"])) }
+                td { (figure(&consumer["unackedMessages"])) }
+                td { (per_second(&consumer["msgRateOut"])) }
+                td { (per_second(&consumer["messageAckRate"])) }
+                td { (figure(&consumer["msgOutCounter"])) }
+                td { (time(&plain(&consumer["connectedSince"]))) }
+            }
+        }
+    };
+    let columns = ["Consumer", "Unacknowledged", "Out/s", "Acknowledged/s", "Delivered", "Since (UTC)"];
+    html! {
+        @if !listed.is_empty() { (table("Consumers", &columns, rows)) }
+        @else if number == 0 { p.empty { "No consumers." } }
+        @else { p.empty { "The consumers of a stream, or of a queue that is not durable, are only counted." } }
+        @if listed.len() > CONSUMERS_MAX { p.muted { (listed.len() - CONSUMERS_MAX) " more are not shown." } }
+    }
 }
 
 fn actions(visit: &PageRequest, host: &str, name: &str, path: &str) -> Markup {

@@ -15,6 +15,7 @@ use super::parts::{rate, tiles, topic_head};
 use super::visit::PageRequest;
 use super::{changes, graphs, readers, timeline, transactions, views};
 use crate::KafkaGroup;
+use crate::history::Sum;
 use crate::readers::{Listing, Reader, ReaderKind};
 
 const SUBSCRIPTIONS_MAX: usize = 50;
@@ -56,6 +57,7 @@ pub(super) async fn show(visit: PageRequest) -> Content {
     if !groups.is_empty() {
         diagnoses = visit.get(&format!("{path}/kafkaGroups")).await.unwrap_or_default();
     }
+    let history = visit.get::<Vec<Sum>>(&format!("{path}/history")).await;
     let publishing = why(&visit, &path).await;
     let durability: Value = visit.get(&format!("{path}/durability")).await.unwrap_or_default();
     Ok(html! {
@@ -63,11 +65,10 @@ pub(super) async fn show(visit: PageRequest) -> Content {
         (changes::of_topic(&visit, &topic, partitions))
         div id=[is_refreshed.then_some("fresh")] {
             (tiles(&figures))
-            (graphs::of(&visit, &path).await)
+            @if let Ok(history) = &history { (graphs::draw(history)) }
             @if let Err(error) = &listed { p.alert { "The readers could not be listed: " (error.reason) } }
             @for problem in listed.iter().flat_map(|listing| &listing.problems) { p.alert { (problem) } }
             @if let Err(error) = &described { p.alert { "The offsets and the protocols' settings could not be read: " (error.reason) } }
-            (views::cards(&visit, views))
             @if !is_refreshed { p.muted { "This topic has too many partitions or subscriptions for automatic refresh; reload the \
                  page to update it." } }
             section.card {
@@ -99,12 +100,13 @@ pub(super) async fn show(visit: PageRequest) -> Content {
             @for group in groups.iter().take(SUBSCRIPTIONS_MAX) {
                 section.card aria-label={ "Kafka group " (group.name) } {
                     h2 { (group.name) }
-                    @if let Some(why) = diagnoses.iter().find(|found| is_same(found, group)).map(KafkaGroup::why) {
-                        p.state.good[why.flowing] { (why.because) (group.explain_assignment()) }
+                    @if let Some(diagnosed) = diagnoses.iter().find(|found| is_same(found, group)) {
+                        (group_state(diagnosed, group, history.as_deref().unwrap_or_default()))
                     }
                     p.facts {
                         a href=(readers::link(&visit, &topic, group)) { "Kafka group" }
                         span { "lag " (group.lag) }
+                        span { "members " (count(group.member_count)) }
                         span { (group.state.as_deref().unwrap_or_default()) }
                         span { "namespace " (group.group_namespace.as_deref().unwrap_or_default()) }
                     }
@@ -113,6 +115,7 @@ pub(super) async fn show(visit: PageRequest) -> Content {
             @if subscriptions.len() > SUBSCRIPTIONS_MAX {
                 p.muted { (subscriptions.len() - SUBSCRIPTIONS_MAX) " more subscriptions have smaller backlogs." }
             }
+            (views::cards(&visit, views))
         }
     })
 }
@@ -127,6 +130,12 @@ pub(super) async fn why(visit: &PageRequest, path: &str) -> Markup {
         },
         Err(page_error) => html! { p.muted { (page_error.reason) } },
     }
+}
+
+fn group_state(diagnosed: &KafkaGroup, group: &Reader, history: &[Sum]) -> Markup {
+    let mut why = diagnosed.why();
+    group.explain_group(&Vec::from_iter(history.iter().map(|sum| sum.point)), &mut why);
+    html! { p.state.good[why.flowing] { (why.because) } }
 }
 
 fn is_same(diagnosed: &KafkaGroup, group: &Reader) -> bool {

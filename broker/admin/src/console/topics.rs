@@ -70,11 +70,12 @@ pub(super) async fn all(visit: PageRequest) -> Content {
             @for broker in found.brokers.iter().filter(|broker| broker.error.is_some()) {
                 p.alert { "Broker " (broker.id) " is not responding, so its topics are not listed." }
             }
-            @if found.topics.is_empty() { p.empty { "No matching topics." } } @else { (topic_table(&visit, &found.topics, "topic")) }
+            @if found.topics.is_empty() { p.empty { "No matching topics." } } @else { (topic_table(&visit, &found, "topic")) }
             p.muted {
-                (found.topics.len()) " rows of " (count(found.total.topics)) " topics and partitions, which store "
+                "Topics and partitions in use: " (count(found.total.topics)) ". They store "
                 (size(found.total.storage_size)) ". Backlogs are counted in entries; a batch is one entry."
                 @if found.unmeasured > 0 { " " (count(found.unmeasured)) " more have not been measured yet." }
+                @if found.may_lack_unused { " Partitioned topics that were never used may be missing; select a namespace, or try again." }
             }
         }
     })
@@ -90,9 +91,11 @@ async fn namespaces(visit: &PageRequest) -> Markup {
         }
     };
     html! {
-        @if !names.is_empty() {
+        @if let Some(scope) = visit.parameter("in") {
+            @let tenant = scope.split('/').next().unwrap_or(scope);
             p.facts {
-                span { "Policies and permissions of" }
+                span { "Settings of the tenant " a href=(visit.link("tenant", &[("name", tenant)])) { (tenant) } }
+                @if !names.is_empty() { span { "and of the namespaces" } }
                 @for name in names.iter().take(NAMESPACES_SHOWN) { a href=(visit.link("settings", &[("namespace", name)])) { (name) } }
             }
         }
@@ -108,7 +111,7 @@ pub(super) async fn dead_letter_topics(visit: PageRequest) -> Content {
             @if found.topics.is_empty() {
                 p.empty { "No topic has DLQ in its name." }
             } @else {
-                (topic_table(&visit, &found.topics, "letters"))
+                (topic_table(&visit, &found, "letters"))
             }
         }
         (queues)

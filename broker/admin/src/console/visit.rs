@@ -110,7 +110,18 @@ impl PageRequest {
         topic: &TopicName,
         query: &Query,
     ) -> Result<(Vec<Message>, Progress), PageError> {
-        let lines = self.call(&format!("{}/messages?{query}", topic_path(topic))).await?;
+        self.browse_from(topic, query, None).await
+    }
+
+    /// Searches like [`Self::browse`], from the offset that the visitor has entered.
+    pub(super) async fn browse_from(
+        &self,
+        topic: &TopicName,
+        query: &Query,
+        offset: Option<&str>,
+    ) -> Result<(Vec<Message>, Progress), PageError> {
+        let offset = offset.map(|offset| format!("&offset={}", encode(offset))).unwrap_or_default();
+        let lines = self.call(&format!("{}/messages?{query}{offset}", topic_path(topic))).await?;
         let mut messages = Vec::new();
         for line in serde_json::Deserializer::from_slice(&lines).into_iter() {
             match line.map_err(PageError::bad_gateway)? {

@@ -149,6 +149,7 @@ mod tests {
             offset: None,
             time: iso8601(times[entry]),
             key: None,
+            key_hex: None,
             properties: Default::default(),
             producer: String::new(),
             size: 0,

@@ -26,9 +26,10 @@ use super::error::{AdminError, AdminResult};
 use super::extract::Tenant;
 use super::routes::Requirement::{Consume, Produce};
 use super::routes::{get, post};
-use crate::browse::{Query, SchemaRef};
+use crate::browse::{Query, QueryError, SchemaRef};
 
-const SEARCH_PARAMETERS: &[&str] = &[
+const STREAM_PARAMETERS: &[&str] = &[
+    "offset",
     "from",
     "since",
     "last",
@@ -43,11 +44,13 @@ const SEARCH_PARAMETERS: &[&str] = &[
     "cut",
     "hex",
 ];
+/// A page has no `offset`, which the stream turns into `from`.
+const SEARCH_PARAMETERS: &[&str] = STREAM_PARAMETERS.split_at(1).1;
 
 pub(super) fn routes() -> Routes {
     Routes::new().route(
         "/{tenant}/{namespace}/{topic}/messages",
-        get(Consume, stream::messages).query(SEARCH_PARAMETERS),
+        get(Consume, stream::messages).query(STREAM_PARAMETERS),
     )
 }
 
@@ -88,15 +91,25 @@ impl FromRequestParts<Arc<BrokerService>> for Browser {
     }
 }
 
-struct SearchQuery(Query);
+struct SearchQuery {
+    query: Query,
+    /// The offset at which the search starts. It is no part of the released type [`Query`].
+    offset: Option<u64>,
+}
 
 impl<S: Send + Sync> FromRequestParts<S> for SearchQuery {
     type Rejection = AdminError;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> AdminResult<Self> {
         let pairs = axum::extract::Query::try_from_uri(&parts.uri);
-        let pairs = pairs.map_err(|error| AdminError::bad_request(error.body_text()))?;
-        Ok(SearchQuery(Query::parse(pairs.0)?))
+        let mut pairs: Vec<(String, String)> =
+            pairs.map_err(|error| AdminError::bad_request(error.body_text()))?.0;
+        let mut offset = None;
+        for (name, value) in pairs.extract_if(.., |(name, value)| name == "offset" && !value.is_empty()) {
+            let parsed = value.trim().parse();
+            offset = Some(parsed.map_err(|_| QueryError::NotANumber { name, value })?);
+        }
+        Ok(SearchQuery { query: Query::parse(pairs)?, offset })
     }
 }
 

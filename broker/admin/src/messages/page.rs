@@ -27,8 +27,11 @@ const LAST_BYTES_MAX: usize = 256 << 20;
 pub(super) async fn page(
     browser: Browser,
     Topic(topic): Topic,
-    SearchQuery(query): SearchQuery,
+    SearchQuery { query, offset }: SearchQuery,
 ) -> AdminResult<Json<Page>> {
+    if offset.is_some() {
+        return Err(AdminError::bad_request("a page cannot start at an offset; use from"));
+    }
     browser.page_here(&topic, &query).await.map(Json)
 }
 

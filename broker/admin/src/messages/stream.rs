@@ -15,6 +15,7 @@ use super::{Browser, SearchQuery, missing, partition_of};
 use crate::browse::{Id, Line, Page, Progress, Query, Search};
 use crate::error::{AdminError, AdminResult};
 use crate::extract::Topic;
+use crate::readers::{Work, at_owner};
 use crate::responses::JsonLines;
 use crate::streaming::ErrorTrailer;
 use crate::targets;
@@ -28,10 +29,28 @@ const CHUNK_BYTES: usize = 64 << 10;
 pub(super) async fn messages(
     browser: Browser,
     Topic(topic): Topic,
-    SearchQuery(mut query): SearchQuery,
+    SearchQuery { mut query, offset }: SearchQuery,
 ) -> AdminResult<(Extension<ErrorTrailer>, JsonLines)> {
     let partitions = targets::expand(&browser.service, &topic).await?;
     let now = browser.service.clock.now();
+    let mut is_partitioned = partitions.first() != Some(&topic);
+    if let Some(number) = topic.partition() {
+        let record = browser.service.store.partitions(&topic.without_partition()).await?;
+        is_partitioned = record.is_some_and(|record| number < record.partitions);
+    }
+    if let Some(offset) = offset {
+        let [partition] = &partitions[..] else {
+            return Err(AdminError::bad_request(format!(
+                "each partition of {topic} has its own offsets; choose a partition"
+            )));
+        };
+        if is_partitioned && !targets::is_used(&browser.service, partition).await? {
+            return Err(AdminError::precondition(format!("{partition} has no messages yet")));
+        }
+        let found: Id = at_owner(&browser.service, partition, Work::Find { offset }).await?;
+        query.from.push(Id { partition: partition.partition(), ..found });
+        query.from = Vec::from_iter(query.from.into_iter().max());
+    }
     let mut others_since = None;
     if let [from] = query.from[..] {
         let partition = partition_of(&browser.service, &topic, from).await?;
@@ -55,6 +74,7 @@ pub(super) async fn messages(
         browser,
         topic,
         partitions,
+        is_partitioned,
         query,
         others_since,
         merge,
@@ -84,6 +104,8 @@ struct Lines {
     browser: Browser,
     topic: TopicName,
     partitions: Vec<TopicName>,
+    /// Whether the partitions belong to a partitioned topic, so that some may never have been used.
+    is_partitioned: bool,
     /// The search query. Its `limit` is decremented for each message that is sent.
     query: Query,
     /// The start time for the partitions that `from` does not name.
@@ -174,7 +196,7 @@ impl Lines {
         };
         let empty = Search::new(Query::default(), start, start).page;
         // Reading a partition that was never used would create it.
-        if *partition != self.topic
+        if (self.is_partitioned || *partition != self.topic)
             && next.is_none_or(|next| next == start)
             && !targets::is_used(service, partition).await?
         {

@@ -11,6 +11,7 @@ use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use serde::{Deserialize, Serialize};
 
 use super::{Lag, Member};
+use crate::browse::Id;
 use crate::error::{AdminError, AdminResult};
 
 /// Size of the read at the start of a backlog, from which the number of its messages is extrapolated.
@@ -197,6 +198,42 @@ async fn times_at(
     Ok(times_ms)
 }
 
+/// Returns the id of the first committed message from an offset on, without its partition.
+pub(super) async fn find(topic: &Handle, offset: u64) -> AdminResult<Id> {
+    // Reading by offset would give the topic offsets for good.
+    if topic.gauges().await?.indexes.1 == 0 {
+        return Err(has_no_offsets(topic));
+    }
+    Target::Offset(offset).locate_offset(topic).await?;
+    let mut reader = topic.index_reader().await?;
+    let mut from = offset;
+    while reader.bounds().is_some_and(|bounds| from < bounds.stable) {
+        match reader.peek(from, 1).await? {
+            Read::Gap(next) if next > from => from = next,
+            Read::Entries(entries) if !entries.is_empty() => {
+                let entry = &entries[0];
+                // A batch that compaction has thinned does not show which offsets its messages have.
+                let is_whole = entry.end_index() - entry.index == u64::from(entry.summary.num_messages);
+                let index = offset.checked_sub(entry.index).filter(|index| *index > 0 && is_whole);
+                return Ok(Id {
+                    position: entry.position,
+                    partition: None,
+                    index: index.map(|index| index as u32),
+                });
+            }
+            _ => return Err(TopicError::NotReady(format!("offset {from} cannot be read yet; retry")).into()),
+        }
+    }
+    Err(AdminError::precondition(format!("{} has no message at offset {offset} or later", topic.name())))
+}
+
+fn has_no_offsets(topic: &Handle) -> AdminError {
+    AdminError::precondition(format!(
+        "the messages of {} have no offsets, because no Kafka or RocketMQ client has used it; name a time",
+        topic.name()
+    ))
+}
+
 /// The first message that a reader gets after a reset.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) enum Target {
@@ -220,12 +257,7 @@ impl Target {
         let position = match self {
             _ if needs_offset => return self.locate_offset(topic).await,
             // Reading by offset would give the topic offsets for good, which a preview must not do.
-            Target::Offset(_) if offsets.1 == 0 => {
-                return Err(AdminError::precondition(format!(
-                    "the messages of {} have no offsets, because no Kafka or RocketMQ client has used it; name a time",
-                    topic.name()
-                )));
-            }
+            Target::Offset(_) if offsets.1 == 0 => return Err(has_no_offsets(topic)),
             Target::Offset(offset) => {
                 let place = self.locate_offset(topic).await?;
                 if let Some(first) = topic.compacted_only_until(offset).await? {

@@ -8,6 +8,7 @@ mod changing;
 mod listing;
 mod measuring;
 mod owner;
+mod progress;
 
 use std::fmt;
 
@@ -152,7 +153,7 @@ impl Reader {
     }
 
     /// Returns the remarks on a Kafka group's assignment, each with a leading semicolon.
-    pub(crate) fn explain_assignment(&self) -> String {
+    fn explain_assignment(&self) -> String {
         let mut remarks = String::new();
         if self.members.is_empty() || self.state.as_deref() != Some("Stable") {
             return remarks;

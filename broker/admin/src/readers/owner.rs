@@ -35,6 +35,10 @@ pub(crate) enum Work {
     Count {
         from: Start,
     },
+    /// Returns the id of the first message from an offset on.
+    Find {
+        offset: u64,
+    },
     Move {
         subscription: String,
         target: Target,
@@ -104,6 +108,7 @@ async fn perform(service: &Arc<BrokerService>, owned: &TopicName, work: Work) ->
         }
         Work::Locate { target, needs_offset } => json!(target.locate(&load().await?, needs_offset).await?),
         Work::Count { from } => json!(measuring::stored(&load().await?, from).await?),
+        Work::Find { offset } => json!(measuring::find(&load().await?, offset).await?),
         Work::Move { subscription, target } => {
             target.apply(&load().await?, &subscription).await?;
             Value::Null

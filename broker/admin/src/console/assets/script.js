@@ -128,6 +128,14 @@ const builders = {
 
   policy: (values) => ({ body: values["."] }),
 
+  tenant(values) {
+    const record = JSON.parse(values.record);
+    const chosen = Object.keys(values).filter((name) => name.startsWith("cluster:") && values[name]);
+    record.allowedClusters = chosen.map((name) => name.slice("cluster:".length));
+    record.adminRoles = values.roles.split("\n").map((role) => role.trim()).filter((role) => role);
+    return { body: JSON.stringify(chosen.length ? record : fail("Select at least one cluster.")) };
+  },
+
   grant(values) {
     const actions = ["produce", "consume"].filter((action) => values[action]);
     return { body: JSON.stringify(actions.length ? actions : fail("Select at least one permission.")) };
@@ -138,7 +146,15 @@ function fail(reason) {
   throw new Error(reason);
 }
 
+// Returns a number in the unit of the REST API. broker/admin/src/console/amounts.rs renders such fields.
+function amountOf(field) {
+  if (field.value === "") return Number(field.dataset.empty);
+  const amount = Number(field.value) * Number(field.closest(".amount").querySelector("select")?.value ?? 1);
+  return Number.isSafeInteger(amount) ? amount : fail(`${field.labels[0].firstChild.textContent}: the number is too large.`);
+}
+
 function valueOf(field) {
+  if ("empty" in field.dataset) return amountOf(field);
   if (field.type === "checkbox") return field.checked;
   if (field.type === "number") return field.value === "" ? null : Number(field.value);
   if (!("json" in field.dataset)) return field.value;
@@ -173,22 +189,24 @@ function failureOf(response, outcome) {
 // Builds the REST call of a form. broker/admin/src/console/action.rs describes the names of its fields.
 function callOf(form) {
   const values = Object.fromEntries([...form.querySelectorAll("[name]")].map((field) => [field.name, valueOf(field)]));
-  const url = form.dataset.url.replace(/\{(\w+)\}/g, (_, name) => encodeURIComponent(values[name]));
+  const fill = (url) => url?.replace(/\{(\w+)\}/g, (_, name) => encodeURIComponent(values[name]));
+  const url = fill(form.dataset.url);
   const properties = Object.entries(values).filter(([name]) => name.startsWith("."));
   const body = properties.length ? JSON.stringify(values["."] ?? Object.fromEntries(properties.map(([name, value]) => [name.slice(1), value]))) : undefined;
-  const built = { url, body, next: form.dataset.next ?? location.href, ...builders[form.dataset.builder]?.(values, url) };
+  const built = { url, body, next: fill(form.dataset.next) ?? location.href, ...builders[form.dataset.builder]?.(values, url) };
   // The browser would resolve such a name, and call the path of something else.
   if (/\/(\.|%2e){1,2}(\/|\?|$)/i.test(built.url)) fail("A name that consists of dots cannot be used here; use the command line.");
   return built;
 }
 
-// Returns the text that the visitor must confirm: the form's own question, and the broker's plan if it has warnings.
+// Returns the text that the visitor must confirm, if the broker's plan has warnings or the form has a question of its own.
 async function questionOf(form, { url, body }) {
   const response = await call(`/admin/plan${url}`, { method: form.dataset.method, body });
   const plan = await outcomeOf(response);
-  // The change itself reports a refusal.
-  const warnings = response.status >= 500 ? [`The change could not be planned: ${plan.reason ?? response.status}.`] : plan.warnings;
-  if (!warnings?.length) return form.dataset.question;
+  // The change itself reports a refusal. After any other failure, it might be applied unchecked.
+  const isUnplanned = response.status >= 500 || response.status === 429;
+  const warnings = isUnplanned ? [`The change could not be planned: ${plan.reason ?? response.status}.`] : (plan.warnings ?? []);
+  if (!warnings.length && !form.dataset.question) return null;
   return [...(plan.effects ?? []), ...warnings, form.dataset.question ?? "Apply the change?"].join("\n\n");
 }
 
