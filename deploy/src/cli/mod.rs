@@ -12,6 +12,7 @@ mod broker;
 mod browse;
 mod bundle;
 mod client;
+mod consume;
 mod context;
 mod doctor;
 mod help;
@@ -23,6 +24,7 @@ mod migrate;
 mod object_stores;
 mod openwire;
 mod perf;
+mod produce;
 #[cfg(test)]
 mod reference;
 mod rocketmq;

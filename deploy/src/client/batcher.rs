@@ -48,6 +48,10 @@ impl<T> Batcher<T> {
         Self { producer_name, batching, next_sequence_id, body: BytesMut::new(), tokens: Vec::new() }
     }
 
+    pub(super) fn producer_name(&self) -> &str {
+        &self.producer_name
+    }
+
     /// Returns the number of messages in the open batch.
     pub(super) fn waiting(&self) -> usize {
         self.tokens.len()

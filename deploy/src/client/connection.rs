@@ -9,11 +9,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_common::identity::CredentialsFrom;
 use magnetar_common::net::{ReadHalf, Stream, WriteHalf};
 use magnetar_proto_pulsar::Command;
 use magnetar_proto_pulsar::api::{
-    AuthData, CommandAuthResponse, CommandConnect, CommandConnected, CommandMessage, CommandPong,
+    AuthData, CommandAuthResponse, CommandConnect, CommandConnected, CommandMessage, CommandPing, CommandPong,
 };
 use magnetar_proto_pulsar::frame::{self, Decoder, Frame, MAX_FRAME_SIZE, MAX_MESSAGE_SIZE};
 use parking_lot::{Mutex, MutexGuard};
@@ -28,6 +29,8 @@ use super::transport::Transport;
 const PROTOCOL_VERSION: i32 = 21;
 /// Timeout for connecting and for each request, equal to the default of the official clients.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval of the keepalive timer. The client sends a ping after one silent interval, and gives up after the next.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 /// Buffer space reserved for each socket read, in bytes.
 const READ_BYTES: usize = 256 * 1024;
 
@@ -43,6 +46,35 @@ pub(super) enum ProducerEvent {
 pub(super) struct Delivery {
     pub(super) command: CommandMessage,
     pub(super) entry: Bytes,
+}
+
+/// The response to a request that was sent. It can be awaited repeatedly, with the same result.
+pub(super) struct Response {
+    receiver: oneshot::Receiver<Result<Command, ClientError>>,
+    result: Option<Result<Command, ClientError>>,
+}
+
+impl Response {
+    /// Waits for the response. An ERROR response is returned as `Err`. Cancel-safe.
+    pub(super) async fn wait(&mut self) -> Result<Command, ClientError> {
+        if let Some(result) = &self.result {
+            return result.clone();
+        }
+        let result = match tokio::time::timeout(REQUEST_TIMEOUT, &mut self.receiver).await {
+            Ok(Ok(result)) => result,
+            Ok(Err(_dropped)) => Err(ClientError::Lost("the connection was closed".into())),
+            Err(_elapsed) => Err(ClientError::Timeout(REQUEST_TIMEOUT.as_secs())),
+        };
+        self.result.insert(result).clone()
+    }
+
+    /// Returns whether a response has arrived that is no error.
+    pub(super) fn has_succeeded(&mut self) -> bool {
+        if self.result.is_none() {
+            self.result = self.receiver.try_recv().ok();
+        }
+        matches!(self.result, Some(Ok(_)))
+    }
 }
 
 /// A shared connection; it closes when the last clone is dropped.
@@ -161,24 +193,26 @@ impl Connection {
     /// Sends the command that `build` creates from a new request id, and waits for the response. An ERROR
     /// response is returned as `Err`.
     pub(super) async fn request(&self, build: impl FnOnce(u64) -> Command) -> Result<Command, ClientError> {
+        let result = self.begin_request(build).wait().await;
+        if matches!(result, Err(ClientError::Timeout(_))) {
+            self.0.shared.routes().requests.retain(|_, answer| !answer.is_closed());
+        }
+        result
+    }
+
+    /// Sends a request like [`Connection::request`], without waiting for its response.
+    pub(super) fn begin_request(&self, build: impl FnOnce(u64) -> Command) -> Response {
         let request_id = self.next_id();
-        let (answer, answered) = oneshot::channel();
+        let (answer, receiver) = oneshot::channel();
         {
             let mut routes = self.0.shared.routes();
             if let Some(reason) = &routes.closed {
-                return Err(reason.clone());
+                return Response { receiver, result: Some(Err(reason.clone())) };
             }
             routes.requests.insert(request_id, answer);
         }
         self.send(build(request_id));
-        match tokio::time::timeout(REQUEST_TIMEOUT, answered).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(_dropped)) => Err(ClientError::Lost("the connection was closed".into())),
-            Err(_elapsed) => {
-                self.0.shared.routes().requests.remove(&request_id);
-                Err(ClientError::Timeout(REQUEST_TIMEOUT.as_secs()))
-            }
-        }
+        Response { receiver, result: None }
     }
 
     /// Returns a channel for the receipts and errors of producer `id`. The channel closes when the broker
@@ -257,6 +291,14 @@ impl Shared {
             Command::Error(refused) => {
                 let error = ClientError::refused(refused.error, refused.message);
                 routes.answer(refused.request_id, Err(error));
+            }
+            Command::AckResponse(response) => {
+                let request_id = response.request_id();
+                let answer = match response.error {
+                    Some(code) => Err(ClientError::refused(code, response.message().to_owned())),
+                    None => Ok(Command::AckResponse(response)),
+                };
+                routes.answer(request_id, answer);
             }
             other => {
                 if let Some(request_id) = answered_request(&other) {
@@ -343,6 +385,10 @@ async fn handshake(
 async fn read_all(shared: Arc<Shared>, mut reader: ReadHalf, mut buffer: BytesMut) {
     // Another protocol may have stored a larger message than this client may send.
     let mut decoder = Decoder::new(magnetar_common::sizes::FRAME_BYTES_MAX);
+    let clock = SystemClock::default();
+    let mut keepalive = clock.sleep(KEEPALIVE_INTERVAL);
+    // Number of times that the keepalive timer has expired since the last read.
+    let mut expiries = 0;
     let reason = loop {
         match decoder.decode(&mut buffer) {
             Ok(Some(frame)) => match shared.handle(frame) {
@@ -353,10 +399,22 @@ async fn read_all(shared: Arc<Shared>, mut reader: ReadHalf, mut buffer: BytesMu
             Err(error) => break ClientError::Protocol(error.to_string()),
         }
         buffer.reserve(READ_BYTES);
-        match reader.read_buf(&mut buffer).await {
-            Ok(0) => break ClientError::Lost("the broker closed it".into()),
-            Ok(_) => {}
-            Err(error) => break ClientError::Lost(error.to_string()),
+        tokio::select! {
+            biased;
+            read = reader.read_buf(&mut buffer) => match read {
+                Ok(0) => break ClientError::Lost("the broker closed it".into()),
+                Ok(_) => expiries = 0,
+                Err(error) => break ClientError::Lost(error.to_string()),
+            },
+            () = &mut keepalive => {
+                keepalive = clock.sleep(KEEPALIVE_INTERVAL);
+                expiries += 1;
+                match expiries {
+                    1 => {}
+                    2 => shared.queue(|out| frame::encode(Command::Ping(CommandPing {}), out)),
+                    _ => break ClientError::Lost("the broker did not respond to a ping".into()),
+                }
+            }
         }
     };
     shared.close(reason);

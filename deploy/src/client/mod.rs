@@ -2,14 +2,17 @@
 //! flow control.
 //!
 //! `magnetar client` and `magnetar perf` use it. The client relies only on the public protocol and must work
-//! against any Pulsar broker. It does not reconnect: a lost connection is returned to the caller as an error.
+//! against any Pulsar broker. A lost connection is returned as an error, and the caller decides whether to reconnect.
 
 mod batcher;
+mod chunks;
 mod connection;
 mod consumer;
+mod entry;
 mod error;
 mod lookup;
 mod producer;
+mod retry;
 mod transport;
 mod url;
 
@@ -18,6 +21,8 @@ mod scripted_tests;
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use magnetar_common::Environment;
 use magnetar_common::identity::CredentialsFrom;
@@ -25,9 +30,11 @@ use tokio::sync::Mutex;
 
 pub(crate) use self::batcher::{Batching, Message};
 use self::connection::Connection;
-pub(crate) use self::consumer::{Consumer, Entry, SubType, Subscribe};
+pub(crate) use self::consumer::{Consumer, SubType, Subscribe};
+pub(crate) use self::entry::{Decoded, Received};
 pub(crate) use self::error::ClientError;
 pub(crate) use self::producer::{Producer, Receipt};
+pub(crate) use self::retry::Retry;
 use self::transport::Transport;
 use self::url::{Scheme, ServiceUrl};
 use crate::login::Login;
@@ -45,6 +52,8 @@ struct Route {
 pub(crate) struct Client {
     env: Environment,
     service: ServiceUrl,
+    /// Index of the service URL's address that is tried first, because it was the last to respond.
+    preferred: Arc<AtomicUsize>,
     transport: Arc<Transport>,
     credentials: CredentialsFrom,
     connections: Arc<Mutex<HashMap<Route, Connection>>>,
@@ -55,7 +64,19 @@ impl Client {
     pub(crate) fn new(service_url: &str, login: &Login, env: Environment) -> anyhow::Result<Self> {
         let service: ServiceUrl = service_url.parse()?;
         let transport = Arc::new(Transport::new(service.scheme, env.network.clone(), login)?);
-        Ok(Self { env, service, transport, credentials: login.credentials(), connections: Arc::default() })
+        Ok(Self {
+            env,
+            service,
+            preferred: Arc::default(),
+            transport,
+            credentials: login.credentials(),
+            connections: Arc::default(),
+        })
+    }
+
+    /// Returns a retry policy that gives up when an outage has lasted for `timeout`.
+    pub(crate) fn retry(&self, timeout: Duration) -> Retry {
+        Retry::new(self.env.clock.clone(), timeout)
     }
 
     /// Closes all QUIC connections. Call this before the process exits; otherwise brokers keep them until
@@ -67,7 +88,7 @@ impl Client {
     /// Returns the names of a topic's partitions, or the topic's own name if it is not partitioned. The
     /// request may make the broker create the topic.
     pub(crate) async fn partitions(&self, topic: &str) -> Result<Vec<String>, ClientError> {
-        let connection = self.connection(self.service_route()).await?;
+        let connection = self.connection(self.service_route().await?).await?;
         let count = lookup::partitions(&connection, topic).await?;
         if count == 0 {
             return Ok(vec![topic.to_owned()]);
@@ -91,20 +112,33 @@ impl Client {
         Consumer::subscribe(connection, subscribe).await
     }
 
-    fn service_route(&self) -> Route {
-        Route { dial: self.service.address().to_owned(), proxied_broker: None }
+    /// Returns the route to an address of the service URL that accepts a connection.
+    async fn service_route(&self) -> Result<Route, ClientError> {
+        let addresses = self.service.addresses();
+        let mut untried = addresses.len();
+        loop {
+            let index = self.preferred.load(Ordering::Relaxed);
+            let route = Route { dial: addresses[index].clone(), proxied_broker: None };
+            let Err(error) = self.connection(route.clone()).await else { return Ok(route) };
+            self.preferred.store((index + 1) % addresses.len(), Ordering::Relaxed);
+            untried -= 1;
+            if untried == 0 || !error.is_unavailable() {
+                return Err(error);
+            }
+        }
     }
 
     /// Looks up `topic` and returns a connection to the broker that serves it.
     async fn connection_to(&self, topic: &str) -> Result<Connection, ClientError> {
-        let mut route = self.service_route();
+        let service = self.service_route().await?;
+        let mut route = service.clone();
         let mut authoritative = false;
         for _ in 0..lookup::REDIRECTS_MAX {
             let connection = self.connection(route.clone()).await?;
             let response = lookup::lookup(&connection, topic, authoritative, self.service.scheme).await?;
-            let broker = response.broker.parse::<ServiceUrl>()?.address().to_owned();
+            let broker = response.broker.parse::<ServiceUrl>()?.addresses()[0].clone();
             route = if response.through_proxy {
-                Route { dial: self.service.address().to_owned(), proxied_broker: Some(broker) }
+                Route { dial: service.dial.clone(), proxied_broker: Some(broker) }
             } else {
                 Route { dial: broker, proxied_broker: None }
             };
@@ -118,7 +152,7 @@ impl Client {
             }
             authoritative = response.authoritative;
         }
-        Err(ClientError::Protocol(format!("the lookup of {topic} was redirected too many times")))
+        Err(ClientError::Redirected(topic.to_owned()))
     }
 
     async fn open(&self, route: &Route) -> Result<Connection, ClientError> {

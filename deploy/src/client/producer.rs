@@ -7,12 +7,14 @@ use std::collections::VecDeque;
 
 use magnetar_common::clock::SharedClock;
 use magnetar_proto_pulsar::Command;
-use magnetar_proto_pulsar::api::{CommandCloseProducer, CommandProducer, CommandSend};
+use magnetar_proto_pulsar::api::{
+    CommandCloseProducer, CommandProducer, CommandProducerSuccess, CommandSend,
+};
 use tokio::sync::mpsc;
 
 use super::batcher::{Batcher, Outgoing};
 use super::connection::{Connection, ProducerEvent};
-use super::{Batching, ClientError, Message};
+use super::{Batching, Client, ClientError, Message};
 
 /// The broker's confirmation that it stored the messages of one SEND.
 #[derive(Debug)]
@@ -23,15 +25,22 @@ pub(crate) struct Receipt<T> {
 
 /// A producer on one topic or partition. `T` is a token that is returned with each message's receipt.
 pub(crate) struct Producer<T> {
-    connection: Connection,
+    topic: String,
+    attachment: Attachment,
+    /// Number of attempts to reconnect. The broker lets a higher epoch replace a producer of the same name.
+    epoch: u64,
     clock: SharedClock,
-    id: u64,
     batcher: Batcher<T>,
-    /// First sequence id and tokens of each SEND that awaits its receipt, oldest first. Receipts arrive in
-    /// this order.
-    in_flight: VecDeque<(u64, Vec<T>)>,
+    /// The SENDs that await their receipts, oldest first. Receipts arrive in this order.
+    in_flight: VecDeque<Outgoing<T>>,
     /// Number of messages in `in_flight` and in the open batch.
     outstanding: usize,
+}
+
+/// The state that ends when the broker closes the producer or the connection.
+struct Attachment {
+    connection: Connection,
+    id: u64,
     events: mpsc::UnboundedReceiver<ProducerEvent>,
 }
 
@@ -42,23 +51,37 @@ impl<T> Producer<T> {
         topic: &str,
         batching: Batching,
     ) -> Result<Self, ClientError> {
-        let id = connection.next_id();
-        let events = connection.register_producer(id);
-        let ask = |request_id| {
-            Command::Producer(Box::new(CommandProducer {
-                topic: topic.to_owned(),
-                producer_id: id,
-                request_id,
-                user_provided_producer_name: Some(false),
-                ..Default::default()
-            }))
-        };
-        let Command::ProducerSuccess(response) = connection.request(ask).await? else {
-            return Err(ClientError::Protocol("unexpected response type for a PRODUCER request".into()));
-        };
+        let (attachment, response) = Attachment::open(connection, topic, None, 0).await?;
         let next_sequence_id = u64::try_from(response.last_sequence_id() + 1).unwrap_or(0);
         let batcher = Batcher::new(response.producer_name, batching, next_sequence_id);
-        Ok(Self { connection, clock, id, batcher, in_flight: VecDeque::new(), outstanding: 0, events })
+        let topic = topic.to_owned();
+        Ok(Self { topic, attachment, epoch: 0, clock, batcher, in_flight: VecDeque::new(), outstanding: 0 })
+    }
+
+    /// Attaches to the topic's current broker, and resends the messages without a receipt in order. They keep their
+    /// producer name and sequence ids, so a topic with deduplication stores them once. May be repeated after an error.
+    pub(crate) async fn reconnect(&mut self, client: &Client) -> Result<(), ClientError> {
+        let old = &self.attachment;
+        if !self.is_closed() {
+            old.connection.send(old.close_command(old.connection.next_id()));
+        }
+        let connection = client.connection_to(&self.topic).await?;
+        self.epoch += 1;
+        let name = self.batcher.producer_name().to_owned();
+        (self.attachment, _) = Attachment::open(connection, &self.topic, Some(name), self.epoch).await?;
+        for outgoing in &self.in_flight {
+            self.attachment.send(outgoing);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn topic(&self) -> &str {
+        &self.topic
+    }
+
+    /// Returns whether the broker has closed the producer or its connection. Receipts may still be waiting.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.attachment.events.is_closed()
     }
 
     /// Returns the number of messages without a receipt, including those in the open batch.
@@ -76,7 +99,7 @@ impl<T> Producer<T> {
     pub(crate) fn send(&mut self, message: Message, token: T) -> Result<(), ClientError> {
         // Only the payload is checked, because the frame limit allows extra space for the command and the
         // metadata.
-        let max = self.connection.max_message_bytes();
+        let max = self.attachment.connection.max_message_bytes();
         if message.payload.len() > max {
             return Err(ClientError::TooLarge { size: message.payload.len(), max });
         }
@@ -97,15 +120,15 @@ impl<T> Producer<T> {
         }
     }
 
-    /// Waits for the next receipt. Cancel-safe. After an error the producer must not be used again.
+    /// Waits for the next receipt. Cancel-safe. After an error the producer must reconnect.
     pub(crate) async fn receipt(&mut self) -> Result<Receipt<T>, ClientError> {
-        let event = self.events.recv().await;
+        let event = self.attachment.events.recv().await;
         self.handle(event)
     }
 
     /// Returns the next receipt if one has already arrived.
     pub(crate) fn try_receipt(&mut self) -> Option<Result<Receipt<T>, ClientError>> {
-        let event = self.events.try_recv().ok()?;
+        let event = self.attachment.events.try_recv().ok()?;
         Some(self.handle(Some(event)))
     }
 
@@ -115,39 +138,79 @@ impl<T> Producer<T> {
         while self.outstanding > 0 {
             on_receipt(self.receipt().await?);
         }
-        let id = self.id;
-        let ask = |request_id| {
-            Command::CloseProducer(CommandCloseProducer { producer_id: id, request_id, ..Default::default() })
-        };
-        self.connection.request(ask).await.map(drop)
+        let attachment = &self.attachment;
+        attachment.connection.request(|request_id| attachment.close_command(request_id)).await.map(drop)
     }
 
     fn transmit(&mut self, outgoing: Outgoing<T>) {
-        let Outgoing { first_sequence_id, last_sequence_id, entry, tokens } = outgoing;
-        let send = CommandSend {
-            producer_id: self.id,
-            sequence_id: first_sequence_id,
-            num_messages: Some(
-                i32::try_from(tokens.len()).expect("a batch has far fewer than 2^31 messages"),
-            ),
-            highest_sequence_id: (last_sequence_id > first_sequence_id).then_some(last_sequence_id),
-            ..Default::default()
-        };
-        self.in_flight.push_back((first_sequence_id, tokens));
-        self.connection.send_with_payload(Command::Send(send), &entry);
+        self.attachment.send(&outgoing);
+        self.in_flight.push_back(outgoing);
     }
 
     fn handle(&mut self, event: Option<ProducerEvent>) -> Result<Receipt<T>, ClientError> {
         match event {
-            Some(ProducerEvent::Stored { sequence_id }) => match self.in_flight.pop_front() {
-                Some((expected, tokens)) if expected == sequence_id => {
-                    self.outstanding -= tokens.len();
-                    Ok(Receipt { tokens })
-                }
-                _ => Err(ClientError::Protocol(format!("receipt out of order for message {sequence_id}"))),
-            },
+            Some(ProducerEvent::Stored { sequence_id }) => {
+                let Some(stored) = self.in_flight.pop_front_if(|sent| sent.first_sequence_id == sequence_id)
+                else {
+                    return Err(ClientError::Protocol(format!(
+                        "receipt out of order for message {sequence_id}"
+                    )));
+                };
+                self.outstanding -= stored.tokens.len();
+                Ok(Receipt { tokens: stored.tokens })
+            }
             Some(ProducerEvent::Failed(error)) => Err(error),
-            None => Err(self.connection.closed().unwrap_or_else(|| ClientError::Closed("producer".into()))),
+            None => Err(self.attachment.connection.closed().unwrap_or(ClientError::Closed("producer"))),
         }
+    }
+}
+
+impl Attachment {
+    /// Without a `name`, the broker chooses one.
+    async fn open(
+        connection: Connection,
+        topic: &str,
+        name: Option<String>,
+        epoch: u64,
+    ) -> Result<(Self, CommandProducerSuccess), ClientError> {
+        let id = connection.next_id();
+        let events = connection.register_producer(id);
+        let ask = |request_id| {
+            Command::Producer(Box::new(CommandProducer {
+                topic: topic.to_owned(),
+                producer_id: id,
+                request_id,
+                producer_name: name,
+                user_provided_producer_name: Some(false),
+                epoch: Some(epoch),
+                ..Default::default()
+            }))
+        };
+        let Command::ProducerSuccess(response) = connection.request(ask).await? else {
+            return Err(ClientError::Protocol("unexpected response type for a PRODUCER request".into()));
+        };
+        Ok((Self { connection, id, events }, response))
+    }
+
+    fn send<T>(&self, outgoing: &Outgoing<T>) {
+        let Outgoing { first_sequence_id, last_sequence_id, entry, tokens } = outgoing;
+        let send = CommandSend {
+            producer_id: self.id,
+            sequence_id: *first_sequence_id,
+            num_messages: Some(
+                i32::try_from(tokens.len()).expect("a batch has far fewer than 2^31 messages"),
+            ),
+            highest_sequence_id: (last_sequence_id > first_sequence_id).then_some(*last_sequence_id),
+            ..Default::default()
+        };
+        self.connection.send_with_payload(Command::Send(send), entry);
+    }
+
+    fn close_command(&self, request_id: u64) -> Command {
+        Command::CloseProducer(CommandCloseProducer {
+            producer_id: self.id,
+            request_id,
+            ..Default::default()
+        })
     }
 }

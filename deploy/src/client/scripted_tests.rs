@@ -263,12 +263,17 @@ async fn a_consumer_renews_permits_skips_what_is_acknowledged_and_acks_entries()
         kind: SubType::Exclusive,
         from_earliest: true,
         queue: 4,
+        confirms_acks: false,
     };
     let mut consumer = client.consumer(subscribe).await.unwrap();
     let received = consumer.receive().await.unwrap();
-    let payloads = received.messages().unwrap().into_iter().map(|message| message.payload);
-    assert_eq!(payloads.collect::<Vec<_>>(), ["a", "c"]);
-    consumer.ack(&received);
+    let mut payloads = Vec::new();
+    let handed = received.hand_over(u64::MAX, |message| {
+        payloads.push(message.payload.clone());
+        Ok::<_, ()>(())
+    });
+    assert_eq!(payloads, ["a", "c"]);
+    consumer.ack(handed.ack);
     consumer.close().await.unwrap();
     script.await.unwrap();
 }

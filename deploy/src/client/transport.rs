@@ -48,8 +48,16 @@ impl Transport {
                 if number == connections.len() {
                     connections.push(Dialled::connect(address, tls).await?);
                 }
+                let stream = match connections[number].open().await {
+                    Ok(stream) => stream,
+                    // The connection has ended, for example because the broker has restarted.
+                    Err(_) => {
+                        connections[number] = Dialled::connect(address, tls).await?;
+                        connections[number].open().await?
+                    }
+                };
                 *streams += 1;
-                connections[number].open().await
+                Ok(stream)
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Parses service URLs: `pulsar://`, `pulsar+ssl://` or `pulsar+quic://`, followed by `host[:port]`.
+//! Parses service URLs: `pulsar://`, `pulsar+ssl://` or `pulsar+quic://`, followed by a list of `host[:port]`.
 //!
 //! The client parses both user input and lookup responses with it. This module does not open connections.
 
@@ -15,17 +15,17 @@ pub(super) enum Scheme {
     Quic,
 }
 
-/// A parsed service URL: its scheme and its address.
+/// A parsed service URL: its scheme and its addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ServiceUrl {
     pub(super) scheme: Scheme,
-    address: String,
+    addresses: Vec<String>,
 }
 
 impl ServiceUrl {
-    /// Returns the address as `host:port`.
-    pub(super) fn address(&self) -> &str {
-        &self.address
+    /// Returns the addresses as `host:port`. There is at least one.
+    pub(super) fn addresses(&self) -> &[String] {
+        &self.addresses
     }
 }
 
@@ -43,18 +43,20 @@ impl FromStr for ServiceUrl {
             "pulsar+quic" => (Scheme::Quic, 6651),
             _ => return refuse(SCHEMES),
         };
-        let authority = rest.trim_end_matches('/');
-        if authority.is_empty() || authority.contains(['/', ',', ' ', '@']) {
-            return refuse("must name exactly one host");
+        let mut addresses = Vec::new();
+        for authority in rest.trim_end_matches('/').split(',') {
+            if authority.is_empty() || authority.contains(['/', ' ', '@']) {
+                return refuse("must name a host, or several with commas between them");
+            }
+            // The colons inside a bracketed IPv6 address do not separate a port.
+            let after_host = authority.rfind(']').map_or(authority, |end| &authority[end..]);
+            addresses.push(match after_host.rsplit_once(':') {
+                None => format!("{authority}:{default_port}"),
+                Some((_, port)) if port.parse::<u16>().is_ok_and(|port| port != 0) => authority.to_owned(),
+                Some(_) => return refuse("the port must be a number from 1 to 65535"),
+            });
         }
-        // The colons inside a bracketed IPv6 address do not separate a port.
-        let after_host = authority.rfind(']').map_or(authority, |end| &authority[end..]);
-        let address = match after_host.rsplit_once(':') {
-            None => format!("{authority}:{default_port}"),
-            Some((_, port)) if port.parse::<u16>().is_ok_and(|port| port != 0) => authority.to_owned(),
-            Some(_) => return refuse("the port must be a number from 1 to 65535"),
-        };
-        Ok(Self { scheme, address })
+        Ok(Self { scheme, addresses })
     }
 }
 
@@ -72,13 +74,14 @@ mod tests {
             ("pulsar://host:0", None),
             ("pulsar://host:x", None),
             ("pulsar://", None),
-            ("pulsar://a:1,b:2", None),
+            ("pulsar://a:1,b", Some("a:1,b:6650")),
+            ("pulsar://a:1,", None),
             ("pulsar+ssl://host", Some("host:6651")),
             ("pulsar+quic://host", Some("host:6651")),
             ("http://host", None),
             ("host:6650", None),
         ] {
-            let parsed = url.parse::<ServiceUrl>().ok().map(|parsed| parsed.address);
+            let parsed = url.parse::<ServiceUrl>().ok().map(|parsed| parsed.addresses.join(","));
             assert_eq!(parsed.as_deref(), address, "{url}");
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! The only thing shared with the producer side is the timestamp in each payload.
 
+use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -56,6 +57,7 @@ pub(crate) async fn consume(client: &Client, config: ConsumeConfig) -> anyhow::R
             kind: config.kind,
             from_earliest: config.from_earliest,
             queue: config.queue,
+            confirms_acks: false,
         })
     };
     for consumer in config.target.open(client, config.consumers, subscribe).await? {
@@ -89,16 +91,16 @@ async fn work(
             }
             () = &mut finished => break,
         };
-        let messages = entry.messages()?;
         let now_ns = unix_nanos();
-        recorder.with(|into| {
-            for message in &messages {
+        let handed = recorder.with(|into| {
+            entry.hand_over(u64::MAX, |message| {
                 into.record(message.payload.len() as u64, age_ns(&message.payload, now_ns));
-            }
+                Ok::<_, Infallible>(())
+            })
         });
-        consumer.ack(&entry);
+        consumer.ack(handed.ack);
         acks_due.get_or_insert_with(|| clock.sleep(ACK_DELAY));
-        progress.received.fetch_add(messages.len() as u64, Ordering::Relaxed);
+        progress.received.fetch_add(handed.count, Ordering::Relaxed);
     }
     progress.finished.notify_waiters();
     consumer.close().await?;

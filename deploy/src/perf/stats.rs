@@ -97,8 +97,8 @@ impl Shared {
     }
 
     /// Calls `work` with the locked recorder.
-    pub(super) fn with(&self, work: impl FnOnce(&mut Recorder)) {
-        work(&mut self.0.lock());
+    pub(super) fn with<T>(&self, work: impl FnOnce(&mut Recorder) -> T) -> T {
+        work(&mut self.0.lock())
     }
 
     /// Moves everything recorded since the last call into `target`.

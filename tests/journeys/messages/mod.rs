@@ -34,3 +34,8 @@ fn a_stock_websocket_client_publishes_and_consumes() -> Result<()> {
 fn unread_messages_are_kept_and_their_removal_is_reported() -> Result<()> {
     run("messages/unread", etcd::program().map(drop))
 }
+
+#[test]
+fn the_terminal_client_loses_no_message_and_reconnects() -> Result<()> {
+    run("messages/terminal_client", Ok(()))
+}
