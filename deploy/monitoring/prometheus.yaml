@@ -1,4 +1,4 @@
-# Scrapes the processes that deploy/local-cluster starts; see docs/operate/monitoring.md.
+# Scrapes the processes that `magnetar local start` starts; see docs/operate/monitoring.md.
 rule_files: [alerts.yaml]
 scrape_configs:
   - job_name: magnetar-brokers

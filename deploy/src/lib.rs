@@ -18,6 +18,7 @@ mod contexts;
 mod doctor;
 mod embedded;
 mod env_vars;
+mod local;
 mod login;
 mod metadata;
 mod migration;

@@ -6,6 +6,7 @@
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::Mutex;
 
 use anyhow::{Result, ensure};
 use magnetar_tests::etcd;
@@ -18,12 +19,14 @@ use tempfile::TempDir;
 use super::page::{Block, root};
 
 /// The port numbers that the pages use. A session replaces each with its first free port plus the index in
-/// this array. The order starts with that in which `deploy/local-cluster` assigns ports from
+/// this array. The order starts with that in which `magnetar local` assigns ports from
 /// `MAGNETAR_PORT_BASE`; 0 is a port that no page mentions.
 const PORTS: [u16; 25] = [
     2379, 0, 3181, 3182, 3183, 3184, 8001, 8002, 8003, 8004, 6650, 8080, 6660, 8090, 3185, 8005, 9092, 6651,
     8443, 5672, 9876, 61616, 9192, 6670, 8100,
 ];
+/// Number of ports of a session. A local cluster uses those after the first 20 for other protocols and added processes.
+const SESSION_PORTS: u16 = 40;
 /// Timeout for the commands of one block, long enough for a busy machine.
 const TIMEOUT_SECONDS: &str = "120";
 /// The command with which the pages run the program from a checkout. A session runs the built binary instead.
@@ -51,7 +54,10 @@ impl Session {
         if let Ok(etcd) = etcd::program() {
             std::os::unix::fs::symlink(etcd, folder.path().join("bin/etcd"))?;
         }
-        Ok(Self { folder, first_port: free_block(u16::try_from(PORTS.len())?)?, servers: Vec::new() })
+        // Sessions that reserve at the same time would interrupt each other's blocks.
+        static RESERVING: Mutex<()> = Mutex::new(());
+        let _turn = RESERVING.lock();
+        Ok(Self { folder, first_port: free_block(SESSION_PORTS)?, servers: Vec::new() })
     }
 
     /// Runs a block. Returns an error if a command fails or an expected line is missing from the output.
@@ -181,7 +187,7 @@ impl Drop for Session {
     fn drop(&mut self) {
         // A page that failed partway has not run its own command to stop the cluster.
         if self.folder.path().join("cluster").exists() {
-            let _ = self.commands("deploy/local-cluster stop ./cluster");
+            let _ = self.commands("magnetar local stop");
         }
     }
 }
@@ -214,7 +220,9 @@ pub(crate) fn missing_program(blocks: &[Block]) -> Option<&'static str> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let has = |program: &str| std::env::split_paths(&path).any(|dir: PathBuf| dir.join(program).is_file());
     match () {
-        () if uses("deploy/local-cluster") && etcd::program().is_err() => Some("etcd"),
+        () if (uses("deploy/local-cluster") || uses("magnetar local ")) && etcd::program().is_err() => {
+            Some("etcd")
+        }
         () if uses("curl ") && !has("curl") => Some("curl"),
         () if uses("openssl ") && !has("openssl") => Some("openssl"),
         () => None,

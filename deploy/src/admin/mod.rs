@@ -23,7 +23,7 @@ mod verbs;
 use clap::{ArgMatches, Command, FromArgMatches};
 
 pub(crate) use self::call::{Call, Method, REQUESTS_AT_A_TIME, Refused, Rest};
-pub(crate) use self::output::Output;
+pub(crate) use self::output::{Output, aligned};
 pub(crate) use self::path::{encode, topic_path};
 use self::verb::{Values, Verb};
 pub(crate) use self::verbs::LIMITS;

@@ -111,7 +111,7 @@ fn columns(rows: &[Value]) -> String {
 }
 
 /// Formats rows as left-aligned columns. The first row is the header and determines the number of columns.
-pub(super) fn aligned(lines: &[Vec<String>]) -> String {
+pub(crate) fn aligned(lines: &[Vec<String>]) -> String {
     let width = |column: usize| lines.iter().map(|line| line[column].chars().count()).max().unwrap_or(0);
     let widths: Vec<usize> = (0..lines[0].len()).map(width).collect();
     let line = |line: &Vec<String>| {

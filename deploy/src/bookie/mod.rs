@@ -5,6 +5,7 @@
 
 pub(crate) mod address;
 pub(crate) mod drain_plan;
+pub(crate) mod drain_progress;
 pub(crate) mod recovery;
 pub(crate) mod rollout;
 pub(crate) mod safe_to_stop;

@@ -18,6 +18,7 @@ mod doctor;
 mod help;
 mod kafka;
 mod lines;
+mod local;
 mod memory;
 mod metadata;
 mod migrate;
@@ -66,6 +67,8 @@ struct Cli {
 pub(crate) enum Command {
     /// Run the metadata store, bookies and a broker in one process
     Standalone(standalone::Args),
+    /// Run a cluster on this machine, and add and remove its brokers and bookies
+    Local(local::Args),
     /// Run a broker, which serves clients and stores its topics in ledgers on bookies
     Broker(broker::Args),
     /// Run a bookie (a storage server for ledger entries), or a bookie maintenance tool
@@ -247,6 +250,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Bookie(args) => return bookie::run(args).await,
         Command::Standalone(args) => standalone::run(args).await,
+        Command::Local(args) => return local::run(args).await,
         Command::Broker(args) => broker::run(args).await,
         Command::Admin(args) => return admin::run(args).await,
         Command::Apply(args) => apply::run(args).await,

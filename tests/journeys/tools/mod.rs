@@ -49,3 +49,8 @@ fn the_everyday_commands_need_few_arguments() -> Result<()> {
 fn a_cluster_is_made_to_match_a_file() -> Result<()> {
     run("tools/apply", Ok(()))
 }
+
+#[test]
+fn a_local_cluster_is_started_scaled_and_stopped() -> Result<()> {
+    run("tools/local", etcd::program().map(drop))
+}

@@ -35,7 +35,7 @@ pub(super) const PAGES: &[Page] = &[
         &["standalone", "client produce orders -m hello", "admin topics stats orders"],
         &[
             group("Everyday", "standalone client admin apply doctor"),
-            group("Run a cluster", "broker bookie"),
+            group("Run a cluster", "local broker bookie"),
             group("Protect and move data", "backup migrate"),
             group("Measure and report", "perf bundle"),
             group("Set up the command line", "context token completions"),
@@ -229,6 +229,7 @@ pub(super) const PAGES: &[Page] = &[
         &["produce orders -m hello", "consume orders -s billing", "browse orders --last 10"],
         &[],
     ),
+    page("magnetar local", &["start", "add broker", "watch", "remove bookie 1"], &[]),
     page("magnetar perf", &["produce orders --size 1K --duration 30s"], &[]),
     page(
         "magnetar context",

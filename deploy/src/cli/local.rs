@@ -1,0 +1,73 @@
+//! Declares the commands of `magnetar local`, which runs a cluster on this machine.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use super::PARTIAL_EXIT_CODE;
+use crate::local::{Cluster, Role};
+use crate::plan::Approval;
+
+/// Flags of `magnetar local`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    verb: Verb,
+    /// Directory for the cluster's data and logs
+    #[arg(long, global = true, default_value = "./cluster", env = "MAGNETAR_LOCAL_DIR", value_name = "DIR")]
+    dir: PathBuf,
+    /// First of the consecutive ports that a new cluster uses; 28 are needed at first [default: the usual port of each
+    /// protocol]
+    #[arg(long, global = true, env = "MAGNETAR_PORT_BASE", value_name = "PORT",
+          value_parser = clap::value_parser!(u16).range(1..))]
+    port_base: Option<u16>,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Verb {
+    /// Start etcd, four bookies and two brokers in the background, or restart the stopped processes with their data
+    Start {
+        /// The etcd program [default: that of the last start, or etcd in PATH]
+        #[arg(long, env = "MAGNETAR_ETCD", value_name = "PROGRAM")]
+        etcd: Option<PathBuf>,
+        /// In a new cluster, open no ports for Kafka, AMQP, RocketMQ and OpenWire
+        #[arg(long)]
+        pulsar_only: bool,
+    },
+    /// Show the processes, and the broker of each topic; exits with 3 unless every process is running
+    Status,
+    /// Show the status, and then each topic that moves and each process that changes, until interrupted
+    Watch,
+    /// Start one more broker or bookie
+    Add {
+        /// Kind of process to add
+        role: Role,
+    },
+    /// Remove a broker after it has handed over its topics, or a bookie after its ledgers were copied to others
+    Remove {
+        /// Kind of process to remove
+        role: Role,
+        /// Number of the process, such as 2 for broker-2 [default: the highest]
+        number: Option<u16>,
+        #[command(flatten)]
+        approval: Approval,
+    },
+    /// Stop all processes, and keep the data
+    Stop,
+}
+
+pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let cluster = Cluster::at(&args.dir, args.port_base)?;
+    match args.verb {
+        Verb::Start { etcd, pulsar_only } => cluster.start(etcd, pulsar_only).await?,
+        Verb::Status => {
+            if !cluster.status().await? {
+                return Ok(ExitCode::from(PARTIAL_EXIT_CODE));
+            }
+        }
+        Verb::Watch => cluster.watch().await?,
+        Verb::Add { role } => cluster.add(role).await?,
+        Verb::Remove { role, number, approval } => cluster.remove(role, number, approval).await?,
+        Verb::Stop => cluster.stop().await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}

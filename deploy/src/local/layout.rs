@@ -1,0 +1,218 @@
+//! Describes the members of a local cluster and assigns their ports. No IO.
+//!
+//! The directory stores a [`Layout`], so that a cluster restarts with the same members at the same addresses.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
+use serde::{Deserialize, Serialize};
+
+pub(super) const VERSION: u32 = 1;
+/// Maximum number of brokers, and of bookies.
+pub(super) const MEMBERS_MAX: u16 = 16;
+
+/// The first broker's ports for the protocols other than Pulsar. Each further broker adds [`BROKER_PORT_STEP`].
+pub(super) const PROTOCOL_PORTS: [(&str, u16); 4] =
+    [("kafka", 9092), ("amqp", 5672), ("rocketmq", 9876), ("openwire", 61616)];
+const BROKER_PORT_STEP: u16 = 10;
+/// Number of ports from a port base on that have fixed uses. Later ports are assigned as they are needed.
+const FIXED_PORTS: u16 = 20;
+
+/// The kinds of processes, in the order in which they start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Role {
+    #[value(skip)]
+    Etcd,
+    /// A storage server, which holds ledgers
+    Bookie,
+    /// A server for clients, which owns topics
+    Broker,
+}
+
+/// The name of a process, such as `broker-2`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Name {
+    pub(crate) role: Role,
+    pub(crate) number: u16,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Member {
+    #[serde(flatten)]
+    pub(super) name: Name,
+    /// The ports by purpose. The purpose `kafka` is the server's flag `--kafka-port`, and so on.
+    pub(super) ports: BTreeMap<String, u16>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Layout {
+    pub(super) version: u32,
+    /// The first port, or `None` if each protocol has its usual port.
+    pub(super) port_base: Option<u16>,
+    pub(super) is_pulsar_only: bool,
+    /// The etcd program of the last start.
+    pub(super) etcd: Option<PathBuf>,
+    /// The members, sorted by name.
+    pub(super) members: Vec<Member>,
+}
+
+impl Name {
+    pub(super) const ETCD: Name = Name { role: Role::Etcd, number: 1 };
+
+    /// Returns every name that a process can have, in the order in which they start.
+    pub(super) fn all() -> Vec<Name> {
+        let of = |role| (1..=MEMBERS_MAX).map(move |number| Name { role, number });
+        [Name::ETCD].into_iter().chain(of(Role::Bookie)).chain(of(Role::Broker)).collect()
+    }
+}
+
+impl Member {
+    /// Returns the address for a purpose that every member of its role has.
+    pub(super) fn address(&self, purpose: &str) -> String {
+        format!("127.0.0.1:{}", self.ports.get(purpose).copied().unwrap_or_default())
+    }
+
+    /// Returns the addresses that clients use, in the form of a ready line.
+    pub(super) fn addresses(&self) -> String {
+        let http = format!("http=http://{}", self.address("http"));
+        match self.name.role {
+            Role::Etcd => format!("metadata=etcd://{}", self.address("client")),
+            Role::Bookie => format!("bookie={} {http}", self.address("bookie")),
+            Role::Broker => format!("broker=pulsar://{} {http}", self.address("broker")),
+        }
+    }
+}
+
+impl Layout {
+    /// Returns a cluster of etcd, four bookies and two brokers. One bookie more than a ledger needs lets any one fail.
+    pub(super) fn new(port_base: Option<u16>, is_pulsar_only: bool) -> Result<Layout> {
+        let mut layout =
+            Layout { version: VERSION, port_base, is_pulsar_only, etcd: None, members: Vec::new() };
+        for (role, count) in [(Role::Etcd, 1), (Role::Bookie, 4), (Role::Broker, 2)] {
+            for _ in 0..count {
+                layout.add(role)?;
+            }
+        }
+        Ok(layout)
+    }
+
+    pub(super) fn of(&self, role: Role) -> impl DoubleEndedIterator<Item = &Member> {
+        self.members.iter().filter(move |member| member.name.role == role)
+    }
+
+    pub(super) fn metadata_url(&self) -> String {
+        self.of(Role::Etcd).map(|etcd| format!("etcd://{}", etcd.address("client"))).collect()
+    }
+
+    /// Adds a member with the lowest unused number, and returns it.
+    pub(super) fn add(&mut self, role: Role) -> Result<Member> {
+        let is_unused = |number: &u16| self.of(role).all(|member| member.name.number != *number);
+        let number = (1..=MEMBERS_MAX).find(is_unused);
+        let number = number.with_context(|| format!("a local cluster has at most {MEMBERS_MAX} {role}s"))?;
+        let mut member = Member { name: Name { role, number }, ports: BTreeMap::new() };
+        for (purpose, usual, offset) in self.port_choices(member.name) {
+            let port = match (self.port_base, offset) {
+                (None, _) => Some(usual),
+                (Some(base), Some(offset)) => base.checked_add(offset),
+                (Some(base), None) => self.unassigned_port(base, &member),
+            };
+            member
+                .ports
+                .insert(purpose.to_owned(), port.context("--port-base leaves too few ports below 65536")?);
+        }
+        self.members.push(member.clone());
+        self.members.sort_by_key(|member| member.name);
+        Ok(member)
+    }
+
+    /// Returns the member with this number, or else the role's last member.
+    pub(super) fn find(&self, role: Role, number: Option<u16>) -> Result<&Member> {
+        let found = self.of(role).rfind(|member| number.is_none_or(|number| number == member.name.number));
+        found.with_context(|| {
+            let names: Vec<_> = self.of(role).map(|member| member.name.to_string()).collect();
+            format!("there is no such {role}; the cluster has {}", names.join(", "))
+        })
+    }
+
+    /// Fails if a stored layout cannot be used.
+    pub(super) fn check(&self) -> Result<()> {
+        ensure!(self.version == VERSION, "it has version {}, and this release reads {VERSION}", self.version);
+        let known = Name::all();
+        ensure!(
+            self.members.iter().all(|member| known.contains(&member.name)),
+            "a member has an invalid number"
+        );
+        for role in [Role::Etcd, Role::Bookie, Role::Broker] {
+            ensure!(self.of(role).next().is_some(), "it lists no {role}");
+        }
+        Ok(())
+    }
+
+    /// Returns each purpose of a member with its usual port and, if it has one, its fixed offset from a port base.
+    fn port_choices(&self, Name { role, number }: Name) -> Vec<(&'static str, u16, Option<u16>)> {
+        match role {
+            Role::Etcd => vec![("client", 2379, Some(0)), ("peer", 2380, Some(1))],
+            Role::Bookie => {
+                let offset = |first: u16| (number <= 4).then_some(first + number - 1);
+                vec![("bookie", 3180 + number, offset(2)), ("http", 8000 + number, offset(6))]
+            }
+            Role::Broker => {
+                let step = (number - 1) * BROKER_PORT_STEP;
+                let offset = |first: u16| (number <= 2).then_some(first + 2 * (number - 1));
+                let mut choices =
+                    vec![("broker", 6650 + step, offset(10)), ("http", 8080 + step, offset(11))];
+                if !self.is_pulsar_only {
+                    choices.extend(PROTOCOL_PORTS.map(|(purpose, port)| (purpose, port + step, None)));
+                }
+                choices
+            }
+        }
+    }
+
+    fn unassigned_port(&self, base: u16, new: &Member) -> Option<u16> {
+        let assigned: Vec<_> =
+            self.members.iter().chain([new]).flat_map(|member| member.ports.values()).collect();
+        (base.checked_add(FIXED_PORTS)?..=u16::MAX).find(|port| !assigned.contains(&port))
+    }
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Role::Etcd => "etcd",
+            Role::Bookie => "bookie",
+            Role::Broker => "broker",
+        })
+    }
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.role {
+            Role::Etcd => formatter.write_str("etcd"),
+            role => write!(formatter, "{role}-{}", self.number),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn no_two_members_of_the_largest_cluster_share_a_port() {
+        for base in [None, Some(20_000)] {
+            let mut layout = Layout::new(base, false).unwrap();
+            while layout.add(Role::Broker).is_ok() | layout.add(Role::Bookie).is_ok() {}
+            let ports: Vec<_> = layout.members.iter().flat_map(|member| member.ports.values()).collect();
+            assert_eq!(BTreeSet::from_iter(&ports).len(), 2 + 16 * 8);
+        }
+        assert!(Layout::new(Some(65_520), false).is_err());
+    }
+}

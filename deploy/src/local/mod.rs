@@ -1,0 +1,192 @@
+//! Runs a cluster of etcd, bookies and brokers as background processes on the loopback interface.
+//!
+//! `magnetar local` calls this module. There is no supervisor: each command reads the cluster's directory, acts and
+//! exits. It uses only the servers' command lines, signals and the metadata store.
+
+mod directory;
+mod etcd;
+mod launch;
+mod layout;
+mod process;
+mod removal;
+mod view;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use magnetar_common::Environment;
+use magnetar_common::metadata::SharedMetadata;
+use magnetar_proto_bookkeeper::BookieId;
+
+use self::directory::Directory;
+pub(crate) use self::layout::Role;
+use self::layout::{Layout, Member, Name, PROTOCOL_PORTS};
+use self::process::Process;
+use self::view::View;
+use crate::output;
+
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A local cluster, which may be stopped or may not exist yet.
+pub(crate) struct Cluster {
+    directory: Directory,
+    /// The port base of a cluster that has no stored layout.
+    port_base: Option<u16>,
+    env: Environment,
+}
+
+impl Cluster {
+    pub(crate) fn at(directory: &std::path::Path, port_base: Option<u16>) -> Result<Self> {
+        process::check_system()?;
+        Ok(Self { directory: Directory::new(directory)?, port_base, env: Environment::system() })
+    }
+
+    /// Starts the members that do not run, and prints the ready line.
+    pub(crate) async fn start(&self, etcd: Option<PathBuf>, is_pulsar_only: bool) -> Result<()> {
+        let directory = &self.directory;
+        directory.create()?;
+        let lock = directory.lock()?;
+        let stored = directory.load()?;
+        let is_new = stored.is_none();
+        let mut layout = stored.map_or_else(|| Layout::new(self.port_base, is_pulsar_only), Ok)?;
+        ensure!(
+            self.port_base.is_none() || self.port_base == layout.port_base,
+            "the cluster keeps the ports of its first start; omit --port-base, or start a new one with another --dir"
+        );
+        layout.etcd = Some(etcd::find(etcd.as_deref(), layout.etcd.as_deref())?);
+        let missing: Vec<_> =
+            layout.members.iter().filter(|member| !self.runs(member.name)).cloned().collect();
+        launch::check_ports(&missing, is_new)?;
+        directory.save(&layout, &lock)?;
+        for member in layout.members.iter().filter(|member| self.runs(member.name)) {
+            output::print(&format!("{} is already running", member.name))?;
+        }
+        launch::start(directory, &layout, &missing, &lock).await?;
+        let brokers: Vec<_> = layout.of(Role::Broker).collect();
+        let addresses: Vec<_> = brokers.iter().map(|broker| broker.address("broker")).collect();
+        output::print(&format!(
+            "local cluster ready broker=pulsar://{} http=http://{} metadata={}{}",
+            addresses.join(","),
+            brokers[0].address("http"),
+            layout.metadata_url(),
+            protocol_addresses(brokers[0])
+        ))
+    }
+
+    /// Starts one more broker or bookie.
+    pub(crate) async fn add(&self, role: Role) -> Result<()> {
+        self.directory.check()?;
+        let lock = self.directory.lock()?;
+        let mut layout = self.layout()?;
+        self.check_running(Name::ETCD)?;
+        let member = layout.add(role)?;
+        // The process runs already if an earlier command was killed before it stored the layout.
+        if !self.runs(member.name) {
+            let members = std::slice::from_ref(&member);
+            launch::check_ports(members, false)?;
+            launch::start(&self.directory, &layout, members, &lock).await?;
+        }
+        self.directory.save(&layout, &lock)?;
+        output::print(&format!(
+            "{} ready {}{}",
+            member.name,
+            member.addresses(),
+            protocol_addresses(&member)
+        ))?;
+        output::note(&if role == Role::Broker {
+            "Load balancing gives it topics within about a minute if another broker has some to spare; \
+             `magnetar local watch` shows them move."
+                .to_owned()
+        } else {
+            let metadata = layout.metadata_url();
+            format!(
+                "New ledgers use it. To move closed ledgers to it, run `magnetar bookie rebalance --metadata {metadata}`."
+            )
+        });
+        Ok(())
+    }
+
+    /// Stops the brokers, then the bookies, and then etcd. The data is kept.
+    pub(crate) async fn stop(&self) -> Result<()> {
+        self.directory.check()?;
+        let lock = self.directory.lock()?;
+        // The layout is not read, so that a damaged one cannot keep processes running.
+        process::stop(&self.directory, &Name::all(), &lock).await?;
+        output::print("local cluster stopped")
+    }
+
+    /// Prints the processes and the topics, and returns whether every member runs and is registered.
+    pub(crate) async fn status(&self) -> Result<bool> {
+        let view = self.view(&self.layout()?, &mut None).await;
+        output::print(&view.tables())?;
+        Ok(view.is_all_running())
+    }
+
+    /// Prints the status, and then each change. Runs until the process is interrupted.
+    pub(crate) async fn watch(&self) -> Result<()> {
+        let mut store = None;
+        let mut shown = self.view(&self.layout()?, &mut store).await;
+        output::print(&format!("{}\n", shown.tables()))?;
+        loop {
+            self.env.clock.sleep(WATCH_INTERVAL).await;
+            let view = self.view(&self.layout()?, &mut store).await;
+            let now = std::time::UNIX_EPOCH + Duration::from_millis(self.env.clock.unix_ms());
+            for line in [view.process_changes(&shown), view.topic_changes(&shown)].concat() {
+                output::print(&format!("{} {line}", humantime::format_rfc3339_seconds(now)))?;
+            }
+            shown = view;
+        }
+    }
+
+    /// Returns the stored layout, or the one that `deploy/local-cluster` of earlier releases used.
+    fn layout(&self) -> Result<Layout> {
+        self.directory.check()?;
+        self.directory.load()?.map_or_else(|| Layout::new(self.port_base, true), Ok)
+    }
+
+    fn runs(&self, name: Name) -> bool {
+        Process::find(&self.directory, name).is_some()
+    }
+
+    fn check_running(&self, name: Name) -> Result<()> {
+        ensure!(self.runs(name), "{name} does not run; run `magnetar local start` first");
+        Ok(())
+    }
+
+    /// Connects to the cluster's etcd. While that is stopped, its port may belong to another program.
+    async fn connect(&self, layout: &Layout) -> Result<SharedMetadata> {
+        self.check_running(Name::ETCD)?;
+        let settings = crate::metadata::Settings { url: Some(layout.metadata_url()), ..Default::default() };
+        crate::metadata::connect(&settings, "local cluster", &self.env).await
+    }
+
+    /// Reads the current view over `connection`, which is opened if necessary.
+    async fn view(&self, layout: &Layout, connection: &mut Option<SharedMetadata>) -> View {
+        let open = connection.take();
+        if self.runs(Name::ETCD) {
+            let read = async {
+                let store = match open {
+                    Some(store) => store,
+                    None => self.connect(layout).await?,
+                };
+                View::read(&self.directory, layout, connection.insert(store), &self.env.clock).await
+            };
+            match read.await {
+                Ok(view) => return view,
+                Err(error) => output::error(&format!("cannot read the cluster's state from etcd: {error:#}")),
+            }
+        }
+        View::of_processes(&self.directory, layout)
+    }
+}
+
+/// Returns a broker's addresses for the protocols other than Pulsar, each with a space before it.
+fn protocol_addresses(member: &Member) -> String {
+    let open = PROTOCOL_PORTS.iter().filter(|(protocol, _)| member.ports.contains_key(*protocol));
+    open.map(|(protocol, _)| format!(" {protocol}={}", member.address(protocol))).collect()
+}
+
+fn bookie_id(bookie: &Member) -> Result<BookieId> {
+    Ok(bookie.address("bookie").parse()?)
+}
