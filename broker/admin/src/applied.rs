@@ -6,6 +6,7 @@
 use magnetar_broker_core::namespace::Policies;
 use magnetar_broker_core::policies::PolicyCache;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_topic::policies::Keeps;
 use magnetar_common::topic_name::{Form, NamespaceName, TopicName};
 use serde_json::{Value, json};
 
@@ -35,10 +36,11 @@ pub(super) async fn topic_default(
     }
     let mut value = broker_default(service, property).await?;
     if let Some(rule) = value.as_mut().filter(|_| property == "inactive_topic_policies") {
-        // The default rule does not delete scalable topics, topics with their own policies, or topics that
-        // would not be auto-created again.
+        // The default rule deletes only topics without any state, which Pulsar's policy cannot express. It is reported as off,
+        // because a tool that writes the value back would otherwise have topics deleted with their messages.
         let policies = PolicyCache::new(service.store.clone()).of(topic).await?;
-        rule["deleteWhileInactive"] = (topic.form() == Form::Regular && policies.inactive.is_some()).into();
+        let deletes_messages = policies.inactive.is_some_and(|rule| rule.keeps != Keeps::Anything);
+        rule["deleteWhileInactive"] = (topic.form() == Form::Regular && deletes_messages).into();
     }
     Ok(value)
 }

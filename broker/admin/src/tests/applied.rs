@@ -35,7 +35,7 @@ async fn an_unset_policy_is_applied_with_the_brokers_default() {
         "dispatchRate": rate,
         "entryFilters": {"entryFilterNames": ""},
         "inactiveTopicPolicies": {
-            "inactiveTopicDeleteMode": "delete_when_no_subscriptions", "maxInactiveDurationSeconds": 60, "deleteWhileInactive": true,
+            "inactiveTopicDeleteMode": "delete_when_no_subscriptions", "maxInactiveDurationSeconds": 60, "deleteWhileInactive": false,
         },
         "maxConsumers": 0,
         "maxConsumersPerSubscription": null,
@@ -87,8 +87,8 @@ async fn a_dynamic_setting_is_applied_unless_the_namespace_or_the_topic_has_a_va
 
     assert_eq!(admin.status("POST", &format!("{TOPIC}/maxConsumersPerSubscription"), json!(2)).await, 204);
     assert_eq!(applied(&admin, "maxConsumersPerSubscription").await, 2);
-    let inactive = applied(&admin, "inactiveTopicPolicies").await;
-    assert_eq!(inactive["deleteWhileInactive"], false, "the default rule spares a topic with policies");
+    set_setting(&admin, "brokerDeleteInactiveTopicsEnabled", "true").await;
+    assert_eq!(applied(&admin, "inactiveTopicPolicies").await["deleteWhileInactive"], true);
 }
 
 #[tokio::test]
