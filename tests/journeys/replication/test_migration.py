@@ -127,10 +127,13 @@ class Migration(unittest.TestCase):
     def test_a_finished_migration_starts_again_only_after_its_replication_has_ended(self):
         source, on = (self.enterContext(Stage()).broker(f"standalone --cluster {name}") for name in ("old", "new"))
         source.admin("namespaces set-retention public/default --time 3h --size 1G")
+        on.admin("namespaces set-retention public/default --time 1h --size 5G")
         start, finish = (f"migrate {verb} --from {source.http}" for verb in ("start", "finish"))
         minutes = lambda: on.admin("namespaces get-retention public/default")["retentionTimeInMinutes"]
-        on.run(start)
+        for _ in range(2):
+            on.run(start)
         on.run(finish)
+        self.assertEqual(on.admin("namespaces get-retention public/default")["retentionSizeInMB"], 5120, "the namespace keeps what it kept")
         refusal = on.attempt(start).stderr
         self.assertEqual(minutes(), 180)
         self.assertIn("has finished", refusal)

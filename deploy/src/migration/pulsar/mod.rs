@@ -155,6 +155,33 @@ impl PulsarSource {
         self.namespace_path(&format!("/property/magnetar.migratedFrom.{}", encode(&self.source.name)))
     }
 
+    /// Returns the name of the namespace property that has the retention which the namespace had here before `start`.
+    fn own_retention_property(&self) -> String {
+        format!("magnetar.retentionBefore.{}", self.source.name)
+    }
+
+    fn own_retention_path(&self) -> String {
+        self.namespace_path(&format!("/property/{}", encode(&self.own_retention_property())))
+    }
+
+    /// Records the namespace's own retention, unless an earlier `start` has done so and has replaced it.
+    fn save_own_retention(&self) -> Result<()> {
+        let here: Value = self.target.rest.get(&self.namespace_path(""))?;
+        if !here["properties"][self.own_retention_property()].is_null() {
+            return Ok(());
+        }
+        let retention = encode(&here["retention_policies"].to_string());
+        self.target.rest.put(format!("{}/{retention}", self.own_retention_path()), Value::Null)
+    }
+
+    /// Returns the retention that `start` has recorded, or `null` if the namespace had none.
+    fn own_retention(&self) -> Result<Value> {
+        let here: Value = self.target.rest.get(&self.namespace_path(""))?;
+        let property = self.own_retention_property();
+        let text = here["properties"][&property].as_str().unwrap_or("null");
+        serde_json::from_str(text).with_context(|| format!("the namespace's property {property} is damaged"))
+    }
+
     /// Fails if this migration has finished. Once the source has stopped replicating here, a new one may start.
     fn begin_unless_finished(&self, source_policies: &Value) -> Result<()> {
         if Refused::tolerate(404, self.target.rest.text(&self.finished_path()))?.is_none() {
@@ -168,6 +195,7 @@ impl PulsarSource {
              later positions, or remove {name} from the namespace's clusters in the source to start anew",
             self.namespace
         );
+        Refused::tolerate(404, self.target.rest.remove(self.own_retention_path()))?;
         self.target.rest.remove(self.finished_path())
     }
 
@@ -237,7 +265,7 @@ impl PulsarSource {
         if Refused::tolerate(404, self.target.rest.text(&self.namespace_path("")))?.is_some() {
             report
                 .notes
-                .push("the namespace exists here, and keeps its policies, except that `finish` replaces its retention, and \
+                .push("the namespace exists here, and keeps its policies, except that `finish` raises its retention to the source's, and replaces \
                  its message TTL, subscription expiry and inactivity policy if the source sets them".into());
         }
         if !self.can_redirect() {
@@ -406,6 +434,7 @@ impl Source for PulsarSource {
         // A topic must exist to report the policies that it inherits.
         self.create_topics(&survey)?;
         self.check_backlog_limits(&survey)?;
+        self.save_own_retention()?;
         target.set(self.namespace_path("/retention"), unlimited_retention())?;
         self.follow_all(&survey, Positions::Leave)?;
 
@@ -484,7 +513,10 @@ impl Source for PulsarSource {
             policies::copy_of_topic(&self.source.rest, &self.target.rest, &topic_path(name)?)
                 .with_context(|| format!("cannot copy the policies of {name}"))?;
         }
-        policies::apply_deferred(&self.source_policies()?, &self.target.rest, &self.namespace_path(""))?;
+        let mut deferred = self.source_policies()?;
+        deferred["retention_policies"] =
+            policies::wider_retention(&deferred["retention_policies"], &self.own_retention()?);
+        policies::apply_deferred(&deferred, &self.target.rest, &self.namespace_path(""))?;
         self.target.rest.put(format!("{}/true", self.finished_path()), Value::Null)?;
         report.groups =
             survey.partitions().flat_map(|partition| partition.positions.keys().cloned()).collect();

@@ -76,7 +76,19 @@ pub(super) fn not_copied(policies: &Value) -> Vec<String> {
     left_out.chain([always.to_owned()]).collect()
 }
 
-/// Gives the namespace at `path` the source's retention in place of the unlimited one, and the other deferred policies.
+/// Returns the retention that keeps whatever either of two policies keeps. A negative limit is unlimited.
+pub(super) fn wider_retention(one: &Value, other: &Value) -> Value {
+    if !is_set(one) || !is_set(other) {
+        return if is_set(one) { one } else { other }.clone();
+    }
+    let wider = |limit: &str| {
+        let limits = [one, other].map(|policy| policy[limit].as_i64().unwrap_or(0));
+        if limits.iter().any(|limit| *limit < 0) { -1 } else { limits[0].max(limits[1]) }
+    };
+    json!({ "retentionTimeInMinutes": wider("retentionTimeInMinutes"), "retentionSizeInMB": wider("retentionSizeInMB") })
+}
+
+/// Gives the namespace at `path` the retention of `policies` in place of the unlimited one, and the other deferred policies.
 pub(super) fn apply_deferred(policies: &Value, target: &Rest, path: &str) -> Result<()> {
     for (name, suffix) in DEFERRED.iter().filter(|(name, _)| is_set(&policies[name])) {
         target.set(format!("{path}/{suffix}"), policies[name].clone())?;
