@@ -182,7 +182,8 @@ fn perform(rest: &Rest, args: Args) -> Result<(String, bool)> {
             let options = [("id", Some(id)), ("namespace", namespace), ("topic", topic), ("as", new_name)];
             (job("/restore", &options)?, |backup| {
                 format!(
-                    "restored {}; keep the backup until you run `magnetar backup detach`, because the topics read from it",
+                    "restored {}; keep the backup, because the topics read from it. If the brokers have a store that accepts \
+                     offloading, `magnetar backup detach` copies their messages there",
                     scope(backup)
                 )
             })

@@ -27,6 +27,8 @@ mod openwire;
 mod perf;
 mod produce;
 #[cfg(test)]
+mod quoted;
+#[cfg(test)]
 mod reference;
 mod rocketmq;
 mod runtime;
