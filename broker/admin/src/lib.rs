@@ -72,6 +72,7 @@ mod scalable;
 mod scalable_stats;
 mod schemas;
 mod secrets;
+pub mod setup;
 mod similar;
 mod storage_quotas;
 mod streaming;
@@ -210,6 +211,7 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
         .merge(v1::routes())
         .merge(transactions::routes())
         .merge(backups::routes())
+        .merge(setup::routes())
         .merge(lookup::routes())
         .merge(publishing::routes())
         .merge(websocket::routes())

@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::Extension;
 use axum::extract::OriginalUri;
 use axum::http::StatusCode;
-use futures::future::{join, join3, join5};
+use futures::future::{join, join4, join5};
 use futures::stream::StreamExt;
 use magnetar_broker_core::balance::BrokerRecord;
 use magnetar_broker_core::calls::{Answer, routes};
@@ -23,7 +23,10 @@ use super::targets::other_brokers;
 use super::{Routes, Service, brokers, targets};
 use crate::responses::Collected;
 use crate::survey::consumers::{self, Tallies};
-use crate::survey::{Broker, Overview, Storage, Summary, SummaryQuery, object_stores, restore_mode};
+use crate::survey::{
+    Broker, LedgerQuorums, Overview, RecentDemands, Storage, Summary, SummaryQuery, object_stores,
+    restore_mode,
+};
 
 const ROWS_DEFAULT: usize = 50;
 const ROWS_MAX: usize = 1_000;
@@ -40,6 +43,7 @@ pub(super) fn routes() -> Routes {
     Routes::new()
         .route("/broker-stats/overview", get(Metrics, overview).query(&["limit", "match", "sort", "whole"]))
         .wrapped(|router| router.layer(Extension(StorageCache::default())))
+        .wrapped(|router| router.layer(Extension(Arc::new(RecentDemands::default()))))
         .route(
             "/broker-stats/summary",
             get(Metrics, cluster_summary).query(&["limit", "match", "sort", "whole"]),
@@ -57,6 +61,7 @@ pub(super) fn routes() -> Routes {
 async fn overview(
     service: Service,
     Extension(last): Extension<StorageCache>,
+    Extension(recent): Extension<Arc<RecentDemands>>,
     uri: OriginalUri,
     params: Params,
 ) -> AdminResult<Collected<Overview>> {
@@ -71,16 +76,20 @@ async fn overview(
     };
     let stores = object_stores::reports(&service, other_brokers(&service, &params));
     let summary = cluster_summary(service.clone(), uri, params);
-    let further = join3(
+    let further = join4(
+        recent.get(&service),
         restore_mode::alert(&service),
         super::fitness::alerts(&service),
         super::transactions::alerts(&service),
     );
-    let (summary, storage, replicas, stores, (restore, mut further, of_transactions)) =
+    let (summary, storage, replicas, stores, (demands, restore, mut further, of_transactions)) =
         join5(summary, storage, service.recent_replicas(), stores, further).await;
     further.extend(of_transactions);
     let Collected { is_partial, body: summary } = summary?;
-    Ok(Collected { is_partial, body: Overview::new(summary, storage, &replicas, &stores, further, restore) })
+    Ok(Collected {
+        is_partial,
+        body: Overview::new(summary, storage, &demands, &replicas, &stores, further, restore),
+    })
 }
 
 pub(super) async fn cluster_summary(
@@ -186,6 +195,7 @@ async fn own(service: &Arc<BrokerService>, query: SummaryQuery) -> Option<Summar
     };
     let id = brokers::id(service).into();
     let version = env!("CARGO_PKG_VERSION").into();
+    let quorums = Some(LedgerQuorums::of(&service.config));
     Some(Summary {
         brokers: vec![Broker {
             id,
@@ -193,6 +203,7 @@ async fn own(service: &Arc<BrokerService>, query: SummaryQuery) -> Option<Summar
             rack: service.config.rack.clone(),
             time_ms,
             usage: summary.total,
+            quorums,
             error: None,
         }],
         tallies: Tallies::read(service, &query, attached).await,

@@ -40,7 +40,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
-    doctor: doctor::Args,
+    doctor: doctor::Target,
 }
 
 pub(super) async fn run(args: Args) -> Result<()> {

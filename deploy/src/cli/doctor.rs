@@ -8,14 +8,26 @@ use tokio::task::block_in_place;
 
 use super::admin::AdminUrl;
 use crate::admin::Rest;
+use crate::doctor::checklist::{self, Facts, Outcome};
 use crate::doctor::{Finding, cluster, etcd_versions, machine};
 use crate::login::Login;
 use crate::metadata::Settings;
 use crate::output;
 
 #[derive(Debug, clap::Args)]
-#[group(id = "doctor")]
+#[group(id = "doctor-command")]
 pub(crate) struct Args {
+    /// Also go through the production checklist; this needs a superuser, and --metadata for the check of etcd
+    #[arg(long)]
+    production: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// The machine and the cluster that are checked.
+#[derive(Debug, clap::Args)]
+#[group(id = "doctor")]
+pub(crate) struct Target {
     /// Directories whose disks are measured, comma-separated: a standalone's data directory, or a bookie's
     /// journal and ledger directories
     #[arg(long, default_value = "./data", value_delimiter = ',', value_name = "DIR")]
@@ -32,7 +44,7 @@ pub(crate) struct Args {
     login: Login,
 }
 
-impl Args {
+impl Target {
     pub(super) fn rest(&self) -> Result<Rest> {
         self.at.rest(&self.login)
     }
@@ -69,13 +81,27 @@ impl Args {
     }
 }
 
-/// Prints all findings. Returns exit code 1 if a check failed; warnings do not affect the exit code.
-pub(super) async fn run(args: Args) -> Result<ExitCode> {
+/// Prints all findings. Returns exit code 1 if a check failed, or else 3 if a line of the checklist is unknown. Warnings do
+/// not affect the exit code.
+pub(super) async fn run(Args { production, target }: Args) -> Result<ExitCode> {
+    let rest = target.rest()?;
+    let etcd = Settings::from(target.metadata.clone());
     let mut has_failed = false;
     let print = |finding: Finding| {
         has_failed |= finding.is_failure();
         output::print(&finding.to_string())
     };
-    args.examine(print).await?;
+    target.examine(print).await?;
+    if production {
+        let outcomes = checklist::outcomes(&Facts::collect(&rest, &etcd).await);
+        output::print("\nProduction checklist")?;
+        for outcome in &outcomes {
+            output::print(&outcome.to_string())?;
+        }
+        has_failed |= outcomes.iter().any(Outcome::is_failure);
+        if !has_failed && outcomes.iter().any(Outcome::is_unknown) {
+            return Ok(ExitCode::from(super::PARTIAL_EXIT_CODE));
+        }
+    }
     Ok(ExitCode::from(u8::from(has_failed)))
 }

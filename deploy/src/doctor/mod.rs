@@ -3,6 +3,7 @@
 //! `magnetar doctor` and `magnetar bundle` run these checks. A check must not modify anything except a
 //! temporary file and a broker's health check topic.
 
+pub(crate) mod checklist;
 pub(crate) mod cluster;
 pub(crate) mod etcd_versions;
 pub(crate) mod machine;

@@ -36,6 +36,11 @@ fn doctor_checks_the_version_of_each_etcd_member() -> Result<()> {
 }
 
 #[test]
+fn doctor_reports_missing_bookies_and_the_production_checklist() -> Result<()> {
+    run("tools/doctor", etcd::program().map(drop))
+}
+
+#[test]
 fn a_change_is_planned_before_it_is_applied() -> Result<()> {
     run("tools/plans", etcd::program().map(drop))
 }

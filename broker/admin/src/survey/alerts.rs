@@ -6,10 +6,11 @@ use magnetar_common::text::{age, count, size};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Bookie, BookieState, Row, Storage, Summary, object_stores};
+use super::{Bookie, BookieState, Demand, Demands, Row, Storage, Summary, object_stores};
 
 /// Disk usage in percent at which a bookie raises an alert, early enough to act before it becomes read-only.
 const FULL_PERCENT: u64 = 85;
+const DEMAND_ALERTS_MAX: usize = 10;
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Alert {
@@ -26,9 +27,14 @@ fn alert(what: impl Into<String>, advice: impl Into<String>) -> Alert {
     Alert { what: what.into(), advice: advice.into(), topic: None, is_failure: false }
 }
 
+fn failure(what: impl Into<String>, advice: impl Into<String>) -> Alert {
+    Alert { is_failure: true, ..alert(what, advice) }
+}
+
 pub(super) fn of(
     summary: &Summary,
     storage: &Storage,
+    demands: &Demands,
     replicas: &Result<Census, String>,
     stores: &[object_stores::Report],
 ) -> Vec<Alert> {
@@ -37,10 +43,13 @@ pub(super) fn of(
         storage
             .error
             .as_ref()
-            .map(|error| alert("The metadata store is unavailable", format!("{error}; check etcd"))),
+            .map(|error| failure("The metadata store is unavailable", format!("{error}; check etcd"))),
     );
     alerts.extend(replicas.iter().filter_map(loss_alert));
-    alerts.extend(storage.lack.as_ref().map(|lack| alert("Too few bookies are writable", lack)));
+    alerts.extend(storage.lack.as_ref().map(|lack| failure("Too few bookies are writable", lack)));
+    if storage.error.is_none() {
+        alerts.extend(demand_alerts(summary, storage, demands));
+    }
     for broker in &summary.brokers {
         let advice = broker
             .error
@@ -64,6 +73,47 @@ pub(super) fn of(
         summary.troubled.iter().map(|row| Alert { topic: Some(row.name.clone()), ..topic_alert(row) }),
     );
     alerts
+}
+
+/// Returns a failure for each policy, and for each broker's flags, that needs more bookies than it can use.
+fn demand_alerts(summary: &Summary, storage: &Storage, demands: &Demands) -> Vec<Alert> {
+    let mut all = demands.known.clone();
+    // A lack for this broker's own flags has its alert, which stands for the other brokers too.
+    if storage.lack.is_none() {
+        all.extend(
+            summary.brokers.iter().filter_map(|broker| Some(Demand::of_broker(&broker.id, broker.quorums?))),
+        );
+    }
+    let unmet = all.iter().filter_map(|demand| demand_alert(demand, &storage.bookies));
+    let mut alerts = Vec::from_iter(unmet.take(DEMAND_ALERTS_MAX));
+    if let Some(reason) = &demands.error {
+        alerts.push(alert(
+            "It is unknown whether the persistence policies have enough bookies",
+            format!("{reason}; `magnetar admin topics why TOPIC` checks one topic"),
+        ));
+    }
+    alerts
+}
+
+fn demand_alert(demand: &Demand, bookies: &[Bookie]) -> Option<Alert> {
+    let needed = demand.quorums.ensemble;
+    let usable = demand.count_usable(bookies);
+    if usable >= needed as usize {
+        return None;
+    }
+    let remedy = if demand.groups.is_empty() {
+        "start more bookies, or lower the ensemble size (the persistence policy, or else --ensemble)"
+            .to_owned()
+    } else {
+        let groups = Vec::from_iter(demand.groups.iter().map(String::as_str)).join(" or ");
+        format!("add bookies to the group {groups}, or change the namespace's bookie affinity")
+    };
+    Some(failure(
+        format!("Too few bookies are writable for {}", demand.holders()),
+        format!(
+            "a ledger needs {needed} bookies and can use {usable}, so producers stop at the next ledger; {remedy}"
+        ),
+    ))
 }
 
 fn damage_alert(topic: &str) -> Alert {
@@ -133,7 +183,10 @@ fn bookie_alert(bookie: &Bookie) -> Option<Alert> {
     Some(match bookie.state {
         BookieState::Away => alert(
             format!("Bookie {id} is offline"),
-            "it is not registered; start it, or remove it with `magnetar bookie forget`",
+            format!(
+                "it is not registered; start it. If it is gone for good, wait until other bookies have its ledgers, which \
+                 needs a spare one, and then run `magnetar bookie forget {id}`"
+            ),
         ),
         BookieState::Silent => alert(
             format!("Bookie {id} is not responding"),

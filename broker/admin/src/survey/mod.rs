@@ -6,6 +6,7 @@
 
 mod alerts;
 pub(crate) mod consumers;
+mod demands;
 pub(crate) mod object_stores;
 mod partitioned;
 pub(crate) mod restore_mode;
@@ -17,6 +18,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use alerts::Alert;
+pub(crate) use demands::RecentDemands;
+pub use demands::{Demand, Demands, LedgerQuorums};
 pub(crate) use storage::too_few_bookies;
 pub use storage::{Bookie, BookieState, Storage};
 pub use summary::{Broker, Row, Sort, Summary, Usage};
@@ -37,13 +40,14 @@ impl Overview {
     pub(crate) fn new(
         summary: Summary,
         storage: Storage,
+        demands: &Demands,
         replicas: &Result<Census, String>,
         stores: &[object_stores::Report],
         further: Vec<Alert>,
         restore_mode: Option<Alert>,
     ) -> Overview {
         let mut alerts = Vec::from_iter(restore_mode);
-        alerts.extend(alerts::of(&summary, &storage, replicas, stores));
+        alerts.extend(alerts::of(&summary, &storage, demands, replicas, stores));
         alerts.extend(further);
         let health = match &alerts[..] {
             [] => "All is well: every broker and bookie is responding, and no topic is blocked or throttled."

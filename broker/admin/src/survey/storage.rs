@@ -1,21 +1,25 @@
 //! Reports the state of the bookies, their disk usage, and the under-replicated ledgers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
 use magnetar_broker_core::service::BrokerService;
-use magnetar_common::bookies::Bookies;
+use magnetar_common::bookies::{Bookies, ServiceInfo};
 use magnetar_common::layout;
 use magnetar_common::metadata::MetadataError;
 use magnetar_proto_bookkeeper::underreplication::{marks_path, parse_mark_path};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 /// Timeout for querying one bookie, and for reading the metadata store.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 const CONCURRENT_BOOKIES: usize = 32;
 const LEDGERS_MAX: usize = 1_000;
+
+/// The placement of each bookie, by group and then by bookie id.
+type Racks = BTreeMap<String, BTreeMap<String, Value>>;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -37,6 +41,12 @@ pub struct Bookie {
     /// Free space on the bookie's ledger disks. This and `total_bytes` are 0 if the bookie did not respond.
     pub free_bytes: u64,
     pub total_bytes: u64,
+    /// The rack that an operator has set, or else the one that the bookie announces.
+    #[serde(default)]
+    pub rack: Option<String>,
+    /// The groups by which a namespace's bookie affinity selects the bookie.
+    #[serde(default)]
+    pub groups: BTreeSet<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -62,9 +72,20 @@ pub(crate) fn too_few_bookies(bookies: &Bookies, needed: u32) -> Option<String> 
     let read_only = bookies.read_only().count();
     let advice = match read_only {
         0 => "start bookies",
-        _ => "free or add disk space on the read-only bookies, or start more bookies",
+        _ => {
+            "free or add disk space on the read-only bookies, end a drain with `magnetar bookie drain ID --cancel`, or start \
+             more bookies"
+        }
     };
     (writable < needed as usize).then(|| format!("a ledger needs {needed} writable bookies and there are {writable} ({read_only} read-only); {advice}"))
+}
+
+/// A bookie that has crashed or is cut off stays registered as writable until its session ends.
+fn too_few_responding(bookies: &[Bookie], needed: u32) -> Option<String> {
+    let responding = bookies.iter().filter(|bookie| bookie.state == BookieState::Writable).count();
+    (responding < needed as usize).then(|| {
+        format!("a ledger needs {needed} writable bookies and {responding} respond; check the others, or start more bookies")
+    })
 }
 
 impl Storage {
@@ -78,9 +99,10 @@ impl Storage {
                 Bookies::read(store).await?,
                 store.children(layout::COOKIES).await?,
                 marks,
+                store.get(layout::BOOKIE_RACKS).await?,
             ))
         };
-        let (registered, known, marks) = match tokio::time::timeout(QUERY_TIMEOUT, records).await {
+        let (registered, known, marks, racks) = match tokio::time::timeout(QUERY_TIMEOUT, records).await {
             Ok(Ok(records)) => records,
             Ok(Err(error)) => return Storage { error: Some(error.to_string()), ..Storage::default() },
             Err(_) => {
@@ -94,24 +116,29 @@ impl Storage {
         all.extend(
             registered
                 .writable()
-                .map(|(id, info)| (id.to_string(), Some((BookieState::Writable, info.address())))),
+                .map(|(id, info)| (id.to_string(), Some((BookieState::Writable, info.clone())))),
         );
         all.extend(
             registered
                 .read_only()
-                .map(|(id, info)| (id.to_string(), Some((BookieState::ReadOnly, info.address())))),
+                .map(|(id, info)| (id.to_string(), Some((BookieState::ReadOnly, info.clone())))),
         );
+        // Placement ignores a malformed record too.
+        let racks: Racks =
+            racks.and_then(|record| serde_json::from_slice(&record.bytes).ok()).unwrap_or_default();
+        let bookies: Vec<Bookie> = stream::iter(all)
+            .map(|(id, registration)| query_bookie(service, id, registration, &racks))
+            .buffered(CONCURRENT_BOOKIES)
+            .collect()
+            .await;
+        let needed = service.config.ensemble;
         Storage {
-            bookies: stream::iter(all)
-                .map(|(id, registration)| query_bookie(service, id, registration))
-                .buffered(CONCURRENT_BOOKIES)
-                .collect()
-                .await,
+            lack: too_few_bookies(&registered, needed).or_else(|| too_few_responding(&bookies, needed)),
+            bookies,
             under_replicated_ledgers: marks
                 .iter()
                 .filter_map(|(key, _)| Some(parse_mark_path(key)?.0))
                 .collect(),
-            lack: too_few_bookies(&registered, service.config.ensemble),
             error: None,
         }
     }
@@ -120,11 +147,21 @@ impl Storage {
 async fn query_bookie(
     service: &BrokerService,
     id: String,
-    registration: Option<(BookieState, String)>,
+    registration: Option<(BookieState, ServiceInfo)>,
+    racks: &Racks,
 ) -> Bookie {
-    let unknown = Bookie { id, state: BookieState::Away, free_bytes: 0, total_bytes: 0 };
-    let (Some((state, address)), Some(ledgers)) = (registration, &service.ledgers) else { return unknown };
-    match tokio::time::timeout(QUERY_TIMEOUT, ledgers.disk_space(&address)).await {
+    let groups = racks
+        .iter()
+        .filter(|(_, members)| members.contains_key(&id))
+        .map(|(group, _)| group.clone())
+        .collect();
+    let configured = racks.values().find_map(|members| members.get(&id)?["rack"].as_str());
+    let announced = registration.as_ref().and_then(|(_, info)| info.rack.as_deref());
+    let path = configured.or(announced).map(|rack| rack.trim().trim_matches('/'));
+    let rack = path.filter(|path| !path.is_empty()).map(|path| format!("/{path}"));
+    let unknown = Bookie { id, state: BookieState::Away, free_bytes: 0, total_bytes: 0, rack, groups };
+    let (Some((state, info)), Some(ledgers)) = (registration, &service.ledgers) else { return unknown };
+    match tokio::time::timeout(QUERY_TIMEOUT, ledgers.disk_space(&info.address())).await {
         Ok(Some(disk)) => {
             Bookie { state, free_bytes: disk.free_bytes, total_bytes: disk.total_bytes, ..unknown }
         }

@@ -11,6 +11,7 @@ use magnetar_common::topic_name::TopicName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::LedgerQuorums;
 use super::consumers::Tallies;
 
 /// Backlog age in seconds at which a subscription without consumers raises an alert.
@@ -92,6 +93,9 @@ pub struct Broker {
     /// The broker's own clock when it built its summary, in milliseconds since the Unix epoch.
     pub time_ms: u64,
     pub usage: Usage,
+    /// The quorums of the broker's flags. An earlier release does not report them.
+    #[serde(default)]
+    pub quorums: Option<LedgerQuorums>,
     /// The error if the broker could not be queried. Its topics are then missing from the summary.
     pub error: Option<String>,
 }
