@@ -61,11 +61,6 @@ async fn stored(service: &Service) -> AdminResult<Racks> {
     Ok(service.store.setting(layout::BOOKIE_RACKS).await?.unwrap_or_default())
 }
 
-/// Returns the rack of each bookie for which an operator has recorded one.
-pub(super) async fn recorded_racks(service: &Service) -> AdminResult<BTreeMap<String, String>> {
-    Ok(stored(service).await?.into_values().flatten().map(|(id, info)| (id, info.rack)).collect())
-}
-
 async fn racks(service: Service) -> AdminResult<Json<Racks>> {
     Ok(Json(stored(&service).await?))
 }

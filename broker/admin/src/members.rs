@@ -6,7 +6,6 @@ use axum::http::StatusCode;
 use futures::future::join;
 use magnetar_broker_core::fitness::Finding;
 use magnetar_broker_core::namespace::StoreError;
-use magnetar_common::bookies::Bookies;
 use magnetar_common::layout;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -17,7 +16,7 @@ use crate::responses::Collected;
 use crate::routes::Requirement::Superuser;
 use crate::routes::get;
 use crate::survey::{Bookie, Storage, Usage};
-use crate::{Routes, Service, bookies, overview};
+use crate::{Routes, Service, overview};
 
 /// The response to `GET /admin/v2/broker-stats/brokers`.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -115,18 +114,10 @@ async fn list_bookies(service: Service) -> AdminResult<Json<BookieList>> {
         let reason = format!("the metadata store is unavailable: {error}");
         return Err(AdminError::new(StatusCode::SERVICE_UNAVAILABLE, reason));
     }
-    let mut zones = bookies::recorded_racks(&service).await?;
-    let registered = Bookies::read(&service.metadata).await.map_err(StoreError::from)?;
-    for (id, info) in registered.writable().chain(registered.read_only()) {
-        if let Some(rack) = &info.rack {
-            zones.entry(id.to_string()).or_insert_with(|| rack.clone());
-        }
-    }
     let draining = service.metadata.children(layout::DRAINING).await.map_err(StoreError::from)?;
     let mut bookies = Vec::new();
     for bookie in storage.bookies {
-        let zone = zones.get(&bookie.id).map(|rack| rack.trim_matches('/').to_owned());
-        let zone = zone.filter(|zone| !zone.is_empty());
+        let zone = bookie.rack.as_ref().map(|rack| rack.trim_matches('/').to_owned());
         bookies.push(ListedBookie { is_draining: draining.contains(&bookie.id), zone, bookie });
     }
     Ok(Json(BookieList { ensemble: service.config.ensemble, bookies }))
