@@ -3,6 +3,7 @@
 import os
 import shlex
 import subprocess
+import threading
 import unittest
 
 import confluent_kafka as rdkafka
@@ -32,6 +33,10 @@ class Case(unittest.TestCase):
         streams = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE} | streams
         process = self.enterContext(subprocess.Popen([BINARY, *shlex.split(line)], env=self.on.variables, text=True, **streams))
         self.addCleanup(process.kill)
+        # The tests read lines without a timeout, so a command that waits for a lost message must end.
+        watchdog = threading.Timer(5 * SOON, process.kill)
+        watchdog.start()
+        self.addCleanup(watchdog.cancel)
         return process
 
 

@@ -6,6 +6,7 @@ import pathlib
 import random
 import signal
 import socket
+import threading
 import unittest
 
 import confluent_kafka as rdkafka
@@ -82,6 +83,11 @@ class Local(unittest.TestCase):
         self.assertIn("broker-3 ready", on.run("local add broker"))
         owner = self.status()["orders-partition-0"]
         consumer = on.spawn("client consume orders -s billing -n 17")
+        # The lines of both commands are read without a timeout.
+        for process in [watch, consumer]:
+            watchdog = threading.Timer(5 * SOON, process.kill)
+            watchdog.start()
+            self.addCleanup(watchdog.cancel)
         first = consumer.stdout.readline()
         self.assertIn(f"orders-partition-0 moved from {owner} to broker-", on.run(f"local remove broker {owner[-1]}"))
         on.run("client produce orders -m after -n 8")
