@@ -83,7 +83,8 @@ async fn prune_locked(job: &Job, keep: Keep) -> Result<Pruned, BackupError> {
     if let Some(id) = &keep.all_but {
         let id = job.candidates(id).await?.swap_remove(0);
         if keep.restored && restored.contains(&id) {
-            let reason = "the backup was restored, and a cluster may still read from it; run `magnetar backup detach` there, or pass --force";
+            let reason = "the backup was restored, and a cluster may still read from it; run `magnetar backup detach` there, \
+                 which needs a store that accepts offloading, or pass --force";
             return Err(BackupError::Refused(reason.into()));
         }
         // Its manifest is not read, so that a damaged backup can be deleted.

@@ -230,7 +230,7 @@ async fn restore_one(
         [] => Ok(()),
         [first, ..] => Err(BackupError::Refused(format!(
             "the objects of {} of its ledgers are missing or damaged, and its readers wait at ledger {first}; put the objects \
-             back, or use `magnetar admin topics give-up-ledger`",
+             back, or drop its messages with `magnetar admin topics give-up-ledger TOPIC --ledger {first} --force`",
             missing.len()
         ))),
     }

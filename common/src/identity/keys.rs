@@ -112,7 +112,7 @@ fn secret_bytes(file: &File) -> Result<&[u8], ConfigError> {
     if file.bytes.len() < SECRET_BYTES_MIN {
         return Err(ConfigError::new(
             &file.path,
-            "a secret must have at least 32 bytes; generate one with `magnetar token keys`",
+            "a secret must have at least 32 bytes; generate one with `magnetar token keys DIR --algorithm HS256`",
         ));
     }
     Ok(&file.bytes)

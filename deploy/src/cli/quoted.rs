@@ -131,8 +131,6 @@ fn every_quoted_command_exists() {
 fn every_flag_that_a_server_names_exists() {
     let mut flags = BTreeSet::from(FOREIGN_FLAGS.map(str::to_owned));
     add_flags(&program(), &mut flags);
-    // The status of a Kafka mirror names this flag, although the limit has none.
-    flags.insert("max-partitions".to_owned());
     let mut wrong = Vec::new();
     for (path, text) in sources().iter().filter(|(path, _)| !path.to_string_lossy().contains("../deploy/")) {
         for line in text.lines().filter(|line| !line.trim_start().starts_with("//")) {

@@ -92,7 +92,7 @@ pub(super) async fn plan(kafka: &Kafka, namespace: &NamespaceName, source: &Sour
                     (0, vec!["an earlier mirror has promoted it, so it is not copied".into()])
             }
             _ if row.partitions > kafka.service.config.max_partitions as usize => {
-                row.problem = Some("it has more partitions than --max-partitions allows".into())
+                row.problem = Some("it has more partitions than a topic can have here".into())
             }
             (Local::Mirror { .. }, _) => {
                 row.notes = vec!["it is a mirror already, and only `status` shows what is really left".into()]
