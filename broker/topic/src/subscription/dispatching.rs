@@ -70,12 +70,11 @@ impl Subscription {
     /// subscription's backlog expires. After a seek, older entries get a full TTL from the time of the seek.
     fn expired_before_ms(&self, cx: &Context<'_>) -> u64 {
         let ttl = cx.topic.policies.message_ttl.filter(|_| self.durability.is_some());
-        let ttl = ttl.filter(|_| cx.topic.env.policies_validity.holds_at(cx.now));
         let before = ttl.map_or(0, |ttl| expired_before_ms(ttl, cx.now_ms));
         if before < self.set_at_ms { 0 } else { before }
     }
 
-    /// Returns whether the entry at `position`, whose own timestamp is `time_ms`, has exceeded the TTL.
+    /// Returns whether the entry at `position`, whose own timestamp is `time_ms`, has exceeded the last known TTL.
     pub(super) fn has_expired(&self, position: Position, time_ms: u64, cx: &Context<'_>) -> bool {
         let before = self.expired_before_ms(cx);
         if before == 0 {
@@ -90,6 +89,7 @@ impl Subscription {
     fn dispatch(&mut self, cx: &Context<'_>, runs: &mut Runs, shared: &mut Throttle) {
         self.due = false;
         self.resumes_at = None;
+        self.expiry_retry_at = None;
         self.skip_cut_off(cx);
         let is_paused = self.is_paused();
         // A paused queue still expires, ranks and counts its messages.
@@ -443,6 +443,11 @@ impl Subscription {
             return Outcome::Refused;
         }
         if !self.read_compacted && self.has_expired(entry.position, entry.time_ms(), cx) {
+            // The TTL may have changed, so the entry can be neither removed nor delivered until the policies are current.
+            if !cx.topic.env.policies_validity.holds_at(cx.now) {
+                self.expiry_retry_at = Some(cx.now + crate::validity::RETRY_DELAY);
+                return Outcome::Refused;
+            }
             self.counters.expired.add(u64::from(entry.summary.num_messages), entry.bytes.len());
             self.counters.last_expire_ms = cx.now_ms;
             if self.durability.is_some() {

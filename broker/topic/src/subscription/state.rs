@@ -130,6 +130,8 @@ pub(super) struct Subscription {
     pub(super) allowance: Allowance,
     /// The time at which dispatch resumes after being throttled.
     pub(super) resumes_at: Option<Duration>,
+    /// The time at which an expired entry is checked again, because the policies were too old to remove it.
+    pub(super) expiry_retry_at: Option<Duration>,
 }
 
 /// Returns the entry's routing tag for this subscription type; see `EntryInfo::tag`.
@@ -331,6 +333,7 @@ impl Subscription {
             dead_letters,
             self.reconnect_deadline,
             self.resumes_at,
+            self.expiry_retry_at,
         ];
         all.into_iter().flatten().min()
     }

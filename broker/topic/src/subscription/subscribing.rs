@@ -373,6 +373,7 @@ impl Subscriptions {
             throttle,
             allowance: Allowance::ALL,
             resumes_at: None,
+            expiry_retry_at: None,
         };
         self.by_name.insert(subscription);
         base.due.age_check = true;

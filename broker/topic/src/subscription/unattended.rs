@@ -29,7 +29,7 @@ impl Subscriptions {
     }
 
     pub(crate) fn expired(&self, name: &str, entries: &[(Position, u64)], cx: &Context<'_>) -> Vec<bool> {
-        let subscription = self.by_name.get(name);
+        let subscription = self.by_name.get(name).filter(|_| cx.topic.env.policies_validity.holds_at(cx.now));
         let has_expired = |&(position, time_ms): &(Position, u64)| {
             subscription.is_some_and(|found| found.has_expired(position, time_ms, cx))
         };

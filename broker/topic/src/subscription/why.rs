@@ -111,6 +111,11 @@ impl Subscription {
         if self.resumes_at.is_some() {
             return stalled("delivery is throttled by a dispatch rate policy");
         }
+        if self.expiry_retry_at.is_some() {
+            return stalled(
+                "the next message has exceeded its TTL, and is removed when the broker has a current view of etcd",
+            );
+        }
         self.why_of_consumers()
             .or_else(|| self.why_of_transactions(cx))
             .or_else(|| self.why_of_entries(cx))

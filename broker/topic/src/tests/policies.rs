@@ -378,3 +378,29 @@ async fn a_topics_ledgers_carry_the_bookie_groups_of_its_namespace() {
     until("a new ledger carries the new groups", || async { isolation().await == Some(second.clone()) })
         .await;
 }
+
+#[tokio::test]
+async fn an_expired_message_is_neither_delivered_nor_removed_until_the_policies_are_current() {
+    for kind in [SubscriptionType::Exclusive, SubscriptionType::Shared, SubscriptionType::KeyShared] {
+        for (message_ttl, expected) in [(Some(MINUTE), &["young"][..]), (None, &["old", "young"])] {
+            let world = World::start().await;
+            let topic = world.topic().await;
+            topic.set_policies(TopicPolicies { message_ttl: Some(MINUTE), ..Default::default() });
+            topic.create_subscription("s", StartPosition::Earliest, Default::default()).await.unwrap();
+            let mut producer = Peer::producing(&topic).await;
+            send_now(&world, &mut producer, &["old"]).await;
+            world.env.policies_validity.expire();
+            world.clock.advance(MINUTE * 2);
+            send_now(&world, &mut producer, &["young"]).await;
+            let mut consumer = Peer::consuming(&topic, kind).await;
+            assert!(consumer.pending().await.is_empty());
+            assert_eq!(backlog(&topic, "s").await, 2);
+
+            topic.set_policies(TopicPolicies { message_ttl, ..Default::default() });
+            backlog(&topic, "s").await;
+            world.env.policies_validity.extend(Duration::MAX);
+            world.clock.advance(Duration::from_secs(1));
+            assert_eq!(consumer.texts(expected.len()).await, expected);
+        }
+    }
+}
