@@ -1,5 +1,8 @@
 //! Keeps reads of the metadata store from waiting while that store is silent.
 
+#[cfg(test)]
+pub(crate) mod unreadable;
+
 use std::hash::Hash;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

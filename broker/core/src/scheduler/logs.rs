@@ -261,36 +261,16 @@ pub async fn logs_of_this_broker(service: &BrokerService, kind: &str) -> Result<
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
-    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::atomic::Ordering;
 
-    use futures::FutureExt;
     use magnetar_broker_topic::testing::World;
-    use magnetar_common::metadata::intercepting::{Interceptor, StoreFuture};
-    use magnetar_common::metadata::{self, MetadataError, MetadataStore, SharedMetadata};
 
     use super::*;
     use crate::config::BrokerConfig;
     use crate::loading::Loader;
     use crate::lookup::Owner;
     use crate::namespace::{ClusterData, bootstrap};
-
-    struct Unreadable {
-        store: SharedMetadata,
-        is_down: AtomicBool,
-    }
-
-    impl Interceptor for Unreadable {
-        fn inner(&self) -> &dyn MetadataStore {
-            &*self.store
-        }
-
-        fn on_get<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Option<metadata::Value>> {
-            if self.is_down.load(Ordering::Relaxed) {
-                return futures::future::err(MetadataError::Unavailable("it is down".into())).boxed();
-            }
-            self.store.get(key)
-        }
-    }
+    use crate::outages::unreadable::Unreadable;
 
     #[tokio::test]
     async fn a_log_and_its_target_stay_known_in_an_outage_that_follows_a_change_of_policies() {

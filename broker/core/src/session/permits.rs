@@ -2,8 +2,8 @@
 //!
 //! A protocol that pushes messages holds a [`Permit`] for each open producer, consumer or stream, and a
 //! revocation ends the session. A protocol in which every request names its topic calls [`Session::recheck`]
-//! instead, and a revocation only makes those requests fail. In both cases, existing access continues while
-//! the grants cannot be read.
+//! instead, and a revocation only makes those requests fail. While the grants cannot be read, existing
+//! access continues in both cases, unless the last known grants forbid it.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::{Arc, Weak};
@@ -130,17 +130,24 @@ impl Session {
         if *checked == count {
             return Ok(false);
         }
-        let permission = permission();
-        match self.check(&permission).boxed().await {
+        match self.check_existing(&permission()).await {
             Ok(()) => *checked = count,
-            Err(Denied::Unknown(_)) => {
-                if let Some(forbidden) = self.last_known_refusal(&permission).await {
-                    return Err(forbidden);
-                }
-            }
+            Err(Denied::Unknown(_)) => {}
             Err(forbidden) => return Err(forbidden),
         }
         Ok(*checked == count)
+    }
+
+    /// Checks a permission that the session has had so far. If its own read fails, it is still refused by the grants that
+    /// another session has read since the change.
+    #[magnetar_common::boxed]
+    async fn check_existing(&self, permission: &Permission) -> Result<(), Denied> {
+        match self.check(permission).await {
+            Err(unknown @ Denied::Unknown(_)) => {
+                Err(self.last_known_refusal(permission).await.unwrap_or(unknown))
+            }
+            checked => checked,
+        }
     }
 
     pub(super) async fn permit_revoked(&self) -> Denied {
@@ -163,7 +170,7 @@ impl Session {
         }
     }
 
-    /// Checks all permits that are in use. A tenant whose grants cannot be read is skipped, so that it cannot
+    /// Checks all permits that are in use. A tenant whose grants cannot be read is not read again, so that it cannot
     /// hide a revocation in another tenant.
     #[magnetar_common::boxed]
     async fn check_permits(&self) -> Result<(), Denied> {
@@ -175,9 +182,12 @@ impl Session {
             for permission in &permit.permissions {
                 let tenant = permission.tenant().unwrap_or_default();
                 if unreadable.contains(tenant) {
+                    if let Some(forbidden) = self.last_known_refusal(permission).await {
+                        return Err(forbidden);
+                    }
                     continue;
                 }
-                match self.check(permission).await {
+                match self.check_existing(permission).await {
                     Ok(()) => {}
                     Err(unknown @ Denied::Unknown(_)) => {
                         unreadable.insert(tenant.to_owned());
@@ -197,3 +207,6 @@ impl Session {
         outcome
     }
 }
+
+#[cfg(test)]
+mod tests;
