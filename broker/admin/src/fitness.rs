@@ -52,6 +52,9 @@ async fn report(service: Service, params: Params) -> Json<Report> {
     if params.flag("catchUp") {
         service.fitness.view.catch_up(service.clock.now()).await;
     }
+    if params.flag("records") {
+        service.records.catch_up().await;
+    }
     Json(service.fitness_report())
 }
 

@@ -77,7 +77,7 @@ async fn add(
     let host = host.map(|host| host.to_canonical());
     let rule = Rule { principal, host, resource, name, matching, operation, effect };
     rule.check_operation().map_err(AdminError::precondition)?;
-    service.access.add_rule(&namespace, &rule).await?;
+    service.add_rule(&namespace, &rule).await?;
     Ok(Json(ListedRule::of(rule)))
 }
 
@@ -86,7 +86,7 @@ async fn remove(
     Namespace(namespace): Namespace,
     Last(id): Last<String>,
 ) -> AdminResult<NoContent> {
-    if !service.access.remove_rule(&namespace, &id).await? {
+    if !service.remove_rule(&namespace, &id).await? {
         return Err(AdminError::not_found(format!("rule {id:?} of namespace {namespace}")));
     }
     Ok(NoContent)

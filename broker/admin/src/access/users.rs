@@ -151,7 +151,7 @@ async fn apply(
         }
         Ok(())
     };
-    service.access.change_user(caller, name, new_home.as_ref(), &edit).await?;
+    service.change_user(caller, name, new_home.as_ref(), &edit).await?;
     Ok(NoContent)
 }
 
@@ -160,7 +160,7 @@ async fn remove(
     Extension(caller): Extension<Caller>,
     InPath(name): InPath<String>,
 ) -> AdminResult<NoContent> {
-    service.access.delete_user(&caller, &name).await?;
+    service.delete_user(&caller, &name).await?;
     Ok(NoContent)
 }
 
@@ -177,7 +177,7 @@ async fn set_key(
         user.credentials.access_keys.insert(key.clone(), secret.clone());
         Ok(())
     };
-    service.access.change_user(&caller, &name, None, &edit).await?;
+    service.change_user(&caller, &name, None, &edit).await?;
     Ok(NoContent)
 }
 
@@ -190,6 +190,6 @@ async fn remove_key(
         Some(_) => Ok(()),
         None => Err(StoreError::NotFound(format!("the access key {key:?} of user {name:?}"))),
     };
-    service.access.change_user(&caller, &name, None, &edit).await?;
+    service.change_user(&caller, &name, None, &edit).await?;
     Ok(NoContent)
 }

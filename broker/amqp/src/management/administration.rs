@@ -82,7 +82,7 @@ impl Call {
             }
             ("DELETE", ["users", name]) => {
                 self.check_administrator().await?;
-                self.amqp.service.access.delete_user(&self.caller, name).await?;
+                self.amqp.service.delete_user(&self.caller, name).await?;
                 Ok(Answer::Done { is_created: false })
             }
             ("PUT", ["permissions", host, user]) => {

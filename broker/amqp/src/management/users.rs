@@ -182,7 +182,7 @@ impl Call {
             }
             Ok(())
         };
-        Ok(service.access.change_user(&self.caller, name, Some(&self.home), &edit).await?)
+        Ok(service.change_user(&self.caller, name, Some(&self.home), &edit).await?)
     }
 
     /// Returns the role of a user, or `None` if the caller knows no such user.

@@ -5,6 +5,7 @@
 
 pub mod audit;
 mod caller;
+mod confirmed;
 mod decision;
 mod login;
 pub mod origins;

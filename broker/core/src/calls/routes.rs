@@ -245,6 +245,11 @@ pub(crate) fn catch_up() -> Call<()> {
     Call::for_success(Method::GET, format!("{}?catchUp=true", Route::Fitness.path()))
 }
 
+/// Returns once the broker also has the users, rules and other records that are stored now.
+pub(crate) fn catch_up_on_records() -> Call<()> {
+    Call::for_success(Method::GET, format!("{}?catchUp=true&records=true", Route::Fitness.path()))
+}
+
 pub(crate) fn close_connection(id: &str) -> Call<()> {
     Call::for_success(Method::DELETE, format!("{}/{id}", Route::Connections.path()))
 }

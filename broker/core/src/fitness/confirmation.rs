@@ -14,7 +14,7 @@ use futures::future::{join, join_all};
 use super::roster;
 use super::view::{SYNC_INTERVAL, VALIDITY};
 use crate::balance::BrokerRecord;
-use crate::calls::routes;
+use crate::calls::{Call, routes};
 use crate::jobs::within;
 use crate::lookup::Owner;
 use crate::namespace::StoreError;
@@ -33,14 +33,28 @@ impl BrokerService {
     /// Returns once every broker has the policies that are stored now, or removes no message until it has them.
     #[magnetar_common::boxed]
     pub async fn confirm_policies(&self) -> Result<(), StoreError> {
-        let call = &routes::catch_up();
+        self.confirm_by(&routes::catch_up(), self.fitness.view.catch_up(self.clock.now())).await
+    }
+
+    /// Returns once every broker has the users and rules that are stored now, or has no valid view.
+    #[magnetar_common::boxed]
+    pub(crate) async fn confirm_records(&self) -> Result<(), StoreError> {
+        // This broker's copy has its own changes.
+        self.confirm_by(&routes::catch_up_on_records(), async {}).await
+    }
+
+    async fn confirm_by(
+        &self,
+        call: &Call<()>,
+        own_part: impl Future<Output = ()>,
+    ) -> Result<(), StoreError> {
         let ask = |broker: Owner| async move {
             let Err(error) = self.calls.call(&broker, call).await.required() else { return true };
             // A broker of an earlier release or a misconfigured one would reject every attempt.
             let is_rejected = error.is_from_live_broker() && error.status().is_none_or(|status| status < 500);
             is_rejected || error.has_broker_ended()
         };
-        self.wait_for_brokers(self.fitness.view.catch_up(self.clock.now()), |_| true, ask).await
+        self.wait_for_brokers(own_part, |_| true, ask).await
     }
 
     /// Returns once a change that this broker has stored and applied is in force at all brokers that announce a protocol.

@@ -108,6 +108,8 @@ impl RecordStore {
                 }
             }
             taken_until = watches.until();
+            follower.catching_up.retain(|reply| !reply.is_closed());
+            follower.catching_up.append(&mut self.awaiting_all.lock());
             while let Some(Some(event)) = unconstrained(watch.next()).now_or_never() {
                 follower.on_event(event);
             }
@@ -128,7 +130,6 @@ impl Follower<'_> {
     fn on_event(&mut self, event: WatchEvent) {
         if let WatchEvent::Changed { key, .. } = &event {
             let mut awaited = self.store.awaited.lock();
-            self.catching_up.retain(|reply| !reply.is_closed());
             self.catching_up
                 .extend(awaited.extract_if(.., |(wanted, _)| wanted == key).map(|(_, reply)| reply));
         }

@@ -34,6 +34,8 @@ pub struct RecordStore {
     pub(super) requested: Notify,
     /// The callers that wait for the watch to report a key.
     pub(super) awaited: Mutex<Vec<(String, oneshot::Sender<()>)>>,
+    /// The callers that wait until the copies have all events that the watch has queued.
+    pub(super) awaiting_all: Mutex<Vec<oneshot::Sender<()>>>,
     /// Given once all records have been read for the first time.
     pub(crate) loaded: Signal,
     /// The time until which messages may be routed by the copies.
@@ -91,6 +93,7 @@ impl RecordStore {
             requests: Mutex::default(),
             requested: Notify::new(),
             awaited: Mutex::default(),
+            awaiting_all: Mutex::default(),
             loaded: Signal::new(),
             validity: Validity::default(),
             may_have_parts: AtomicBool::new(false),
@@ -158,6 +161,19 @@ impl RecordStore {
         awaited.retain(|(_, reply)| !reply.is_closed());
         awaited.push((key.to_owned(), reply));
         caught_up
+    }
+
+    /// Waits until the copies have every change that the watch has queued. Cancel-safe.
+    pub async fn catch_up(&self) {
+        let (reply, caught_up) = oneshot::channel();
+        {
+            let mut awaiting = self.awaiting_all.lock();
+            awaiting.retain(|reply| !reply.is_closed());
+            awaiting.push(reply);
+        }
+        self.requested.notify_one();
+        // The sender is dropped only when the broker shuts down.
+        _ = caught_up.await;
     }
 
     /// Reads a record again. On success, the copy has every change that was complete before the call.

@@ -100,7 +100,7 @@ impl Context {
             };
             let add = async {
                 allowed.clone()?;
-                self.service.access.add_rule(&self.namespace, &acl.to_rule()?).await.map_err(of_store)
+                self.service.add_rule(&self.namespace, &acl.to_rule()?).await.map_err(of_store)
             };
             let (error_code, error_message) = error_fields(&self.audited("CreateAcls", &acl.name, add).await);
             AclCreationResult { error_code, error_message, ..Default::default() }
@@ -150,9 +150,8 @@ impl Context {
         }
         let matching = Vec::from_iter(acls.extract_if(.., |(_, acl)| filter.accepts(acl)));
         let delete = |(rule, acl): (Arc<Rule>, Acl)| async move {
-            let remove = async {
-                self.service.access.remove_rule(&self.namespace, &rule.id()).await.map_err(of_store)
-            };
+            let remove =
+                async { self.service.remove_rule(&self.namespace, &rule.id()).await.map_err(of_store) };
             let (error_code, error_message) =
                 error_fields(&self.audited("DeleteAcls", &acl.name, remove).await);
             DeleteAclsMatchingAcl {

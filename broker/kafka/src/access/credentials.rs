@@ -195,12 +195,12 @@ impl Context {
         apply(&mut secrets);
         // As in Kafka, a user ends with its last credential.
         if secrets == Secrets::default() && known.is_some_and(|known| known.user.tags.is_empty()) {
-            return Ok(self.service.access.delete_user(caller, name).await?);
+            return Ok(self.service.delete_user(caller, name).await?);
         }
         let edit = |user: &mut User, _| {
             apply(&mut user.credentials);
             Ok(())
         };
-        Ok(self.service.access.change_user(caller, name, Some(&self.namespace), &edit).await.map(drop)?)
+        Ok(self.service.change_user(caller, name, Some(&self.namespace), &edit).await.map(drop)?)
     }
 }

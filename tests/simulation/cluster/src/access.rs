@@ -1,5 +1,6 @@
 //! Revokes a user's permissions around a fault of the metadata store. A violated rule panics, which fails the run.
 //!
+//! - Every broker knows a user as soon as its creation is confirmed.
 //! - From [`REVOCATION_TIME`] after the confirmation, no message of that user is stored, on old or on new connections.
 //! - The producers of another user go on during the fault.
 
@@ -101,6 +102,13 @@ async fn create_user(context: &Context, user: &'static str) -> Context {
     context
         .demand("PUT", &format!("users/{user}"), &json!({ "password": PASSWORD, "home": DEFAULT_NAMESPACE }))
         .await;
+    let asked = (0..context.plan.cluster.brokers).map(|broker| async move {
+        let at_broker = context.with(ClientSettings { user: None, broker: Some(broker) });
+        let users = at_broker.demand("GET", "users", &Value::Null).await;
+        let is_listed = users.as_array().into_iter().flatten().any(|listed| listed["name"] == user);
+        assert!(is_listed, "broker {broker} must know the confirmed user {user}, but lists {users}");
+    });
+    join_all(asked).await;
     context.demand("POST", &grant_path(user), &json!(["produce"])).await;
     context.with(ClientSettings { user: Some(user), broker: None })
 }

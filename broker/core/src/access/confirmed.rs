@@ -1,0 +1,50 @@
+//! Changes users and rules, and returns once every broker has the change.
+//!
+//! Protocols call these functions instead of those of [`Access`](super::Access). A client may use the result at any broker as
+//! soon as it has the response.
+
+use magnetar_common::topic_name::NamespaceName;
+
+use super::Caller;
+use super::rules::Rule;
+use super::users::{User, UserError};
+use crate::namespace::StoreError;
+use crate::service::BrokerService;
+
+impl BrokerService {
+    /// Works like [`Access::change_user`](super::Access::change_user).
+    #[magnetar_common::boxed]
+    pub async fn change_user(
+        &self,
+        caller: &Caller,
+        name: &str,
+        home: Option<&NamespaceName>,
+        edit: &(dyn Fn(&mut User, bool) -> Result<(), StoreError> + Sync),
+    ) -> Result<bool, UserError> {
+        let is_created = self.access.change_user(caller, name, home, edit).await?;
+        self.confirm_records().await?;
+        Ok(is_created)
+    }
+
+    #[magnetar_common::boxed]
+    pub async fn delete_user(&self, caller: &Caller, name: &str) -> Result<(), UserError> {
+        self.access.delete_user(caller, name).await?;
+        Ok(self.confirm_records().await?)
+    }
+
+    /// Stores a rule. Returns false if it exists.
+    #[magnetar_common::boxed]
+    pub async fn add_rule(&self, namespace: &NamespaceName, rule: &Rule) -> Result<bool, StoreError> {
+        let is_new = self.access.add_rule(namespace, rule).await?;
+        self.confirm_records().await?;
+        Ok(is_new)
+    }
+
+    /// Deletes a rule. Returns false if it does not exist.
+    #[magnetar_common::boxed]
+    pub async fn remove_rule(&self, namespace: &NamespaceName, id: &str) -> Result<bool, StoreError> {
+        let has_existed = self.access.remove_rule(namespace, id).await?;
+        self.confirm_records().await?;
+        Ok(has_existed)
+    }
+}
