@@ -93,6 +93,10 @@ impl Reader<'_> {
             consumer.ack(handed.ack);
             consumer.flush_acks();
             if let Some(error) = handed.failure {
+                // A reader such as `head` has all that it wants.
+                if error.is::<output::Closed>() {
+                    return Ok(());
+                }
                 bail!("{error:#}; the messages that were not written stay in the backlog");
             }
             wanted -= handed.count;

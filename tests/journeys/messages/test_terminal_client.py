@@ -85,11 +85,11 @@ class Printing(Case):
         self.on.send(self.topic("unwritten"), ORDERS, batch=8)
         reading, closed = os.pipe()
         os.close(reading)
-        for output in [closed, os.open("/dev/full", os.O_WRONLY)]:
+        for output, code, error in [(closed, 0, "^$"), (os.open("/dev/full", os.O_WRONLY), 1, "stay in the backlog")]:
             process = self.start("client consume unwritten -s s -n 20", stdout=output)
             os.close(output)
-            self.assertIn("stay in the backlog", process.communicate(timeout=SOON)[1])
-            self.assertEqual(process.returncode, 1)
+            self.assertRegex(process.communicate(timeout=SOON)[1], error)
+            self.assertEqual(process.returncode, code)
         self.assertEqual(self.consume("unwritten", 20), ORDERS)
 
 
