@@ -1,7 +1,7 @@
 //! Sends requests to the admin REST API and reads the responses.
 
 use std::fmt;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, ErrorKind};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -197,6 +197,12 @@ impl Rest {
                     "{} did not respond within {PLAN_TIMEOUT:?}",
                     self.base
                 )));
+            }
+            // A server that cannot plan may close the connection before it has read a large body.
+            Err(ureq::Error::Io(error))
+                if matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset) =>
+            {
+                return Ok(Planned::Refused(anyhow!("{} closed the connection ({error})", self.base)));
             }
             Err(error) => return Err(transport_error(&url, &error, PLAN_TIMEOUT)),
         };

@@ -12,9 +12,10 @@ pub(super) mod writes;
 
 use std::sync::Arc;
 
+use axum::body::to_bytes;
 use axum::extract::{MatchedPath, OriginalUri, Request, State};
 use axum::handler::Handler;
-use axum::http::{HeaderValue, Uri};
+use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json, Router};
@@ -116,7 +117,17 @@ pub(super) async fn intercept(
     if request.extensions().get::<Planning>().is_none() {
         return next.run(request).await;
     }
-    (Extension(Planning), respond(service, &requirements, request).await).into_response()
+    // A response before the end of the body would break the connection of a client that is still sending.
+    let (head, body) = request.into_parts();
+    let bytes_max = crate::body_bytes_max(head.uri.path());
+    let response = match to_bytes(body, bytes_max).await {
+        Ok(body) => respond(service, &requirements, Request::from_parts(head, body.into())).await,
+        Err(_) => {
+            let reason = format!("the body is incomplete, or larger than {bytes_max} bytes");
+            AdminError::new(StatusCode::PAYLOAD_TOO_LARGE, reason).into_response()
+        }
+    };
+    (Extension(Planning), response).into_response()
 }
 
 async fn respond(service: Arc<BrokerService>, requirements: &Requirements, request: Request) -> Response {
