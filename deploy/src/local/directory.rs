@@ -1,7 +1,7 @@
 //! Reads and writes the directory of a local cluster.
 //!
 //! ```text
-//! cluster.json     the members and their ports
+//! cluster.json     the members, their ports and their settings
 //! LOCK             flock'ed while a command changes the cluster
 //! etcd/            etcd's data
 //! bookie-N/        a bookie's journal/ and ledgers/

@@ -121,10 +121,11 @@ fn command(directory: &Directory, layout: &Layout, member: &Member) -> Result<Co
     }
     if role == Role::Bookie {
         command.arg("--journal-dir").arg(data.join("journal")).arg("--ledger-dir").arg(data.join("ledgers"));
-        if std::env::var_os(GRACE_VARIABLE).is_none() {
-            command.env(GRACE_VARIABLE, GRACE_SECONDS);
-        }
+        command.env(GRACE_VARIABLE, GRACE_SECONDS);
+    } else {
+        command.envs(layout.tls_ports(member.name).map(|(variable, port)| (variable, port.to_string())));
     }
+    command.envs(&layout.settings);
     Ok(command)
 }
 

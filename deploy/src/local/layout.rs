@@ -3,6 +3,7 @@
 //! The directory stores a [`Layout`], so that a cluster restarts with the same members at the same addresses.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fmt;
 use std::path::PathBuf;
 
@@ -19,6 +20,8 @@ pub(super) const PROTOCOL_PORTS: [(&str, u16); 4] =
 const BROKER_PORT_STEP: u16 = 10;
 /// Number of ports from a port base on that have fixed uses. Later ports are assigned as they are needed.
 const FIXED_PORTS: u16 = 20;
+
+const SETTING_PREFIXES: [&str; 2] = ["MAGNETAR_BROKER_", "MAGNETAR_BOOKIE_"];
 
 /// The kinds of processes, in the order in which they start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
@@ -56,6 +59,9 @@ pub(super) struct Layout {
     pub(super) is_pulsar_only: bool,
     /// The etcd program of the last start.
     pub(super) etcd: Option<PathBuf>,
+    /// The variables with which the servers have last started. A command from another shell must not drop them.
+    #[serde(default)]
+    pub(super) settings: BTreeMap<String, String>,
     /// The members, sorted by name.
     pub(super) members: Vec<Member>,
 }
@@ -90,14 +96,39 @@ impl Member {
 impl Layout {
     /// Returns a cluster of etcd, four bookies and two brokers. One bookie more than a ledger needs lets any one fail.
     pub(super) fn new(port_base: Option<u16>, is_pulsar_only: bool) -> Result<Layout> {
-        let mut layout =
-            Layout { version: VERSION, port_base, is_pulsar_only, etcd: None, members: Vec::new() };
+        let mut layout = Layout {
+            version: VERSION,
+            port_base,
+            is_pulsar_only,
+            etcd: None,
+            settings: BTreeMap::new(),
+            members: Vec::new(),
+        };
         for (role, count) in [(Role::Etcd, 1), (Role::Bookie, 4), (Role::Broker, 2)] {
             for _ in 0..count {
                 layout.add(role)?;
             }
         }
         Ok(layout)
+    }
+
+    /// Takes over the servers' settings among these variables. An empty value removes a setting.
+    pub(super) fn adopt_settings(&mut self, variables: impl Iterator<Item = (OsString, OsString)>) {
+        for (name, value) in variables {
+            let (Ok(name), Ok(value)) = (name.into_string(), value.into_string()) else { continue };
+            if SETTING_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
+                self.settings.insert(name, value);
+            }
+        }
+        self.settings.retain(|_, value| !value.is_empty());
+    }
+
+    /// Returns the variables for a broker's TLS ports, which it opens only if it has a certificate.
+    pub(super) fn tls_ports(&self, broker: Name) -> [(&'static str, u16); 2] {
+        let port = |usual: u16| {
+            if self.port_base.is_some() { 0 } else { usual + (broker.number - 1) * BROKER_PORT_STEP }
+        };
+        [("MAGNETAR_BROKER_BROKER_TLS_PORT", port(6651)), ("MAGNETAR_BROKER_HTTPS_PORT", port(8443))]
     }
 
     pub(super) fn of(&self, role: Role) -> impl DoubleEndedIterator<Item = &Member> {

@@ -62,7 +62,10 @@ impl Cluster {
         for member in layout.members.iter().filter(|member| self.runs(member.name)) {
             output::print(&format!("{} is already running", member.name))?;
         }
+        // Settings are stored only once they have worked.
+        layout.adopt_settings(std::env::vars_os());
         launch::start(directory, &layout, &missing, &lock).await?;
+        directory.save(&layout, &lock)?;
         let brokers: Vec<_> = layout.of(Role::Broker).collect();
         let addresses: Vec<_> = brokers.iter().map(|broker| broker.address("broker")).collect();
         output::print(&format!(
@@ -81,6 +84,7 @@ impl Cluster {
         let mut layout = self.layout()?;
         self.check_running(Name::ETCD)?;
         let member = layout.add(role)?;
+        layout.adopt_settings(std::env::vars_os());
         // The process runs already if an earlier command was killed before it stored the layout.
         if !self.runs(member.name) {
             let members = std::slice::from_ref(&member);

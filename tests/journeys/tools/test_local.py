@@ -112,6 +112,18 @@ class Local(unittest.TestCase):
         self.assertEqual(on.run("client consume orders -s billing -n 8"), "kept\n" * 8)
         self.assertLessEqual(members.items(), self.status().items())
 
+    def test_later_members_and_restarts_keep_the_settings_of_the_first_start(self):
+        on = self.on
+        on.run("token keys . --algorithm HS256")
+        on.token_of("root")
+        security = {"AUTH_TOKEN_SECRET": on.folder / "secret.key", "SUPERUSERS": "root", "AUTH_OWN_TOKEN": on.folder / "root.jwt"}
+        on.run(f"local start --port-base {self.base} --pulsar-only", **{f"MAGNETAR_BROKER_{name}": str(value) for name, value in security.items()})
+        added = dict(word.split("=") for word in on.run("local add broker").split() if "=" in word)
+        self.assertIn("HTTP 401", on.attempt(f"admin tenants list --admin-url {added['http']}").stderr)
+        on.run("local stop")
+        self.start()
+        self.assertIn("HTTP 401", on.attempt("admin tenants list").stderr)
+
     def test_a_failed_start_names_its_cause_and_leaves_no_process(self):
         start = f"local start --port-base {self.base}"
         self.assertIn("there is no local cluster", self.failure("local status"))
