@@ -43,6 +43,7 @@ pub(super) fn routes() -> Routes {
                 .query(&["checkAllowAutoCreation"])
                 .put(TenantAdmin, create)
                 .post(TenantAdmin, grow)
+                .planned(plan_growth)
                 .delete(TenantAdmin, remove)
                 .planned(plan::deletions::delete_topic)
                 .query(&["force"]),
@@ -128,6 +129,15 @@ async fn create(service: Service, Topic(topic): Topic, body: JsonBody<Partitions
     let record = PartitionedTopicMetadata { partitions, properties, ..PartitionedTopicMetadata::default() };
     service.store.create_partitioned(&topic, &record, service.config.max_partitions).await?;
     Ok(NoContent)
+}
+
+async fn plan_growth(service: Service, Topic(topic): Topic, body: JsonBody<Partitions>) -> plan::Planned {
+    let (count, _) = body.json()?.parts()?;
+    let had = service.store.check_growth(&topic, count, service.config.max_partitions).await?;
+    let effect = format!(
+        "The topic {topic} grows from {had} to {count} partitions, so keys move to other partitions."
+    );
+    Ok(Json(plan::Plan::with_effect(effect)))
 }
 
 async fn grow(service: Service, Topic(topic): Topic, body: JsonBody<Partitions>) -> AdminResult<NoContent> {

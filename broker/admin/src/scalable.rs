@@ -35,7 +35,7 @@ pub(super) fn routes() -> Routes {
                 .planned(plan::deletions::delete_topic)
                 .query(&["force"]),
         )
-        .route("/migrate", post(TenantAdmin, migrate).query(&["force"]))
+        .route("/migrate", post(TenantAdmin, migrate).warning("The migration cannot be undone, and the topic then needs clients that know scalable topics.").query(&["force"]))
         .route("/split/{segment}", post(TenantAdmin, split))
         .route("/merge/{segment}/{other}", post(TenantAdmin, merge))
         .route("/rebucket/{segment}", post(TenantAdmin, rebucket).query(&["bucketCount"]))

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use super::verb::Values;
 use crate::cli::units;
 
-/// The value of a size or a duration that has no limit.
-const UNLIMITED: &str = "-1";
+/// The spellings of a size or a duration that has no limit.
+const UNLIMITED: [&str; 2] = ["-1", "unlimited"];
 
 /// Parses a duration into seconds. A number without a unit counts in seconds, and -1 means no limit.
 pub(super) fn seconds(text: &str) -> Result<i64> {
@@ -23,7 +23,7 @@ pub(super) fn bytes(text: &str) -> Result<i64> {
 }
 
 fn or_unlimited(text: &str, parse: fn(&str) -> Result<u64, String>) -> Option<i64> {
-    if text == UNLIMITED { Some(-1) } else { parse(text).ok()?.try_into().ok() }
+    if UNLIMITED.contains(&text) { Some(-1) } else { parse(text).ok()?.try_into().ok() }
 }
 
 /// Returns the Unix time in milliseconds that lies the duration `--time` in the past. If `--now`

@@ -36,7 +36,7 @@ impl Request {
                     self.values.set_looked_up(IS_PARTITIONED, String::new());
                     self.call = self.verb.call(&self.values)?;
                 }
-                Ok(None) if self.verb.expects_topic => {
+                Ok(None) if self.verb.expects_topic && !is_scalable(rest, topic)? => {
                     self.warnings.push(format!(
                         "The topic {topic} does not exist. The policy applies once it is created."
                     ));
@@ -47,4 +47,10 @@ impl Request {
         }
         Ok(())
     }
+}
+
+fn is_scalable(rest: &Rest, topic: &str) -> Result<bool> {
+    let path = topic_path(topic)?;
+    let name = path.splitn(5, '/').last().unwrap_or_default();
+    Ok(rest.text(&format!("/admin/v2/scalable/{name}")).is_ok())
 }

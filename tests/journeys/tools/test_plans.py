@@ -114,6 +114,28 @@ class Plans(unittest.TestCase):
             self.assertIn(part, done.stderr)
         self.assertEqual(on.admin("namespaces get-retention public/kafka")["retentionTimeInMinutes"], 1)
 
+    def test_no_form_of_topic_hides_its_messages_from_a_plan(self):
+        on = self.on
+        self.backlog("migrated", 12, partitions=2)
+        on.admin("scalable-topics migrate migrated")
+        for line in ("topics set-message-ttl migrated --messageTTL 1s", "scalable-topics delete migrated"):
+            plan = self.plan(line)
+            self.assertEqual((plan["unreadMessages"]["messages"], len(plan["warnings"])), (12, 1), plan)
+
+        on.admin("topics create compacted")
+        on.send("compacted", ["value"], lambda _: {"partition_key": "key"})
+        on.admin("topics compact compacted")
+        wait_for(lambda: on.admin("topics compaction-status compacted")["status"] == "SUCCESS")
+        for verb in ("delete", "truncate"):
+            self.assertIn("compacted messages", self.plan(f"topics {verb} compacted")["warnings"][-1])
+
+    def test_a_dry_run_reports_a_refusal_and_a_weaker_guarantee(self):
+        self.on.admin("topics create-partitioned-topic three -p 3")
+        for line in ("topics update-partitioned-topic three -p 2", "topics create public/missing/t -p 2"):
+            self.assertEqual(self.on.attempt(f"admin {line} --dry-run").returncode, 1, line)
+        for line in ("topics set-max-message-size three -m 1B", "topics set-persistence three -e 1 -w 1 -a 1"):
+            self.assertTrue(self.plan(line)["warnings"], line)
+
     def test_a_terminal_is_asked_only_before_harm(self):
         self.backlog("asked")
         line = "admin topics clear-backlog asked -s billing"

@@ -18,7 +18,7 @@ pub(super) struct Change {
 }
 
 /// Returns the new limit if it is lower than the old one. `None` is no limit.
-fn tightened<T: Ord>(before: Option<T>, after: Option<T>) -> Option<T> {
+pub(super) fn tightened<T: Ord>(before: Option<T>, after: Option<T>) -> Option<T> {
     after.filter(|after| before.is_none_or(|before| *after < before))
 }
 

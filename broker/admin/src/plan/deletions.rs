@@ -27,13 +27,19 @@ const SKIPS: &str = "The change skips";
 
 pub(crate) async fn delete_topic(service: Service, caller: Who, Topic(topic): Topic) -> Planned {
     let topics = unread::parts_of(&service, &topic).await?;
-    let effect = format!("The topic {topic} is deleted with its subscriptions and its policies.");
-    Ok(delete_all(&service, &caller, topics, effect).await)
+    Ok(delete_all(
+        &service,
+        &caller,
+        topics,
+        &format!("topic {topic}"),
+        "deleted with its subscriptions and its policies",
+    )
+    .await)
 }
 
 pub(crate) async fn truncate(service: Service, caller: Who, Topic(topic): Topic) -> Planned {
     let topics = unread::parts_of(&service, &topic).await?;
-    Ok(delete_all(&service, &caller, topics, format!("The topic {topic} is emptied.")).await)
+    Ok(delete_all(&service, &caller, topics, &format!("topic {topic}"), "emptied").await)
 }
 
 pub(crate) async fn delete_namespace(
@@ -68,23 +74,31 @@ async fn delete_namespaces(
         return Ok(Json(Plan::with_effect(format!("The {what} is deleted if it is empty."))));
     }
     let topics = unread::topics_of(service, namespaces).await?;
-    let effect = format!("The {what} is deleted with {}.", unread::topics(topics.len()));
-    Ok(delete_all(service, caller, topics, effect).await)
+    let effect = format!("deleted with {}", unread::topics(topics.len()));
+    Ok(delete_all(service, caller, topics, what, &effect).await)
 }
 
 async fn delete_all(
     service: &Arc<BrokerService>,
     caller: &Caller,
     topics: Vec<TopicName>,
-    effect: String,
+    subject: &str,
+    effect: &str,
 ) -> Json<Plan> {
-    let mut plan = Plan::with_effect(effect);
+    let mut plan = Plan::with_effect(format!("The {subject} is {effect}."));
     let tally =
         unread::count_alike(service, caller, topics, &[Cut::deleting(Readers::All, Kept::Nothing)]).await;
-    let stored = tally.stored.messages;
+    let stored = tally.stored;
     tally.report(DELETES, &mut plan);
-    if stored.messages > plan.unread_messages.messages {
-        plan.warnings.push(format!("It deletes {} in all.", unread::messages(stored, "stored")));
+    if stored.messages.messages > plan.unread_messages.messages {
+        plan.warnings
+            .push(format!("The {subject} loses {} in all.", unread::messages(stored.messages, "stored")));
+    }
+    if stored.is_compacted {
+        plan.unread_messages.is_estimate = true;
+        plan.warnings.push(format!(
+            "The {subject} also loses its compacted messages, which were not counted and may be the only copies of their keys."
+        ));
     }
     Json(plan)
 }
@@ -298,7 +312,8 @@ pub(crate) async fn delete_reader(
 pub(crate) async fn delete_backups(params: Params) -> Planned {
     let mut plan = Plan::default();
     if let Some(id) = params.get("id") {
-        plan.warnings.push(format!("The backup {id} is deleted, and cannot be restored afterwards."));
+        plan.warnings
+            .push(format!("The backup {id} is deleted if it exists, and cannot be restored afterwards."));
     }
     if params.flag("force") {
         plan.warnings.push("Topics that still read from a deleted backup lose those messages.".to_owned());

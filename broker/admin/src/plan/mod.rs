@@ -18,14 +18,16 @@ use axum::handler::Handler;
 use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use axum::{Extension, Json, Router};
+use axum::{Extension, Json, RequestPartsExt, Router};
 use magnetar_broker_core::service::BrokerService;
 use serde::{Deserialize, Serialize};
 use tower::ServiceExt;
 
 use crate::error::{AdminError, AdminResult};
+use crate::extract::Topic;
 use crate::readers::Lag;
 use crate::routes::{BoxedHandler, Requirements};
+use crate::targets;
 
 /// The prefix that turns the path of a change into the path of its plan.
 pub const PATH: &str = "/admin/plan";
@@ -66,7 +68,7 @@ impl Plan {
     }
 }
 
-type Planned = AdminResult<Json<Plan>>;
+pub(super) type Planned = AdminResult<Json<Plan>>;
 
 /// The way in which a route's changes are planned.
 #[derive(Clone)]
@@ -143,12 +145,21 @@ async fn respond(service: Arc<BrokerService>, requirements: &Requirements, reque
         return no_plan().into_response();
     };
     match operation.planner.clone() {
-        Planner::Harmless => Json(Plan::default()).into_response(),
+        Planner::Harmless => harmless(&service, request).await.into_response(),
         Planner::Warning(text) => {
             Json(Plan { warnings: vec![text.to_owned()], ..Plan::default() }).into_response()
         }
         Planner::Computed(planner) => planner.call(request, service).await,
     }
+}
+
+/// Returns an empty plan, or 404 if the path names a topic in a missing namespace.
+async fn harmless(service: &BrokerService, request: Request) -> Planned {
+    let (mut head, _) = request.into_parts();
+    if let Ok(Topic(topic)) = head.extract().await {
+        targets::policies(service, topic.namespace()).await?;
+    }
+    Ok(Json(Plan::default()))
 }
 
 fn no_plan() -> AdminError {

@@ -7,10 +7,11 @@ use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::namespace::{BrokerSettings, Policies, SYSTEM_TENANT};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::policies::TopicPolicies;
+use magnetar_common::text::size;
 use magnetar_common::topic_name::TopicName;
 use serde_json::{Map, Value};
 
-use super::consequences::Change;
+use super::consequences::{Change, tightened};
 use super::{Plan, Planned, unread, writes};
 use crate::error::{AdminError, AdminResult};
 use crate::extract::{InPath, JsonBody, Last, OptionalBody, Params};
@@ -166,6 +167,19 @@ async fn plan(service: &Arc<BrokerService>, caller: &Caller, level: &Level, edit
     if change.after.quorums != change.before.quorums {
         let ensemble = change.after.quorums.map_or(service.config.ensemble, |quorums| quorums.ensemble);
         writes::check_writable(service, ensemble, &mut plan).await?;
+        let synced = |policies: &TopicPolicies| {
+            policies.quorums.map_or(service.config.ack_quorum, |quorums| quorums.ack)
+        };
+        if synced(&change.after) == 1 && synced(&change.before) > 1 {
+            plan.warnings.push(
+                "A message is acknowledged with one copy, so the loss of one disk can lose it.".to_owned(),
+            );
+        }
+    }
+    if let Some(bytes) = tightened(change.before.message_bytes_max, change.after.message_bytes_max)
+        && bytes < service.config.max_message_bytes
+    {
+        plan.warnings.push(format!("The policy refuses every message above {}.", size(bytes as u64)));
     }
     if change.after.encryption_required && !change.before.encryption_required {
         plan.stop_writes("The policy refuses every producer that does not encrypt its messages.".to_owned());

@@ -118,18 +118,14 @@ pub(super) async fn topics_of(
 
 /// Returns the topics that store the messages of one name, or 404.
 pub(super) async fn parts_of(service: &BrokerService, topic: &TopicName) -> AdminResult<Vec<TopicName>> {
-    if topic.form() == Form::Scalable {
-        service
-            .store
-            .scalable(topic)
-            .await?
-            .ok_or_else(|| AdminError::not_found(format!("topic {topic}")))?;
-        let mut segments = service.store.stored_topics(topic.namespace()).await?;
-        segments.retain(|stored| stored.whole() == topic.whole());
-        return Ok(segments);
-    }
     if topic.domain() == Domain::NonPersistent {
         return Ok(Vec::new());
+    }
+    // A scalable topic shares its policies with its regular name, and a migrated one keeps its former partitions.
+    if topic.form() != Form::Segment && topic.partition().is_none() && is_scalable(service, topic).await? {
+        let mut parts = service.store.stored_topics(topic.namespace()).await?;
+        parts.retain(|stored| stored.whole() == topic.whole());
+        return Ok(parts);
     }
     if service.store.topic_exists(topic).await? || service.store.partitions(topic).await?.is_some() {
         return Ok(vec![topic.clone()]);
@@ -139,6 +135,10 @@ pub(super) async fn parts_of(service: &BrokerService, topic: &TopicName) -> Admi
         return Ok(Vec::new());
     }
     Err(AdminError::not_found(format!("topic {topic}")))
+}
+
+async fn is_scalable(service: &BrokerService, topic: &TopicName) -> AdminResult<bool> {
+    Ok(service.store.scalable(&topic.scalable()).await?.is_some())
 }
 
 /// Applies the same cuts to all topics.
@@ -187,7 +187,7 @@ async fn count_topic(
         [Cut { readers: Readers::Cursor(name), .. }] => Some(name.as_str()),
         _ => None,
     };
-    let has_groups = name.is_none() && topic.form() == Form::Regular;
+    let has_groups = name.is_none() && !is_scalable(service, topic).await?;
     let listing = readers::list(service, caller, topic, Wanted { name, has_groups }).await?;
     if let Some(problem) = listing.problems.first() {
         return Err(AdminError::precondition(problem));
@@ -204,7 +204,13 @@ async fn count_topic(
     for cut in cuts {
         let mut backlogs = Vec::new();
         for reader in listing.readers.iter().filter(|reader| cut.readers.include(reader)) {
-            let place = format!("of the {} {:?} in {topic_text}", reader.kind.name(), reader.name);
+            let kind = reader.kind.name();
+            // A queue's subscription does not have the queue's name.
+            let place = if reader.kind == ReaderKind::Queue {
+                format!("of the {kind} in {topic_text}")
+            } else {
+                format!("of the {kind} {:?} in {topic_text}", reader.name)
+            };
             backlogs.push((
                 place,
                 BTreeMap::from_iter(reader.partitions.iter().map(|of| (of.partition, of.lag))),

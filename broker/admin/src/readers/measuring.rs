@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use magnetar_broker_topic::{
-    Handle, History, Read, SeekTarget, StartPosition, TopicError, is_internal_cursor,
+    COMPACTION_CURSOR, Handle, History, Read, SeekTarget, StartPosition, TopicError, is_internal_cursor,
 };
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use serde::{Deserialize, Serialize};
@@ -103,12 +103,15 @@ pub(crate) struct Stored {
     pub(crate) messages: Lag,
     /// The size of one copy of the whole partition.
     pub(crate) bytes: u64,
+    /// Whether the partition has a compacted view. Its messages are not among the counted ones.
+    pub(crate) is_compacted: bool,
 }
 
 impl Stored {
     pub(crate) fn add(&mut self, other: Stored) {
         self.messages.add(other.messages);
         self.bytes += other.bytes;
+        self.is_compacted |= other.is_compacted;
     }
 }
 
@@ -123,7 +126,8 @@ pub(super) async fn stored(topic: &Handle, from: Start) -> AdminResult<Stored> {
         }
     };
     let backlog = measure(&history, position, history.left_from(position), gauges.indexes).await?;
-    Ok(Stored { messages: backlog.lag, bytes: gauges.storage_bytes })
+    let is_compacted = topic.internal_stats().await?.cursors.contains_key(COMPACTION_CURSOR);
+    Ok(Stored { messages: backlog.lag, bytes: gauges.storage_bytes, is_compacted })
 }
 
 /// Counts the unacknowledged messages from a position on, which lie in this number of entries.

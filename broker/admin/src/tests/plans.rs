@@ -17,13 +17,13 @@ const HARMLESS: &str = "
     bundles::unload bundles::unload_all clusters::create clusters::migrate clusters::remove clusters::set_peers
     clusters::update connections::close dead_letters::remove dead_letters::write entries::size_from
     failure_domains::remove failure_domains::write isolation::remove messages::copy::copy namespaces::create
-    offload::start partitions::create partitions::create_missed partitions::grow permissions::grant_keyword_role
+    offload::start partitions::create partitions::create_missed permissions::grant_keyword_role
     permissions::grant_namespace permissions::grant_subscription permissions::grant_topic
     permissions::revoke_keyword_role permissions::revoke_keyword_subscription permissions::revoke_namespace
     permissions::revoke_subscription permissions::revoke_topic policies::remove_property policies::set_property
     publishing::to_partition publishing::to_topic readers::changing::pause readers::changing::resume replay::replay
     replicas::resume resource_groups::join resource_groups::leave resource_groups::remove resource_quotas::remove
-    resource_quotas::write resource_quotas::write_default scalable::create scalable::merge scalable::migrate
+    resource_quotas::write resource_quotas::write_default scalable::create scalable::merge
     scalable::rebucket scalable::split scalable::subscribe schemas::add schemas::compatibility schemas::version_of
     storage_quotas::remove subscriptions::create subscriptions::set_properties subscriptions::set_replicated
     tenants::create tenants::update topics::compact topics::create topics::remove_property topics::set_properties
