@@ -21,9 +21,9 @@ full_run_only = unittest.skipUnless(os.environ.get("MAGNETAR_TEST_FULL"), "it ru
 T = TypeVar("T")
 
 
-def wait_for(condition: Callable[[], T], describe: Callable[[], str]) -> T:
+def wait_for(condition: Callable[[], T], describe: Callable[[], str], seconds: float = TIMEOUT) -> T:
     """Polls until the condition returns a true value, and returns that value."""
-    deadline = time.monotonic() + TIMEOUT
+    deadline = time.monotonic() + seconds
     while not (found := condition()):
         assert time.monotonic() < deadline, f"timed out: {describe()}"
         time.sleep(0.05)

@@ -5,13 +5,15 @@ import unittest
 
 from apiserver import ApiServer
 from chart import CHART, NAMESPACE, find, parse, render
-from host import BINARY, full_run_only, wait_for
+from host import BINARY, TIMEOUT, full_run_only, wait_for
 from kubelet import PODS, Kubelet
 from pods import DOMAIN, Pods
 
 ETCD = [f"magnetar-etcd-{index}" for index in range(3)]
 BOOKIES = [f"magnetar-bookie-{index}" for index in range(4)]
 BROKERS = [f"magnetar-broker-{index}" for index in range(2)]
+# A disruption budget counts an evicted pod as down for this long if the pod is replaced before its controller notices.
+STALE_BUDGET_SECONDS = 120
 
 
 class RolloutTest(unittest.TestCase):
@@ -53,7 +55,7 @@ class RolloutTest(unittest.TestCase):
 
     @classmethod
     def until(cls, condition):
-        wait_for(lambda: cls.kubelet.sync() or condition(), lambda: cls.pods.log("rollout"))
+        wait_for(lambda: cls.kubelet.sync() or condition(), lambda: cls.pods.log("rollout"), TIMEOUT + STALE_BUDGET_SECONDS)
 
     @classmethod
     def until_logged(cls, words):
