@@ -5,7 +5,6 @@
 
 pub mod audit;
 mod caller;
-mod confirmed;
 mod decision;
 mod login;
 pub mod origins;

@@ -4,6 +4,7 @@
 //! The protocol handlers and the admin API share one [`BrokerService`], which `magnetar-broker-server` assembles.
 //! This module must never depend on a protocol's commands or requests.
 
+mod access_changes;
 pub mod balancing;
 mod budgets;
 mod census;

@@ -1,18 +1,18 @@
 //! Changes users and rules, and returns once every broker has the change.
 //!
-//! Protocols call these functions instead of those of [`Access`](super::Access). A client may use the result at any broker as
+//! Protocols call these functions instead of those of [`Access`](crate::access::Access). A client may use the result at any broker as
 //! soon as it has the response.
 
 use magnetar_common::topic_name::NamespaceName;
 
-use super::Caller;
-use super::rules::Rule;
-use super::users::{User, UserError};
+use super::BrokerService;
+use crate::access::Caller;
+use crate::access::rules::Rule;
+use crate::access::users::{User, UserError};
 use crate::namespace::StoreError;
-use crate::service::BrokerService;
 
 impl BrokerService {
-    /// Works like [`Access::change_user`](super::Access::change_user).
+    /// Works like [`Access::change_user`](crate::access::Access::change_user).
     #[magnetar_common::boxed]
     pub async fn change_user(
         &self,
