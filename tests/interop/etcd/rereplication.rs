@@ -138,7 +138,7 @@ async fn a_bookie_is_drained_stopped_and_forgotten_from_the_command_line() -> Re
     let client = client(&metadata).await?;
     let leaving = client.metadata(narrow).await?.last_segment().1[0].clone();
 
-    let requested = tool(&format!("drain {leaving} --no-wait"), &etcd)?;
+    let requested = tool(&format!("drain {leaving} --no-wait --force"), &etcd)?;
     assert_eq!(requested, format!("bookie {leaving} is being drained\n"));
     until("read-only", async || {
         metadata.get(&layout::bookie_read_only(&leaving)).await.expect("get").is_some()
