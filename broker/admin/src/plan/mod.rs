@@ -16,7 +16,7 @@ use axum::body::to_bytes;
 use axum::extract::{MatchedPath, OriginalUri, Request, State};
 use axum::handler::Handler;
 use axum::http::{HeaderValue, StatusCode, Uri};
-use axum::middleware::Next;
+use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json, RequestPartsExt, Router};
 use magnetar_broker_core::service::BrokerService;
@@ -85,24 +85,20 @@ pub(super) enum Planner {
 #[derive(Clone, Copy)]
 pub(super) struct Planning;
 
-/// Returns a router that marks the requests below [`PATH`], and passes all requests to `rest`.
+/// Returns a router that marks each request below [`PATH`], and routes it again by the path of its change.
 pub(super) fn before(rest: Router) -> Router {
-    Router::new().fallback(move |mut request: Request| async move {
-        let change = path_of_change(request.uri());
-        let is_planning = change.is_some();
-        if let Some(uri) = change {
-            request.extensions_mut().insert(Planning);
-            request.extensions_mut().insert(OriginalUri(uri.clone()));
-            *request.uri_mut() = uri;
-        }
-        let Ok(mut response) = rest.oneshot(request).await;
-        if is_planning {
-            let value =
-                if response.extensions().get::<Planning>().is_some() { ADMITTED } else { NOT_ADMITTED };
-            response.headers_mut().insert(HEADER, HeaderValue::from_static(value));
-        }
-        response
-    })
+    rest.clone().layer(middleware::from_fn_with_state(rest, reroute))
+}
+
+async fn reroute(State(rest): State<Router>, mut request: Request, next: Next) -> Response {
+    let Some(uri) = path_of_change(request.uri()) else { return next.run(request).await };
+    request.extensions_mut().insert(Planning);
+    request.extensions_mut().insert(OriginalUri(uri.clone()));
+    *request.uri_mut() = uri;
+    let Ok(mut response) = rest.oneshot(request).await;
+    let value = if response.extensions().get::<Planning>().is_some() { ADMITTED } else { NOT_ADMITTED };
+    response.headers_mut().insert(HEADER, HeaderValue::from_static(value));
+    response
 }
 
 fn path_of_change(uri: &Uri) -> Option<Uri> {

@@ -58,10 +58,14 @@ impl Requests for Http {
     type Type = (&'static str, String);
 
     async fn types(site: &TestBroker) -> Vec<Self::Type> {
-        let patterns = patterns(site).await.into_iter();
-        patterns
-            .flat_map(|pattern| ["GET", "PUT", "POST", "DELETE"].map(|method| (method, pattern.clone())))
-            .collect()
+        let mut types = Vec::new();
+        for pattern in patterns(site).await {
+            types.extend(["GET", "PUT", "POST", "DELETE"].map(|method| (method, pattern.clone())));
+            if pattern.contains("{tenant}") {
+                types.push(("DELETE", format!("{}{pattern}", magnetar_broker_admin::plan::PATH)));
+            }
+        }
+        types
     }
 
     async fn send_without_permission(&mut self, (method, pattern): &Self::Type, topic: &str) {
