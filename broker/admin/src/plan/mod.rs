@@ -42,7 +42,7 @@ const ADMITTED: &str = "admitted";
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Plan {
-    /// What the change stores or removes, with units.
+    /// The values that the change stores or removes, with units.
     pub effects: Vec<String>,
     /// Each harm that the change does, and each part that could not be checked.
     pub warnings: Vec<String>,

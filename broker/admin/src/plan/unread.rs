@@ -82,7 +82,7 @@ impl Readers {
 /// The counts of one topic, or their sums.
 #[derive(Default)]
 pub(super) struct Tally {
-    /// For each topic, the reader that loses most.
+    /// The largest loss of one reader in each topic.
     losses: Vec<Loss>,
     /// The topics whose producers are held.
     held: Vec<TopicName>,

@@ -27,7 +27,13 @@ pub(super) async fn count(settings: &Settings) -> Result<usize, String> {
     {
         return Err(format!("no member responds: {error}"));
     }
-    Ok(BTreeSet::from_iter(answers.into_iter().flatten().flatten()).len())
+    let mut voters = BTreeSet::new();
+    for answer in answers {
+        if let Ok(Some(id)) = answer {
+            voters.insert(id);
+        }
+    }
+    Ok(voters.len())
 }
 
 /// Returns the id of the member at this address, unless it is a learner.
