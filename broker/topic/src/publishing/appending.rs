@@ -27,7 +27,7 @@ use super::holding::{Membership, Queued};
 use super::identity::Identity;
 use super::interruption::Interruption;
 use super::sequences::{SendInfo, Verdict};
-use super::sizes;
+use super::{delays, sizes};
 use crate::base::Base;
 use crate::client::{Client, Receipt};
 use crate::error::TopicError;
@@ -38,7 +38,6 @@ use crate::meters::{Latencies, Step};
 use crate::replication;
 use crate::request::{ProducerKey, Publish};
 use crate::transactions::{FirstEntry, Outcome, ProducerEpoch, TransactionId};
-use crate::upkeep::millis;
 
 /// The dummy position in the receipts of a non-persistent topic.
 const NON_PERSISTENT_POSITION: Position = Position::new(LedgerId(0), EntryId(0));
@@ -624,16 +623,9 @@ fn check(
     if let Some(max) = base.policies.message_bytes_max.filter(|max| size > *max && !publish.is_chunk) {
         return Err(sizes::refuse(size, max, "the topic's maxMessageSize policy", base));
     }
-    if let (Some(max), Some(at)) = (base.policies.delay_max, summary.deliver_at_time) {
-        let latest = base.now_ms().saturating_add(millis(max));
-        if u64::try_from(at).is_ok_and(|at| at > latest) {
-            let text = format!(
-                "a message may be delayed by {} s at most; see maxDeliveryDelayInMillis of the \
-                 delayedDelivery policy",
-                max.as_secs_f64()
-            );
-            return Err(TopicError::NotAllowed(text));
-        }
+    // Another cluster has accepted a replicated message, and a refusal would stop the topic's replication.
+    if !replication::is_replicator(producer) {
+        delays::check(&summary, base)?;
     }
     Ok(ValidatedMessage { summary, batch: None, repeats: None })
 }

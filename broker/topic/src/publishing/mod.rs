@@ -2,6 +2,7 @@
 
 mod appending;
 mod deduplication;
+mod delays;
 mod encryption;
 mod gaps;
 mod holding;

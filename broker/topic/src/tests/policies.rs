@@ -61,6 +61,52 @@ async fn messages_expire_within_a_second_of_their_time_and_younger_ones_stay() {
 }
 
 #[tokio::test]
+async fn a_delayed_message_is_either_refused_or_delivered_before_it_expires() {
+    let evicting = AgeQuota { age: MINUTE, action: QuotaAction::Evict };
+    let with_ttl = TopicPolicies { message_ttl: Some(MINUTE), ..Default::default() };
+    let with_quota = TopicPolicies { age_quota: Some(evicting), ..Default::default() };
+    for policies in [with_ttl, with_quota] {
+        for (delay_ms, is_accepted) in [(58_000, true), (59_999, false), (60_000, false), (3_600_000, false)]
+        {
+            let world = World::start().await;
+            let topic = world.topic().await;
+            topic.set_policies(policies.clone());
+            let mut consumer = Peer::consuming(&topic, SubscriptionType::Shared).await;
+            let mut producer = Peer::producing(&topic).await;
+            let publish_time = world.clock.unix_ms();
+            let deliver_at_time = Some((publish_time + delay_ms) as i64);
+            producer.send_with(
+                "later",
+                api::MessageMetadata { publish_time, deliver_at_time, ..Default::default() },
+            );
+            let is_refused = matches!(producer.next().await, TopicEvent::Refused { .. });
+            assert_eq!(is_refused, !is_accepted, "a delay of {delay_ms} ms");
+            if is_accepted {
+                world.clock.advance(Duration::from_millis(delay_ms + 100));
+                assert_eq!(consumer.texts(1).await, ["later"]);
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_replicated_message_is_accepted_whatever_its_delay() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    topic.set_policies(TopicPolicies {
+        message_ttl: Some(MINUTE),
+        delay_max: Some(MINUTE),
+        ..Default::default()
+    });
+    let mut replicator = Peer::new(&topic);
+    let request = AddProducer { name: Some("pulsar.repl.far".into()), ..replicator.add_producer(0) };
+    topic.add_producer(request).await.unwrap();
+    let deliver_at_time = Some(world.clock.unix_ms() as i64 + 3_600_000);
+    replicator.send_with("later", api::MessageMetadata { deliver_at_time, ..Default::default() });
+    replicator.receipts(1).await;
+}
+
+#[tokio::test]
 async fn a_backlog_expires_but_readers_get_all_that_is_there() {
     let world = World::start().await;
     let topic = world.topic().await;

@@ -18,7 +18,7 @@ const SAMPLES_PER_PERIOD: u32 = 16;
 
 /// Tolerance by which a producer's timestamp may precede the storage time, because the message may have
 /// waited in the client.
-const CLIENT_DELAY_TOLERANCE_MS: u64 = 10_000;
+pub(crate) const CLIENT_DELAY_TOLERANCE_MS: u64 = 10_000;
 
 /// Samples of the times at which positions became durable. It holds at most one sample older than any policy
 /// needs, and twice [`SAMPLES_PER_PERIOD`] newer ones.

@@ -22,7 +22,7 @@ use std::time::Duration;
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_proto_base::ids::{LedgerId, Position};
 
-pub(super) use age::{StorageTimes, millis};
+pub(super) use age::{CLIENT_DELAY_TOLERANCE_MS, StorageTimes, millis};
 use cleaning::Cleaning;
 pub(super) use cleaning::ReviewDone;
 pub(super) use expiry::AgeCheckDone;

@@ -21,7 +21,7 @@ pub(super) struct Application<'a> {
     context: &'a Context,
     dice: &'a Dice,
     pub(super) step: StepId,
-    plan: &'a ProducerPlan,
+    pub(super) plan: &'a ProducerPlan,
     /// The number of messages that have been created.
     pub(super) created: u64,
     goal: u64,

@@ -121,9 +121,15 @@ impl EntryBuilder<'_> {
     }
 
     fn new_single(&mut self, draft: &(u64, String), is_delayed: bool) -> Outgoing {
-        let delay = is_delayed.then(|| self.dice.millis(1..=20_000));
+        let delay = is_delayed.then(|| self.dice.millis(1..=20_000).min(self.longest_delay()));
         let message = self.create(draft, delay);
         self.single(&message, delay)
+    }
+
+    /// Returns a delay that the broker accepts, because the message is due well before it expires.
+    fn longest_delay(&self) -> Duration {
+        let topic = &self.context.plan.topics[self.application.plan.topic];
+        topic.message_ttl.map_or(Duration::MAX, |ttl| ttl / 2)
     }
 
     fn single(&self, message: &Numbered, delay: Option<Duration>) -> Outgoing {
