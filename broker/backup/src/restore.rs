@@ -266,12 +266,7 @@ async fn expired_topics(
     }
     let consequences = [
         (by_retention, "retention", "their messages get the time that they had left at the backup"),
-        (
-            by_ttl,
-            "message TTL",
-            "their subscriptions skip the restored messages, even without clients; to get them, raise the TTL, delete \
-             each topic, and restore it with --topic",
-        ),
+        (by_ttl, "message TTL", "their backlogs get a full TTL from now"),
     ];
     let describe = |(topics, policy, consequence): (Vec<TopicName>, &str, &str)| {
         let first = topics.first()?;

@@ -10,6 +10,7 @@ use crate::actor::Topic;
 use crate::base::Base;
 use crate::error::TopicError;
 use crate::handle::Handle;
+use crate::log::Log;
 use crate::operation::Subject;
 use crate::policies::TopicPolicies;
 use crate::publishing::DEDUPLICATION_CURSOR;
@@ -62,7 +63,7 @@ impl Base {
     /// Lengthens the retention of a restored topic by the age of its backup, until the restored messages have had their time.
     pub(crate) fn with_restored_retention(&mut self, mut policies: TopicPolicies) -> TopicPolicies {
         self.retention_pause = None;
-        if let Some((backup_ms, restore_ms)) = self.restore_times()
+        if let Some((backup_ms, restore_ms)) = restore_times(&self.log)
             && let Some(time) = retention_time(&mut policies)
             && self.now_ms() < restore_ms.saturating_add(millis(*time))
         {
@@ -72,12 +73,12 @@ impl Base {
         }
         policies
     }
+}
 
-    fn restore_times(&self) -> Option<(u64, u64)> {
-        let (backup_ms, restore_ms) =
-            self.log.stored().ok()?.property(RETENTION_PAUSE_PROPERTY)?.split_once(' ')?;
-        Some((backup_ms.parse().ok()?, restore_ms.parse().ok()?))
-    }
+/// Returns the times of a restored topic's backup and of its restore, in ms since 1970.
+pub(crate) fn restore_times(log: &Log) -> Option<(u64, u64)> {
+    let (backup_ms, restore_ms) = log.stored().ok()?.property(RETENTION_PAUSE_PROPERTY)?.split_once(' ')?;
+    Some((backup_ms.parse().ok()?, restore_ms.parse().ok()?))
 }
 
 /// Returns the time limit of the retention that can keep a topic's messages.

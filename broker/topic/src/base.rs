@@ -38,6 +38,8 @@ pub(super) struct Base {
     pub(super) storage: Option<StorageMeter>,
     /// The time by which a restore has lengthened the retention in `policies`, and when that ends, in ms since 1970.
     pub(super) retention_pause: Option<Box<(Duration, u64)>>,
+    /// The time at which the topic was restored from a backup, in ms since 1970, or 0. Its messages get a full TTL from then.
+    pub(super) restored_ms: u64,
     /// The broker's default quorums, used if no policy overrides them.
     pub(super) quorums: Quorums,
     pub(super) log: Log,

@@ -244,6 +244,7 @@ async fn start(
         record: Box::new(record),
         storage: log.is_stored().then(|| env.storage_quotas.meter(&name)),
         retention_pause: None,
+        restored_ms: crate::backup::restore_times(&log).map_or(0, |(_, restore_ms)| restore_ms),
         terminated: is_sealing || log.stored().is_ok_and(|ml| ml.terminated().is_some()),
         is_sealing,
         metadata_silent_until: Duration::ZERO,

@@ -393,6 +393,25 @@ class Backups(unittest.TestCase):
         wait_for(lambda: backup(new, "schedule")["lastGoodMs"])
         wait_for(lambda: records.watermarks(new, "t")[0] == len(VALUES))
 
+    def test_restored_messages_get_a_full_ttl_in_a_subscription_and_in_a_queue(self):
+        store = f"--amqp-port 0 --object-store {self.enterContext(Stage()).folder}"
+        old, new = (self.standalone(store) for _ in range(2))
+        old.admin("topics create-subscription orders -s billing")
+        old.admin("topics set-message-ttl orders --messageTTL 15s")
+        old.call(None, "PUT", "/api/queues/%2F/jobs", {"arguments": {"x-message-ttl": 15_000}})
+        for topic in ("jobs", "orders"):
+            old.send(topic, VALUES)
+        backup(old, "create")
+
+        def backlogs(on):
+            return on.backlog("orders", "billing"), json.loads(on.text("/api/queues/%2F/jobs"))["messages"]
+
+        wait_for(lambda: backlogs(old) == (0, 0))
+        backup(new, "restore latest")
+        self.assertEqual(len(receive(new.client.subscribe("orders", "billing"), len(VALUES))), len(VALUES))
+        self.assertEqual(backlogs(new), (len(VALUES), len(VALUES)))
+        wait_for(lambda: backlogs(new) == (0, 0))
+
     def test_a_backup_fails_if_the_brokers_do_not_share_its_directory(self):
         on = self.enterContext(Stage())
         etcd = on.etcd()

@@ -19,7 +19,7 @@ use crate::offload::{ObjectError, Store, Tier};
 const ORIGIN_PROPERTY: &str = "magnetar.restored-from";
 
 /// The property of a restored managed ledger that stores the times of its backup and of its restore, as `ms ms`. The time
-/// between them does not count against the retention.
+/// between them does not count against the retention or a TTL.
 pub const RETENTION_PAUSE_PROPERTY: &str = "magnetar.retention-pause";
 
 /// The property of a restored, indexed managed ledger that stores the index after its restored messages. The suffix ` copy`

@@ -107,7 +107,7 @@ pub(super) struct Subscription {
     /// The time at which a non-durable subscription is removed if its consumers do not reconnect after a
     /// seek.
     pub(super) reconnect_deadline: Option<Duration>,
-    /// Time of the subscription's creation or last seek, in ms since 1970, from which its backlog gets a full TTL.
+    /// Time of the subscription's creation, last seek or restore, in ms since 1970, from which its backlog gets a full TTL.
     pub(super) set_at_ms: u64,
     /// Whether the subscription was neither created nor reset since the topic was loaded.
     pub(super) is_inherited: bool,

@@ -37,6 +37,7 @@ impl Subscriptions {
         restored.is_inherited = true;
         restored.began_at = None;
         restored.restore_saved_state(base.log.ledgers());
+        restored.set_at_ms = restored.set_at_ms.max(base.restored_ms);
         Ok(())
     }
 

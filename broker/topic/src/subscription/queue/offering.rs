@@ -329,8 +329,9 @@ impl Subscription {
         }
         let queue = self.queue();
         let due_ms = entry.time_ms().max(entry.summary.deliver_at_time.unwrap_or(0).max(0).unsigned_abs());
-        let ttl_ms =
-            traits.ttl_ms.into_iter().chain(queue.options.message_ttl_ms.filter(|_| has_limits)).min();
+        let before_restore_ms = cx.topic.restored_ms.saturating_sub(due_ms);
+        let queue_ttl_ms = queue.options.message_ttl_ms.map(|ms| ms.saturating_add(before_restore_ms));
+        let ttl_ms = traits.ttl_ms.into_iter().chain(queue_ttl_ms.filter(|_| has_limits)).min();
         let is_new = self.dispatcher.attempts().of(message) == 0;
         let reservation = queue.reservation.filter(|_| is_new);
         let is_over_limit = !has_consumer && self.drops_first(reservation, cx);
