@@ -64,6 +64,21 @@ class Management(unittest.TestCase):
             self.assertEqual(self.api("GET", path), [])
         self.assertEqual(self.send("GET", "users/nobody/topic-permissions").status, 404)
 
+    def test_deleting_a_virtual_host_spares_the_topics_that_no_queue_has_created(self):
+        topic = f"shop/{self.host}/orders"
+        self.on.admin(f"topics create {topic}")
+        for queue in ("jobs", "orders"):
+            self.api("PUT", f"queues/{{}}/{queue}")
+            self.publish(queue, "kept")
+        refusal = self.send("DELETE", "vhosts/{}")
+        self.assertEqual(refusal.status, 400)
+        self.assertIn(topic, refusal.body["reason"])
+        self.assertEqual(self.on.payloads(topic), ["kept"])
+        self.api("DELETE", "queues/{}/orders")
+        self.on.admin(f"topics delete {topic} --force")
+        self.api("DELETE", "vhosts/{}")
+        self.assertEqual(self.send("GET", "vhosts/{}").status, 404)
+
     def test_tags_and_a_description_are_read_back_as_they_were_written(self):
         tags = ["monitoring", "management"]
         self.api("PUT", "users/tagged", {"password": password_of("tagged"), "tags": ",".join(tags)})

@@ -1,10 +1,12 @@
 //! Declares queues.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use magnetar_broker_core::access::rules::Operation;
 use magnetar_broker_core::access::{Object, Permission};
+use magnetar_broker_core::namespace::internal_topics::is_internal;
 use magnetar_broker_core::readers;
 use magnetar_broker_queue::{JMS_DEAD_LETTER_QUEUE, Request, lend_retention};
 use magnetar_common::topic_name::NamespaceName;
@@ -207,6 +209,24 @@ impl Host {
     /// Checks that the caller may delete a queue, which discards its messages.
     pub(crate) async fn check_deleter(&self, queue: &Queue) -> Result<(), Exception> {
         if queue.record.exclusive_to.is_some() { Ok(()) } else { self.check(may_delete(queue)).await }
+    }
+
+    /// Fails if the namespace stores a topic that no queue has created, because RabbitMQ's tools do not show such a topic.
+    pub(crate) async fn check_has_only_queues(&self) -> Result<(), Exception> {
+        let stored = self.amqp.service.store.stored_topics(&self.namespace).await?;
+        let of_queues = self.amqp.state.topology.read(&self.namespace, |host| {
+            let owners = host.queues.values().filter(|queue| queue.home == Home::Topic);
+            BTreeSet::from_iter(owners.map(|queue| queue.topic.clone()))
+        });
+        match stored.iter().find(|topic| !is_internal(topic) && !of_queues.contains(*topic)) {
+            Some(topic) => Err(Code::PreconditionFailed.because(format_args!(
+                "vhost '{}' has topics of other protocols, such as {topic}; to delete them too, run \
+                 `magnetar admin namespaces delete {} --force`",
+                self.name(),
+                self.namespace
+            ))),
+            None => Ok(()),
+        }
     }
 }
 

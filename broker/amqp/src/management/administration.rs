@@ -145,11 +145,12 @@ impl Call {
         Ok(hosts)
     }
 
-    /// Deletes a namespace with all its topics, including those of other protocols.
+    /// Deletes a namespace with its queues and exchanges.
     async fn delete_virtual_host(&self, name: &str) -> Answered {
         let service = &self.amqp.service;
         let host = self.administered(name).await?;
         service.access.check_has_no_users(&host.namespace).await?;
+        host.check_has_only_queues().await?;
         match service.delete(&Target::Namespace(host.namespace), true).await {
             Ok(()) => Ok(Answer::Done { is_created: false }),
             Err(error) if error.is_not_found() => Err(missing("vhost", name)),
