@@ -165,6 +165,13 @@ async fn wait_until_ready(directory: &Directory, process: &mut Started) -> Resul
     bail!("{failure}: {}; see {}", last_message(&text_from(&log, process.log_offset)), log.display())
 }
 
+/// Returns the TLS addresses in a member's ready line, each with a space before it.
+pub(super) fn tls_addresses(directory: &Directory, name: Name) -> String {
+    let ready_line = text_from(&directory.file(name, "out"), 0);
+    let is_tls = |field: &&str| field.starts_with("https=") || field.contains("-tls=");
+    ready_line.split_whitespace().filter(is_tls).map(|field| format!(" {field}")).collect()
+}
+
 /// Returns the text that a file has from an offset on, or as much of it as can be read.
 fn text_from(path: &Path, offset: u64) -> String {
     let mut bytes = Vec::new();

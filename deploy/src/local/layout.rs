@@ -124,11 +124,14 @@ impl Layout {
     }
 
     /// Returns the variables for a broker's TLS ports, which it opens only if it has a certificate.
+    /// With a port base, the first broker has fixed ports, and the others choose free ones.
     pub(super) fn tls_ports(&self, broker: Name) -> [(&'static str, u16); 2] {
-        let port = |usual: u16| {
-            if self.port_base.is_some() { 0 } else { usual + (broker.number - 1) * BROKER_PORT_STEP }
+        let port = |usual: u16, offset: u16| match self.port_base {
+            None => usual + (broker.number - 1) * BROKER_PORT_STEP,
+            Some(base) if broker.number == 1 => base.checked_add(offset).unwrap_or(0),
+            Some(_) => 0,
         };
-        [("MAGNETAR_BROKER_BROKER_TLS_PORT", port(6651)), ("MAGNETAR_BROKER_HTTPS_PORT", port(8443))]
+        [("MAGNETAR_BROKER_BROKER_TLS_PORT", port(6651, 17)), ("MAGNETAR_BROKER_HTTPS_PORT", port(8443, 18))]
     }
 
     pub(super) fn of(&self, role: Role) -> impl DoubleEndedIterator<Item = &Member> {

@@ -69,11 +69,12 @@ impl Cluster {
         let brokers: Vec<_> = layout.of(Role::Broker).collect();
         let addresses: Vec<_> = brokers.iter().map(|broker| broker.address("broker")).collect();
         output::print(&format!(
-            "local cluster ready broker=pulsar://{} http=http://{} metadata={}{}",
+            "local cluster ready broker=pulsar://{} http=http://{} metadata={}{}{}",
             addresses.join(","),
             brokers[0].address("http"),
             layout.metadata_url(),
-            protocol_addresses(brokers[0])
+            protocol_addresses(brokers[0]),
+            launch::tls_addresses(directory, brokers[0].name)
         ))
     }
 
@@ -93,10 +94,11 @@ impl Cluster {
         }
         self.directory.save(&layout, &lock)?;
         output::print(&format!(
-            "{} ready {}{}",
+            "{} ready {}{}{}",
             member.name,
             member.addresses(),
-            protocol_addresses(&member)
+            protocol_addresses(&member),
+            launch::tls_addresses(&self.directory, member.name)
         ))?;
         output::note(&if role == Role::Broker {
             "Load balancing gives it topics within about a minute if another broker has some to spare; \

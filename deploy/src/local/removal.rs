@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use magnetar_ledger::replication::drain;
 
 use super::layout::{Layout, Member, Role};
-use super::{Cluster, bookie_id, process};
+use super::{Cluster, bookie_id, launch, process};
 use crate::bookie::drain_plan::Facts;
 use crate::bookie::drain_progress;
 use crate::output;
@@ -49,8 +49,9 @@ impl Cluster {
             && let Some(other) = layout.of(Role::Broker).next()
         {
             output::note(&format!(
-                "Clients that knew only its address now need another: {}",
-                other.addresses()
+                "Clients that knew only its address now need another: {}{}",
+                other.addresses(),
+                launch::tls_addresses(&self.directory, other.name)
             ));
         }
         Ok(())
