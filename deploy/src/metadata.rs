@@ -97,7 +97,8 @@ impl Settings {
     fn explain(&self, error: MetadataError) -> anyhow::Error {
         let url = self.address();
         if matches!(error, MetadataError::Unavailable(_)) {
-            return anyhow::anyhow!("--metadata: {error}; is etcd running at {url}?");
+            let advice = if self.authority.is_none() { " If it uses TLS, see --metadata-ca." } else { "" };
+            return anyhow::anyhow!("--metadata: {error}; is etcd running at {url}?{advice}");
         }
         anyhow::Error::new(error).context(format!("--metadata {url}"))
     }

@@ -21,12 +21,12 @@ use super::page::{Block, root};
 /// The port numbers that the pages use. A session replaces each with its first free port plus the index in
 /// this array. The order starts with that in which `magnetar local` assigns ports from
 /// `MAGNETAR_PORT_BASE`; 0 is a port that no page mentions.
-const PORTS: [u16; 25] = [
+const PORTS: [u16; 30] = [
     2379, 0, 3181, 3182, 3183, 3184, 8001, 8002, 8003, 8004, 6650, 8080, 6660, 8090, 3185, 8005, 9092, 6651,
-    8443, 5672, 9876, 61616, 9192, 6670, 8100,
+    8443, 5672, 9876, 61616, 9192, 6670, 8100, 0, 0, 0, 9093, 5671,
 ];
 /// Number of ports of a session. A local cluster uses those after the first 20 for other protocols and added processes.
-const SESSION_PORTS: u16 = 40;
+const SESSION_PORTS: u16 = 54;
 /// Timeout for the commands of one block, long enough for a busy machine.
 const TIMEOUT_SECONDS: &str = "120";
 /// The command with which the pages run the program from a checkout. A session runs the built binary instead.

@@ -13,13 +13,17 @@ use crate::doctor::{Finding, cluster, etcd_versions, machine};
 use crate::login::Login;
 use crate::metadata::Settings;
 use crate::output;
+use crate::settings::File;
 
 #[derive(Debug, clap::Args)]
 #[group(id = "doctor-command")]
 pub(crate) struct Args {
-    /// Also go through the production checklist; this needs a superuser, and --metadata for the check of etcd
+    /// Also go through the production checklist; this needs a superuser, and --config or --metadata for the check of etcd
     #[arg(long)]
     production: bool,
+    /// A broker's config file, from which the address of etcd and the credentials for it are taken
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
     #[command(flatten)]
     target: Target,
 }
@@ -83,7 +87,10 @@ impl Target {
 
 /// Prints all findings. Returns exit code 1 if a check failed, or else 3 if a line of the checklist is unknown. Warnings do
 /// not affect the exit code.
-pub(super) async fn run(Args { production, target }: Args) -> Result<ExitCode> {
+pub(super) async fn run(Args { production, config, mut target }: Args) -> Result<ExitCode> {
+    if let Some(path) = config {
+        target.metadata.complete(&File::load(path)?)?;
+    }
     let rest = target.rest()?;
     let etcd = Settings::from(target.metadata.clone());
     let mut has_failed = false;

@@ -3,12 +3,14 @@
 use std::path::PathBuf;
 
 use crate::metadata::Settings;
+use crate::settings::{self, File};
 
 /// Flags of every command that connects to a shared metadata store.
 #[derive(Clone, Debug, clap::Args)]
 #[group(id = "shared-metadata")]
 pub(super) struct Args {
-    /// Address of the cluster's metadata store: etcd://host:2379[,host:2379...] or etcd:http://host:2379,...
+    /// Address of the cluster's metadata store: etcd://host:2379[,host:2379...], or with TLS
+    /// etcd:https://host:2379[,https://host:2379...]
     #[arg(long, value_name = "URL")]
     metadata: Option<String>,
     /// User name for the metadata store; requires --metadata-password-file [default: no login]
@@ -38,6 +40,26 @@ pub(super) struct Wait {
     /// rejected password or certificate still ends the process
     #[arg(long)]
     pub(super) wait_for_metadata: bool,
+}
+
+impl Args {
+    /// Takes the settings that no flag has given from a broker's config file.
+    pub(super) fn complete(&mut self, file: &File) -> anyhow::Result<()> {
+        let value = |id: &str| file.value("broker", id);
+        self.metadata = self.metadata.take().or(value("metadata"));
+        self.metadata_user = self.metadata_user.take().or(value("metadata_user"));
+        for (id, path) in [
+            ("metadata_password_file", &mut self.metadata_password_file),
+            ("metadata_ca", &mut self.metadata_ca),
+            ("metadata_cert", &mut self.metadata_cert),
+            ("metadata_key", &mut self.metadata_key),
+        ] {
+            if path.is_none() {
+                *path = value(id).map(|text| settings::expand_home(text.into())).transpose()?;
+            }
+        }
+        Ok(())
+    }
 }
 
 impl From<Args> for Settings {

@@ -122,8 +122,6 @@ fn command(directory: &Directory, layout: &Layout, member: &Member) -> Result<Co
     if role == Role::Bookie {
         command.arg("--journal-dir").arg(data.join("journal")).arg("--ledger-dir").arg(data.join("ledgers"));
         command.env(GRACE_VARIABLE, GRACE_SECONDS);
-    } else {
-        command.envs(layout.tls_ports(member.name).map(|(variable, port)| (variable, port.to_string())));
     }
     command.envs(&layout.settings);
     Ok(command)
@@ -163,13 +161,6 @@ async fn wait_until_ready(directory: &Directory, process: &mut Started) -> Resul
         clock.sleep(POLL_INTERVAL).await;
     };
     bail!("{failure}: {}; see {}", last_message(&text_from(&log, process.log_offset)), log.display())
-}
-
-/// Returns the TLS addresses in a member's ready line, each with a space before it.
-pub(super) fn tls_addresses(directory: &Directory, name: Name) -> String {
-    let ready_line = text_from(&directory.file(name, "out"), 0);
-    let is_tls = |field: &&str| field.starts_with("https=") || field.contains("-tls=");
-    ready_line.split_whitespace().filter(is_tls).map(|field| format!(" {field}")).collect()
 }
 
 /// Returns the text that a file has from an offset on, or as much of it as can be read.

@@ -18,6 +18,32 @@ pub(super) const MEMBERS_MAX: u16 = 16;
 pub(super) const PROTOCOL_PORTS: [(&str, u16); 4] =
     [("kafka", 9092), ("amqp", 5672), ("rocketmq", 9876), ("openwire", 61616)];
 const BROKER_PORT_STEP: u16 = 10;
+
+/// A port that a broker opens if it has a certificate.
+struct TlsPort {
+    purpose: &'static str,
+    /// The purpose of the same protocol's port without TLS.
+    beside: &'static str,
+    scheme: &'static str,
+    usual: u16,
+    /// The first broker's offset from a port base, if it is fixed.
+    first_offset: Option<u16>,
+}
+
+const TLS_PORTS: [TlsPort; 6] = [
+    TlsPort {
+        purpose: "broker-tls",
+        beside: "broker",
+        scheme: "pulsar+ssl://",
+        usual: 6651,
+        first_offset: Some(17),
+    },
+    TlsPort { purpose: "https", beside: "http", scheme: "https://", usual: 8443, first_offset: Some(18) },
+    TlsPort { purpose: "kafka-tls", beside: "kafka", scheme: "", usual: 9093, first_offset: None },
+    TlsPort { purpose: "amqp-tls", beside: "amqp", scheme: "", usual: 5671, first_offset: None },
+    TlsPort { purpose: "rocketmq-tls", beside: "rocketmq", scheme: "", usual: 9877, first_offset: None },
+    TlsPort { purpose: "openwire-tls", beside: "openwire", scheme: "", usual: 61617, first_offset: None },
+];
 /// Number of ports from a port base on that have fixed uses. Later ports are assigned as they are needed.
 const FIXED_PORTS: u16 = 20;
 
@@ -91,6 +117,12 @@ impl Member {
             Role::Broker => format!("broker=pulsar://{} {http}", self.address("broker")),
         }
     }
+
+    /// Returns a broker's addresses with TLS, each with a space before it.
+    pub(super) fn tls_addresses(&self) -> String {
+        let open = TLS_PORTS.iter().filter(|port| self.ports.contains_key(port.purpose));
+        open.map(|port| format!(" {}={}{}", port.purpose, port.scheme, self.address(port.purpose))).collect()
+    }
 }
 
 impl Layout {
@@ -123,15 +155,29 @@ impl Layout {
         self.settings.retain(|_, value| !value.is_empty());
     }
 
-    /// Returns the variables for a broker's TLS ports, which it opens only if it has a certificate.
-    /// With a port base, the first broker has fixed ports, and the others choose free ones.
-    pub(super) fn tls_ports(&self, broker: Name) -> [(&'static str, u16); 2] {
-        let port = |usual: u16, offset: u16| match self.port_base {
-            None => usual + (broker.number - 1) * BROKER_PORT_STEP,
-            Some(base) if broker.number == 1 => base.checked_add(offset).unwrap_or(0),
-            Some(_) => 0,
-        };
-        [("MAGNETAR_BROKER_BROKER_TLS_PORT", port(6651, 17)), ("MAGNETAR_BROKER_HTTPS_PORT", port(8443, 18))]
+    /// Returns the path of a role's config file, if the cluster has one.
+    pub(super) fn config_file(&self, role: Role) -> Option<&String> {
+        self.settings.get(&format!("MAGNETAR_{role}_CONFIG").to_uppercase())
+    }
+
+    /// Gives a broker that is about to start a TLS port beside each of its ports, or takes them away.
+    pub(super) fn set_tls_ports(&mut self, broker: Name, has_certificate: bool) -> Result<()> {
+        let index = self
+            .members
+            .iter()
+            .position(|member| member.name == broker)
+            .context("there is no such broker")?;
+        for TlsPort { purpose, beside, usual, first_offset, .. } in TLS_PORTS {
+            let ports = &self.members[index].ports;
+            if !has_certificate || !ports.contains_key(beside) {
+                self.members[index].ports.remove(purpose);
+            } else if !ports.contains_key(purpose) {
+                let usual = usual + (broker.number - 1) * BROKER_PORT_STEP;
+                let port = self.choose_port(usual, first_offset.filter(|_| broker.number == 1))?;
+                self.members[index].ports.insert(purpose.to_owned(), port);
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn of(&self, role: Role) -> impl DoubleEndedIterator<Item = &Member> {
@@ -142,25 +188,19 @@ impl Layout {
         self.of(Role::Etcd).map(|etcd| format!("etcd://{}", etcd.address("client"))).collect()
     }
 
-    /// Adds a member with the lowest unused number, and returns it.
-    pub(super) fn add(&mut self, role: Role) -> Result<Member> {
+    /// Adds a member with the lowest unused number, and returns its name.
+    pub(super) fn add(&mut self, role: Role) -> Result<Name> {
         let is_unused = |number: &u16| self.of(role).all(|member| member.name.number != *number);
         let number = (1..=MEMBERS_MAX).find(is_unused);
         let number = number.with_context(|| format!("a local cluster has at most {MEMBERS_MAX} {role}s"))?;
-        let mut member = Member { name: Name { role, number }, ports: BTreeMap::new() };
-        for (purpose, usual, offset) in self.port_choices(member.name) {
-            let port = match (self.port_base, offset) {
-                (None, _) => Some(usual),
-                (Some(base), Some(offset)) => base.checked_add(offset),
-                (Some(base), None) => self.unassigned_port(base, &member),
-            };
-            member
-                .ports
-                .insert(purpose.to_owned(), port.context("--port-base leaves too few ports below 65536")?);
+        let name = Name { role, number };
+        let index = self.members.partition_point(|member| member.name < name);
+        self.members.insert(index, Member { name, ports: BTreeMap::new() });
+        for (purpose, usual, offset) in self.port_choices(name) {
+            let port = self.choose_port(usual, offset)?;
+            self.members[index].ports.insert(purpose.to_owned(), port);
         }
-        self.members.push(member.clone());
-        self.members.sort_by_key(|member| member.name);
-        Ok(member)
+        Ok(name)
     }
 
     /// Returns the member with this number, or else the role's last member.
@@ -207,9 +247,17 @@ impl Layout {
         }
     }
 
-    fn unassigned_port(&self, base: u16, new: &Member) -> Option<u16> {
-        let assigned: Vec<_> =
-            self.members.iter().chain([new]).flat_map(|member| member.ports.values()).collect();
+    fn choose_port(&self, usual: u16, offset: Option<u16>) -> Result<u16> {
+        let port = match (self.port_base, offset) {
+            (None, _) => Some(usual),
+            (Some(base), Some(offset)) => base.checked_add(offset),
+            (Some(base), None) => self.unassigned_port(base),
+        };
+        port.context("--port-base leaves too few ports below 65536")
+    }
+
+    fn unassigned_port(&self, base: u16) -> Option<u16> {
+        let assigned: Vec<_> = self.members.iter().flat_map(|member| member.ports.values()).collect();
         (base.checked_add(FIXED_PORTS)?..=u16::MAX).find(|port| !assigned.contains(&port))
     }
 }
@@ -244,8 +292,11 @@ mod tests {
         for base in [None, Some(20_000)] {
             let mut layout = Layout::new(base, false).unwrap();
             while layout.add(Role::Broker).is_ok() | layout.add(Role::Bookie).is_ok() {}
+            for number in 1..=MEMBERS_MAX {
+                layout.set_tls_ports(Name { role: Role::Broker, number }, true).unwrap();
+            }
             let ports: Vec<_> = layout.members.iter().flat_map(|member| member.ports.values()).collect();
-            assert_eq!(BTreeSet::from_iter(&ports).len(), 2 + 16 * 8);
+            assert_eq!(BTreeSet::from_iter(&ports).len(), 2 + 16 * 14);
         }
         assert!(Layout::new(Some(65_520), false).is_err());
     }

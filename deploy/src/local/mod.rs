@@ -25,6 +25,7 @@ use self::layout::{Layout, Member, Name, PROTOCOL_PORTS};
 use self::process::Process;
 use self::view::View;
 use crate::output;
+use crate::settings::{self, File};
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -55,15 +56,16 @@ impl Cluster {
             "the cluster keeps the ports of its first start; omit --port-base, or start a new one with another --dir"
         );
         layout.etcd = Some(etcd::find(etcd.as_deref(), layout.etcd.as_deref())?);
-        let missing: Vec<_> =
-            layout.members.iter().filter(|member| !self.runs(member.name)).cloned().collect();
+        // Settings are stored only once they have worked.
+        let unconfigured = layout.clone();
+        let names = layout.members.iter().map(|member| member.name);
+        let missing = Vec::from_iter(names.filter(|name| !self.runs(*name)));
+        let missing = configure(&mut layout, &missing)?;
         launch::check_ports(&missing, is_new)?;
-        directory.save(&layout, &lock)?;
+        directory.save(&unconfigured, &lock)?;
         for member in layout.members.iter().filter(|member| self.runs(member.name)) {
             output::print(&format!("{} is already running", member.name))?;
         }
-        // Settings are stored only once they have worked.
-        layout.adopt_settings(std::env::vars_os());
         launch::start(directory, &layout, &missing, &lock).await?;
         directory.save(&layout, &lock)?;
         let brokers: Vec<_> = layout.of(Role::Broker).collect();
@@ -74,7 +76,7 @@ impl Cluster {
             brokers[0].address("http"),
             layout.metadata_url(),
             protocol_addresses(brokers[0]),
-            launch::tls_addresses(directory, brokers[0].name)
+            brokers[0].tls_addresses()
         ))
     }
 
@@ -84,8 +86,8 @@ impl Cluster {
         let lock = self.directory.lock()?;
         let mut layout = self.layout()?;
         self.check_running(Name::ETCD)?;
-        let member = layout.add(role)?;
-        layout.adopt_settings(std::env::vars_os());
+        let name = layout.add(role)?;
+        let member = configure(&mut layout, &[name])?.remove(0);
         // The process runs already if an earlier command was killed before it stored the layout.
         if !self.runs(member.name) {
             let members = std::slice::from_ref(&member);
@@ -98,7 +100,7 @@ impl Cluster {
             member.name,
             member.addresses(),
             protocol_addresses(&member),
-            launch::tls_addresses(&self.directory, member.name)
+            member.tls_addresses()
         ))?;
         output::note(&if role == Role::Broker {
             "Load balancing gives it topics within about a minute if another broker has some to spare; \
@@ -106,8 +108,10 @@ impl Cluster {
                 .to_owned()
         } else {
             let metadata = layout.metadata_url();
+            let config =
+                layout.config_file(Role::Bookie).map(|file| format!(" --config {file}")).unwrap_or_default();
             format!(
-                "New ledgers use it. To move closed ledgers to it, run `magnetar bookie rebalance --metadata {metadata}`."
+                "New ledgers use it. To move closed ledgers to it, run `magnetar bookie rebalance --metadata {metadata}{config}`."
             )
         });
         Ok(())
@@ -185,6 +189,21 @@ impl Cluster {
         }
         View::of_processes(&self.directory, layout)
     }
+}
+
+/// Adopts the settings in the environment, and returns the members of these names as they must start with them.
+fn configure(layout: &mut Layout, names: &[Name]) -> Result<Vec<Member>> {
+    layout.adopt_settings(std::env::vars_os());
+    let file = layout
+        .config_file(Role::Broker)
+        .map(|path| File::load(settings::expand_home(path.into())?))
+        .transpose()?;
+    let has_certificate = layout.settings.contains_key("MAGNETAR_BROKER_TLS_CERT")
+        || file.is_some_and(|file| file.value("broker", "tls_cert").is_some());
+    for name in names.iter().filter(|name| name.role == Role::Broker) {
+        layout.set_tls_ports(*name, has_certificate)?;
+    }
+    Ok(layout.members.iter().filter(|member| names.contains(&member.name)).cloned().collect())
 }
 
 /// Returns a broker's addresses for the protocols other than Pulsar, each with a space before it.

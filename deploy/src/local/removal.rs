@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use magnetar_ledger::replication::drain;
 
 use super::layout::{Layout, Member, Role};
-use super::{Cluster, bookie_id, launch, process};
+use super::{Cluster, bookie_id, process};
 use crate::bookie::drain_plan::Facts;
 use crate::bookie::drain_progress;
 use crate::output;
@@ -51,7 +51,7 @@ impl Cluster {
             output::note(&format!(
                 "Clients that knew only its address now need another: {}{}",
                 other.addresses(),
-                launch::tls_addresses(&self.directory, other.name)
+                other.tls_addresses()
             ));
         }
         Ok(())

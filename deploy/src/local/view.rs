@@ -48,7 +48,10 @@ impl View {
         let row = |member: &Member| {
             let pid = Process::find(directory, member.name).map(|process| process.pid());
             let state = if pid.is_some() { "unknown" } else { "stopped" };
-            (member.name, Row { pid, state, held: None, addresses: member.addresses() })
+            (
+                member.name,
+                Row { pid, state, held: None, addresses: member.addresses() + &member.tls_addresses() },
+            )
         };
         View { rows: layout.members.iter().map(row).collect(), topics: BTreeMap::new() }
     }

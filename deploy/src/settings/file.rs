@@ -78,6 +78,13 @@ impl File {
         Ok(settings)
     }
 
+    /// Returns one setting of a role, by the id of its flag.
+    pub(crate) fn value(&self, role: &str, id: &str) -> Option<String> {
+        let (_, value) =
+            self.tables.get(role)?.as_table()?.iter().find(|(key, _)| key.replace('-', "_") == id)?;
+        as_flag_value(value).filter(|value| !value.is_empty())
+    }
+
     fn place(&self, outer: &str, inner: Option<&str>) -> String {
         let offset = DeTable::parse(&self.text).ok().and_then(|root| {
             let (key, table) = root.get_ref().get_key_value(outer)?;

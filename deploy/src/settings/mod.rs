@@ -104,6 +104,12 @@ pub(crate) fn layered(
     outcome.map(|()| Layered { command, origins })
 }
 
+/// Expands `~/` in a path that does not pass through the command-line parser.
+pub(crate) fn expand_home(path: PathBuf) -> anyhow::Result<PathBuf> {
+    let home = std::env::var_os("HOME").filter(|home| !home.is_empty()).map(PathBuf::from);
+    home::expand(path, home.as_deref(), Path::exists).map_err(anyhow::Error::msg)
+}
+
 /// Returns the name of a flag's environment variable: `MAGNETAR_<ROLE>_<FLAG>`.
 fn variable(role: &str, id: &str) -> String {
     format!("MAGNETAR_{role}_{id}").to_uppercase().replace('-', "_")

@@ -27,6 +27,11 @@ class EtcdVersions(unittest.TestCase):
             flag = self.on.etcd()
         self.assertRegex(self.doctor(flag), rf"FAIL +etcd +member \S+ runs version {old_version}\n +fix: upgrade etcd to 3.5.7")
 
+    def test_the_members_are_taken_from_a_brokers_config_file(self):
+        url = self.on.etcd().split()[-1]
+        (self.on.folder / "broker.toml").write_text(f'[broker]\nmetadata = "{url}"\nlease = 5\n')
+        self.assertRegex(self.doctor("--config broker.toml"), rf"ok +etcd +member \S+ runs version {self.version}\n")
+
     @full_run_only
     def test_a_member_that_does_not_respond_is_not_reported_as_supported(self):
         silent = f"http://127.0.0.1:{self.on.closed_port()}"

@@ -15,17 +15,15 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 /// Returns the number of voting members that respond, or the reason why it is unknown.
 pub(super) async fn count(settings: &Settings) -> Result<usize, String> {
     if settings.url.is_none() {
-        return Err("give this command the brokers' --metadata".to_owned());
+        return Err("give this command a broker's --config or --metadata".to_owned());
     }
     let config = settings.config("check of etcd").map_err(|error| format!("{error:#}"))?;
     let ask = async |endpoint: &String| {
         tokio::time::timeout(TIMEOUT, voter_at(endpoint, &config)).await.context("the request timed out")?
     };
     let answers = join_all(config.endpoints.iter().map(ask)).await;
-    if answers.iter().all(Result::is_err)
-        && let Some(Err(error)) = answers.first()
-    {
-        return Err(format!("no member responds: {error}"));
+    if answers.iter().all(Result::is_err) {
+        return Err("no member responds; the check of etcd above says why".to_owned());
     }
     let mut voters = BTreeSet::new();
     for answer in answers {
