@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use axum::Json;
 use axum::http::Method;
 use axum::response::NoContent;
 use magnetar_broker_core::access::users::{short_name, tenant_role};
@@ -13,6 +14,7 @@ use serde_json::{Map, Value, json};
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{JsonBody, Last, Namespace, Subscription, Topic};
+use super::plan::{Plan, Planned};
 use super::policies::{change, object_at, property_of};
 use super::responses::JsonOf;
 use super::routes::Requirement::TenantAdmin;
@@ -38,7 +40,10 @@ pub(super) fn namespace_routes() -> Routes {
             post(TenantAdmin, grant_namespace).delete(TenantAdmin, revoke_namespace),
         )
         // Pulsar's tools omit the `subscription/` segment from this path.
-        .route(&format!("{path}/{{subscription}}/{{role}}"), delete(TenantAdmin, revoke_subscription))
+        .route(
+            &format!("{path}/{{subscription}}/{{role}}"),
+            delete(TenantAdmin, revoke_subscription).planned(plan_revocation),
+        )
         // The router prefers the fixed segment `subscription`, also if a role or a subscription has that name.
         .route(&format!("{path}/subscription"), undescribed(&[Method::POST], TenantAdmin, grant_keyword_role))
         .route(
@@ -171,6 +176,25 @@ async fn revoke_subscription(
         subscription_grants.retain(|_, roles| roles.as_array().is_some_and(|roles| !roles.is_empty()));
     })
     .await
+}
+
+/// Warns if a subscription would lose its last role, and with it its restriction.
+async fn plan_revocation(
+    service: Service,
+    Namespace(name): Namespace,
+    Subscription(subscription): Subscription,
+    Last(role): Last<String>,
+) -> Planned {
+    let names = names_of(&name, &role);
+    let auth = auth(&service, &name).await?;
+    let roles = auth[SUBSCRIPTION_GRANTS][&subscription].as_array().filter(|roles| !roles.is_empty());
+    let mut plan = Plan::default();
+    if roles.is_some_and(|roles| roles.iter().all(|known| names.iter().any(|name| known == name))) {
+        plan.warnings.push(format!(
+            "The subscription {subscription:?} loses its last role, so every consumer may then use it."
+        ));
+    }
+    Ok(Json(plan))
 }
 
 async fn grant_keyword_role(

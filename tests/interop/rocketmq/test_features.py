@@ -72,6 +72,23 @@ class Features(unittest.TestCase):
         on.admin("readers reset t g --offset 1 --execute")
         wait_for(lambda: client.offset("t") == 1)
 
+    def test_a_plan_counts_a_stopped_group_and_the_messages_that_are_held_back(self):
+        on, client = self.start()
+        client.create("t")
+        for number in range(3):
+            client.send("t", number)
+        client.pull("t")
+        client.commit("t", 0)
+        wait_for(lambda: [reader["kind"] for reader in on.admin("readers list t")["readers"]] == ["rocketmqGroup"])
+        for change in ("topics set-retention t --time 1m --size -1", "namespaces set-subscription-expiration-time public/default --time 1m"):
+            self.assertEqual(on.admin(f"{change} --dry-run")["unreadMessages"]["messages"], 3, change)
+        client.create("later")
+        self.assertEqual(on.admin("topics delete later --dry-run")["warnings"], [])
+        client.send("later", "delayed", DELAY=18)
+        client.send_half("later", "half")
+        self.assertIn("are lost too", on.admin("topics delete later --dry-run")["warnings"][0])
+        self.assertEqual(on.admin("namespaces delete public/default --force --dry-run")["unreadMessages"]["messages"], 5)
+
     def test_an_offset_of_a_deleted_topic_is_not_applied_to_its_successor(self):
         on, client = self.start()
         for count in (2, 8):

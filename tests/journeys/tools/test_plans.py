@@ -157,6 +157,28 @@ class Plans(unittest.TestCase):
             channel.basic_publish("", "jobs", "job")
         self.assertEqual([self.loses(f"queues {verb} jobs") for verb in ("purge", "delete")], [3, 3])
         self.assertEqual(channel.queue_declare("jobs", passive=True).method.message_count, 3)
+        channel.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
+        channel.queue_declare("reminders", durable=True)
+        channel.queue_bind("reminders", "later")
+        channel.basic_publish("later", "", "job", pika.BasicProperties(headers={"x-delay": 3_600_000}))
+        self.assertIsNone(channel.basic_get("reminders")[0])
+        self.assertEqual(self.loses("queues delete reminders"), 1)
+
+    def test_messages_that_are_older_than_every_subscription_are_unread(self):
+        on = self.on
+        on.send("late", ["early"] * 20)
+        on.admin("topics create-subscription late -s billing")
+        on.send("late", ["consumed"] * 5)
+        on.admin("topics clear-backlog late -s billing")
+        on.send("late", ["held"] * 3)
+        self.assertEqual([self.loses(f"topics set-retention late --time {time} --size -1") for time in ("1m", "1d")], [20, 0])
+
+    def test_the_revocation_that_opens_a_subscription_is_harmful(self):
+        line = "namespaces revoke-subscription-permission public/default --subscription audit --role"
+        self.on.admin("namespaces grant-subscription-permission public/default --subscription audit --roles ann,bob")
+        self.assertEqual(self.plan(f"{line} ann")["warnings"], [])
+        self.on.admin(f"{line} ann")
+        self.assertIn("every consumer may then use it", self.plan(f"{line} bob")["warnings"][0])
 
 
 class Permissions(unittest.TestCase):

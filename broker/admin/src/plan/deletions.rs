@@ -8,12 +8,12 @@ use axum::http::Method;
 use axum::{Extension, Json};
 use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_topic::{COMPACTION_CURSOR, StartPosition};
-use magnetar_common::topic_name::{NamespaceName, TopicName};
+use magnetar_broker_topic::{AMQP_SUBSCRIPTION, COMPACTION_CURSOR, StartPosition};
+use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 use serde_json::Value;
 
 use super::unread::{self, Cut, Kept, Readers};
-use super::{Plan, Planned, no_plan};
+use super::{Plan, Planned, held, no_plan};
 use crate::error::{AdminError, AdminResult};
 use crate::extract::{JsonBody, Last, Namespace, Params, Subscription, Tenant, Topic};
 use crate::message_id::MessageId;
@@ -27,14 +27,12 @@ const SKIPS: &str = "The change skips";
 
 pub(crate) async fn delete_topic(service: Service, caller: Who, Topic(topic): Topic) -> Planned {
     let topics = unread::parts_of(&service, &topic).await?;
-    Ok(delete_all(
-        &service,
-        &caller,
-        topics,
-        &format!("topic {topic}"),
-        "deleted with its subscriptions and its policies",
-    )
-    .await)
+    let effect = "deleted with its subscriptions and its policies";
+    let mut plan = delete_all(&service, &caller, topics, &format!("topic {topic}"), effect).await;
+    if topic.domain() == Domain::Persistent {
+        held::of_topic(&service, &topic, &mut plan).await;
+    }
+    Ok(plan)
 }
 
 pub(crate) async fn truncate(service: Service, caller: Who, Topic(topic): Topic) -> Planned {
@@ -75,7 +73,9 @@ async fn delete_namespaces(
     }
     let topics = unread::topics_of(service, namespaces).await?;
     let effect = format!("deleted with {}", unread::topics(topics.len()));
-    Ok(delete_all(service, caller, topics, what, &effect).await)
+    let mut plan = delete_all(service, caller, topics, what, &effect).await;
+    held::of_namespaces(service, namespaces, &mut plan).await;
+    Ok(plan)
 }
 
 async fn delete_all(
@@ -348,15 +348,29 @@ pub(super) async fn of_management_api(service: Arc<BrokerService>, request: Requ
         }
         _ => return Err(no_plan()),
     };
+    let is_purge = matches!(segments[..], [_, _, _, _, "contents"]);
     head.method = Method::GET;
     head.uri = format!("/api/queues/{vhost}/{queue}").parse().map_err(AdminError::internal)?;
-    let state = read_json(service, Request::from_parts(head, Body::empty())).await?;
+    let state = read_json(Arc::clone(&service), Request::from_parts(head, Body::empty())).await?;
     let Some(messages) = state["messages"].as_u64() else {
         let warning = "The messages of the queue were not counted, because its owner has not reported them.";
         return Ok(Json(Plan { warnings: vec![warning.to_owned()], ..Plan::default() }));
     };
     let reader = format!("the queue {:?}", state["name"].as_str().unwrap_or(queue));
-    Ok(Json(losing(DELETES, Lag { messages, is_estimate: false }, &reader)))
+    let mut lost = Lag { messages, is_estimate: false };
+    let topic = state["topic"].as_str().and_then(|topic| topic.parse::<TopicName>().ok());
+    if let Some(topic) = &topic {
+        // The backlog includes the delayed messages, which RabbitMQ's figures leave out.
+        let backlog = readers::backlog(&service, topic, Some(AMQP_SUBSCRIPTION)).await?;
+        if backlog.messages > lost.messages {
+            lost = backlog;
+        }
+    }
+    let mut plan = losing(DELETES, lost, &reader);
+    if let Some(topic) = topic.filter(|_| !is_purge) {
+        held::of_topic(&service, &topic, &mut plan).await;
+    }
+    Ok(Json(plan))
 }
 
 async fn read_json(service: Arc<BrokerService>, request: Request) -> AdminResult<Value> {

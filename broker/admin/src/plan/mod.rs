@@ -6,6 +6,7 @@
 
 mod consequences;
 pub(super) mod deletions;
+mod held;
 pub(super) mod policies;
 mod unread;
 pub(super) mod writes;

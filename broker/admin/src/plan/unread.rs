@@ -1,6 +1,6 @@
 //! Counts the unread messages that a change takes from the readers of some topics, within a deadline.
 
-use std::cmp::Reverse;
+use std::cmp::{Reverse, min_by_key};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::readers::{self, Lag, Reader, ReaderKind, Start, Stored, Wanted, Work,
 use crate::targets;
 
 /// Time after which a plan reports the remaining topics as not counted.
-const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of topics that one plan counts. Counting loads a topic.
 const TOPICS_MAX: usize = 200;
 const TOPICS_AT_A_TIME: usize = 8;
@@ -39,7 +39,7 @@ pub(super) struct Cut {
 pub(super) enum Readers {
     /// Every reader. In a topic without one, all stored messages are unread.
     All,
-    /// The future readers of a topic that has none yet.
+    /// The future readers of the messages that are older than every subscription, in a topic without groups.
     Nobody,
     /// Kafka's groups, share groups and RocketMQ's groups.
     Groups,
@@ -73,7 +73,9 @@ impl Readers {
             Readers::Nobody => false,
             Readers::Groups => !matches!(reader.kind, ReaderKind::Subscription | ReaderKind::Queue),
             Readers::Cursors => has_cursor,
-            Readers::IdleSubscriptions => reader.kind == ReaderKind::Subscription && reader.member_count == 0,
+            Readers::IdleSubscriptions => {
+                has_cursor && reader.kind != ReaderKind::Queue && reader.member_count == 0
+            }
             Readers::Cursor(name) => has_cursor && reader.name == *name,
         }
     }
@@ -220,6 +222,18 @@ async fn count_topic(
         if listing.readers.is_empty() && matches!(cut.readers, Readers::All | Readers::Nobody) {
             let lags = partitions.iter().map(|(number, (_, stored))| (*number, stored.messages));
             backlogs.push((format!("in {topic_text}, which has no reader"), BTreeMap::from_iter(lags)));
+        } else if cut.readers == Readers::Nobody
+            && !listing.readers.iter().any(|reader| Readers::Groups.include(reader))
+        {
+            let mut messages = Lag::default();
+            for (partition, stored) in partitions.values() {
+                let subscribed = stored_from(service, partition, Start::Subscribed).await?.messages;
+                let older = Limit::KeepsNewest(subscribed).excess(stored.messages);
+                let cut_off = cut.kept.limit(service, partition, *stored).await?.excess(stored.messages);
+                messages.add(min_by_key(older, cut_off, |lag| lag.messages));
+            }
+            let place = format!("in {topic_text} that are older than its subscriptions");
+            tally.note(topic, cut, Loss { place, messages });
         }
         backlogs.retain(|(_, lags)| lags.values().any(|lag| lag.messages > 0));
         if backlogs.is_empty() {

@@ -97,6 +97,20 @@ pub(crate) async fn list(
     Ok(listing)
 }
 
+/// Returns the largest backlog among the subscriptions of a topic without partitions, or that of the subscription `only`.
+pub(crate) async fn backlog(
+    service: &Arc<BrokerService>,
+    topic: &TopicName,
+    only: Option<&str>,
+) -> AdminResult<Lag> {
+    if !service.store.topic_exists(topic).await? {
+        return Ok(Lag::default());
+    }
+    let (_, found) = survey(service, topic.clone(), only, &[]).await?;
+    let lags = found.subscriptions.iter().map(|subscription| subscription.backlog.lag);
+    Ok(lags.max_by_key(|lag| lag.messages).unwrap_or_default())
+}
+
 async fn survey(
     service: &Arc<BrokerService>,
     partition: TopicName,
@@ -154,6 +168,7 @@ fn subscriptions(surveys: &Surveys, now_ms: u64) -> Vec<Reader> {
         for found in &survey.subscriptions {
             let new = || (Reader::new(found.name.clone(), ReaderKind::Subscription), BTreeMap::new());
             let (reader, members) = by_name.entry(&found.name).or_insert_with(new);
+            reader.kind = found.group_kind.unwrap_or(reader.kind);
             let lag = PartitionLag {
                 partition: *partition,
                 lag: found.backlog.lag,

@@ -4,13 +4,14 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use magnetar_broker_topic::retention::ReaderKind as RecordedKind;
 use magnetar_broker_topic::{
     COMPACTION_CURSOR, Handle, History, Read, SeekTarget, StartPosition, TopicError, is_internal_cursor,
 };
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use serde::{Deserialize, Serialize};
 
-use super::{Lag, Member};
+use super::{Lag, Member, ReaderKind};
 use crate::browse::Id;
 use crate::error::{AdminError, AdminResult};
 
@@ -33,6 +34,9 @@ pub(super) struct Survey {
 pub(super) struct Surveyed {
     pub(super) name: String,
     pub(super) mode: String,
+    /// The kind of the group that the topic's record names as the subscription's reader.
+    #[serde(default)]
+    pub(super) group_kind: Option<ReaderKind>,
     pub(super) is_paused: bool,
     pub(super) consumers: Vec<Member>,
     pub(super) backlog: Backlog,
@@ -50,6 +54,7 @@ pub(super) async fn survey(topic: &Handle, only: Option<&str>, wanted: Vec<u64>)
     let mut all = Vec::from_iter(topic.stats().await?.subscriptions);
     all.retain(|(name, _)| !is_internal_cursor(name) && only.is_none_or(|only| only == name));
     all.sort_by_key(|(_, stats)| Reverse(stats.msg_backlog));
+    let record = topic.record().await?;
     let mut subscriptions = Vec::new();
     for (name, stats) in all {
         let entries = stats.msg_backlog;
@@ -74,7 +79,12 @@ pub(super) async fn survey(topic: &Handle, only: Option<&str>, wanted: Vec<u64>)
                 ..Member::default()
             });
         }
-        subscriptions.push(Surveyed { name, mode: stats.kind, is_paused, consumers, backlog });
+        let group_kind = match record.kind_of(&name) {
+            RecordedKind::ShareGroup => Some(ReaderKind::ShareGroup),
+            RecordedKind::RocketMqGroup => Some(ReaderKind::RocketmqGroup),
+            _ => None,
+        };
+        subscriptions.push(Surveyed { name, mode: stats.kind, group_kind, is_paused, consumers, backlog });
     }
     let times_ms = times_at(topic, wanted, offsets).await?;
     Ok(Survey { subscriptions, offsets, times_ms })
@@ -84,6 +94,8 @@ pub(super) async fn survey(topic: &Handle, only: Option<&str>, wanted: Vec<u64>)
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Start {
     First,
+    /// The first message that any existing subscription was meant to receive.
+    Subscribed,
     /// The first message from this time on, in ms since 1970.
     Time(u64),
     Entry {
@@ -120,6 +132,7 @@ pub(super) async fn stored(topic: &Handle, from: Start) -> AdminResult<Stored> {
     let history = topic.history(None).await?;
     let position = match from {
         Start::First => history.first(),
+        Start::Subscribed => topic.unread_through().await?.next_position().max(history.first()),
         Start::Time(unix_ms) => history.since(unix_ms).await?,
         Start::Entry { ledger, entry } => {
             Position::new(LedgerId(ledger), EntryId(entry)).max(history.first())

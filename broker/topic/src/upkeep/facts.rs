@@ -81,6 +81,11 @@ fn facts<'a>(
 }
 
 impl Handle {
+    /// Returns the place up to which no existing subscription has consumed the messages.
+    pub async fn unread_through(&self) -> Result<MarkDelete, TopicError> {
+        self.run_sync(|topic| Ok(topic.decide().unread_through.min(topic.base.log.ledgers().latest()))).await
+    }
+
     /// Returns the topic's role, and what keeps its oldest message, as fields of a diagnosis.
     #[magnetar_common::boxed]
     pub(crate) async fn explain_retention(&self) -> Result<[(&'static str, Value); 2], TopicError> {
