@@ -35,7 +35,10 @@ pub(super) const DEFINITIONS_BYTES_MAX: usize = 16 << 20;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
-        .route(DEFINITIONS_PATH, get(Superuser, export).query(&["namespace"]).post(Superuser, import))
+        .route(
+            DEFINITIONS_PATH,
+            get(Superuser, export).query(&["namespace", "listDamaged"]).post(Superuser, import),
+        )
         .wrapped(|router| router.layer(DefaultBodyLimit::max(DEFINITIONS_BYTES_MAX)))
         .route(
             "/admin/v2/backups",
@@ -188,7 +191,13 @@ async fn prune(service: Service, params: Params) -> AdminResult<JsonLines> {
 }
 
 async fn export(service: Service, params: Params) -> AdminResult<Json<Definitions>> {
-    Ok(Json(backup::export(&service, namespace(&params)?).await?))
+    let definitions = backup::export(&service, namespace(&params)?).await?;
+    if let Some((topic, reason)) =
+        definitions.damaged.first_key_value().filter(|_| !params.flag("listDamaged"))
+    {
+        return Err(AdminError::precondition(format!("a record of {topic} is damaged: {reason}")));
+    }
+    Ok(Json(definitions))
 }
 
 async fn import(service: Service, body: JsonBody<Definitions>) -> AdminResult<Json<Imported>> {

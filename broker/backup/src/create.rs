@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use futures::{StreamExt, stream};
 use magnetar_broker_topic::timestamp::iso8601;
-use magnetar_common::topic_name::NamespaceName;
+use magnetar_common::topic_name::{NamespaceName, TopicName};
 
-use super::catalog::{Contents, FORMAT, MANIFESTS, Manifest, PARTS, contents_name, image_name};
+use super::catalog::{Contents, FORMAT, MANIFESTS, Manifest, PARTS, Problem, contents_name, image_name};
 use super::error::BackupError;
 use super::job::{CONCURRENCY, Job, log_env};
 use super::moment::{Copying, Results};
@@ -29,12 +29,18 @@ async fn create_locked(job: &Job, only: Option<&NamespaceName>) -> Result<Manife
     job.ids(MANIFESTS).await?;
     let copying = Copying { job, id: &id, only, results: Default::default() };
     let is_consistent = job.retrying(|| hold::is_supported(service)).await?;
-    let (definitions, groups) = if is_consistent {
+    let (mut definitions, groups) = if is_consistent {
         Box::pin(copying.copy_consistently()).await?
     } else {
         Box::pin(job.retrying(|| copying.copy_one_by_one())).await?
     };
-    let results = copying.results.into_inner();
+    let mut results = copying.results.into_inner();
+    // A topic without its policies or its partitions would be restored as something else.
+    for (name, reason) in std::mem::take(&mut definitions.damaged) {
+        let topic: TopicName = name.parse().map_err(BackupError::failed)?;
+        results.images.retain(|stored, _| stored.whole() != topic.whole());
+        results.problems.entry(topic.clone()).or_insert_with(|| Problem::new(&topic, reason));
+    }
     keep_only_images(job, &id, &results).await?;
     let surroundings = job.retrying(|| Surroundings::read(service, &definitions, only.is_none())).await?;
     let ledgers = log_env(service)?.ledgers;
@@ -63,6 +69,7 @@ async fn create_locked(job: &Job, only: Option<&NamespaceName>) -> Result<Manife
     if only.is_none() && manifest.problems.is_empty() {
         job.retrying(|| schedule::note_good_backup(service, started_ms)).await?;
     }
+    manifest.warnings.extend(contents.definitions.warning_of_damage());
     if !is_consistent {
         manifest.warnings.push(OLD_BROKERS.into());
     }

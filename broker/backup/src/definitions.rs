@@ -70,6 +70,9 @@ pub struct Definitions {
     /// The stored topics by their names. A backup has images instead.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     topics: BTreeMap<String, TopicDefinition>,
+    /// The topics whose policies or partitions are missing here because their record is damaged, each with the reason.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub damaged: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -142,6 +145,16 @@ pub(super) fn namespace_of_key(key: &str) -> Option<NamespaceName> {
     classify(key)?.1
 }
 
+/// Returns the topic that a record describes. The key must not be that of a protocol's record.
+fn topic_of_key(key: &str) -> Option<TopicName> {
+    let namespace = namespace_of_key(key)?;
+    let rest = of_namespaces().find_map(|parent| below(key, parent))?;
+    let has_scheme = below(key, TOPIC_POLICIES).or(below(key, layout::PARTITIONED_TOPICS)).is_some();
+    let mut parts = rest.split('/').skip(2);
+    let scheme = if has_scheme { parts.next()? } else { Domain::Persistent.as_str() };
+    TopicName::of_scheme(scheme, namespace, &decode(parts.next()?)?).ok()
+}
+
 /// Returns `only`, or else all namespaces of users.
 pub(super) async fn namespaces(
     service: &BrokerService,
@@ -177,6 +190,14 @@ pub(super) async fn add_records(
     parent: &str,
     records: &mut BTreeMap<String, Value>,
 ) -> Result<(), BackupError> {
+    scan(service, parent, |key, bytes| insert(key, bytes, records)).await
+}
+
+async fn scan(
+    service: &BrokerService,
+    parent: &str,
+    mut visit: impl FnMut(String, &[u8]) -> Result<(), BackupError>,
+) -> Result<(), BackupError> {
     let prefix = format!("{parent}/");
     let mut last = None;
     loop {
@@ -185,7 +206,7 @@ pub(super) async fn add_records(
         last = Some(key.clone());
         // A record on a lease ends with its broker.
         let mut lasting = page.into_iter().filter(|(_, value)| value.lease.is_none());
-        lasting.try_for_each(|(key, value)| insert(key, &value.bytes, records))?;
+        lasting.try_for_each(|(key, value)| visit(key, &value.bytes))?;
     }
 }
 
@@ -258,6 +279,17 @@ impl Definitions {
         Ok(None)
     }
 
+    /// Returns a warning if some records of queues, users, rules or the like are only copies of damaged bytes.
+    pub(super) fn warning_of_damage(&self) -> Option<String> {
+        let mut damaged =
+            self.records.iter().filter(|(key, record)| Area::of_key(key).is_some() && record.is_string());
+        let (first, _) = damaged.next()?;
+        Some(format!(
+            "damaged records were copied as they are, {} in all, such as {first}; set each again or remove it",
+            1 + damaged.count()
+        ))
+    }
+
     /// Returns the retention that a namespace's topics inherit, if there is one.
     pub(super) fn retention_of(&self, namespace: &NamespaceName) -> Option<Value> {
         let own = self.records.get(&layout::namespace(namespace))?.get(RETENTION);
@@ -303,9 +335,18 @@ impl Definitions {
             add_records(service, layout::RESOURCE_GROUPS, &mut records).await?;
             add_records(service, layout::POLICIES, &mut records).await?;
         }
+        let mut damaged = BTreeMap::new();
         for parent in of_namespaces() {
             let parent = only.map_or_else(|| parent.to_owned(), |namespace| format!("{parent}/{namespace}"));
-            add_records(service, &parent, &mut records).await?;
+            let add = |key: String, bytes: &[u8]| {
+                let topic = topic_of_key(&key);
+                match (insert(key, bytes, &mut records), topic) {
+                    (Err(error), Some(topic)) => _ = damaged.insert(topic.to_string(), error.to_string()),
+                    (outcome, _) => outcome?,
+                }
+                Ok(())
+            };
+            scan(service, &parent, add).await?;
         }
         let is_orphan = |key: &&String| {
             namespace_of_key(key).is_some_and(|name| !records.contains_key(&layout::namespace(&name)))
@@ -319,6 +360,7 @@ impl Definitions {
             default_retention: default_retention(service).await?,
             records,
             topics: BTreeMap::new(),
+            damaged,
         })
     }
 
@@ -563,16 +605,8 @@ fn rename_cluster(record: &mut Map<String, Value>, from: &str, to: &str) {
 
 /// Returns whether a topic exists under the name to which a policy, a schema or a topic's record belongs.
 async fn has_topic_of(service: &BrokerService, key: &str) -> Result<bool, BackupError> {
-    let name = || {
-        let namespace = namespace_of_key(key)?;
-        let rest = of_namespaces().find_map(|parent| below(key, parent))?;
-        let has_scheme = below(key, TOPIC_POLICIES).or(below(key, layout::PARTITIONED_TOPICS)).is_some();
-        let mut parts = rest.split('/').skip(2);
-        let scheme = if has_scheme { parts.next()? } else { Domain::Persistent.as_str() };
-        TopicName::of_scheme(scheme, namespace, &decode(parts.next()?)?).ok()
-    };
-    let topic =
-        name().ok_or_else(|| BackupError::Refused(format!("record {key:?} does not name a topic")))?;
+    let topic = topic_of_key(key)
+        .ok_or_else(|| BackupError::Refused(format!("record {key:?} does not name a topic")))?;
     Ok(match topic.domain() {
         Domain::Persistent => service.store.has_persistent_topic(&topic).await?,
         _ => service.store.partitions(&topic).await?.is_some(),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use magnetar_broker_core::access::users::is_user_key;
 use magnetar_broker_core::namespace::{
     BY_CLUSTER, SCHEMAS, topic_list, topic_policies_key, topic_record_key,
@@ -50,6 +50,9 @@ struct Export {
     records: BTreeMap<String, Value>,
     #[serde(default)]
     topics: BTreeMap<String, StoredTopic>,
+    /// The reason for each topic of which a record is damaged.
+    #[serde(default)]
+    damaged: BTreeMap<String, String>,
 }
 
 #[derive(Deserialize)]
@@ -91,8 +94,9 @@ impl Export {
 impl Cluster {
     /// Reads the cluster, with the contents of the namespaces that pass a test. Blocks.
     pub(super) fn read(rest: &Rest, is_wanted: &dyn Fn(&str) -> bool) -> Result<Cluster> {
-        let export: Export =
-            rest.get("/admin/v2/definitions").context("cannot read the cluster's definitions")?;
+        let export: Export = rest
+            .get("/admin/v2/definitions?listDamaged=true")
+            .context("cannot read the cluster's definitions")?;
         let has_amqp = Refused::tolerate(404, rest.text("/api/overview"))?.is_some();
         let mut cluster = Cluster { name: export.cluster.clone(), has_amqp, ..Cluster::default() };
         for (group, limits) in export.below(layout::RESOURCE_GROUPS) {
@@ -125,6 +129,12 @@ impl Cluster {
     }
 
     fn read_namespace(&mut self, rest: &Rest, export: &Export, namespace: &NamespaceName) -> Result<()> {
+        for (topic, reason) in &export.damaged {
+            ensure!(
+                topic.parse::<TopicName>()?.namespace() != namespace,
+                "a record of {topic} is damaged: {reason}"
+            );
+        }
         let name = Name::new(Kind::Namespace, namespace.as_str());
         let mut record = export.record(&layout::namespace(namespace)).clone();
         for property in BY_CLUSTER {

@@ -5,6 +5,8 @@ import os
 import shutil
 import threading
 import unittest
+import urllib.request
+from base64 import b64encode
 
 import confluent_kafka as rdkafka
 import pulsar
@@ -361,6 +363,28 @@ class Backups(unittest.TestCase):
         partial = new.attempt("backup create --output json")
         self.assertEqual((partial.returncode, json.loads(partial.stdout)["topics"]), (3, 1))
         self.assertIn(complete, new.run("backup list"))
+
+    def test_a_damaged_definition_stops_only_the_backup_of_its_topic_and_the_export_of_its_namespace(self):
+        on = self.enterContext(Stage())
+        etcd = on.etcd()
+        on.bookie(etcd, "b")
+        on.broker(f"broker {etcd} --ensemble 1 --write-quorum 1 --ack-quorum 1 --object-store {on.folder}/store")
+        on.admin("namespaces create public/other")
+        on.admin("topics create-partitioned-topic parts -p 2")
+        for topic in ("parts", "ruled", "public/other/intact"):
+            on.send(topic, VALUES)
+        rule = "/magnetar/routing/public/default/rules/damaged"
+        for key in ("/admin/partitioned-topics/public/default/persistent/parts", "/magnetar/topic-policies/public/default/persistent/ruled", rule):
+            record = {"key": b64encode(key.encode()).decode(), "value": b64encode(b"{damaged").decode()}
+            urllib.request.urlopen(etcd.split("etcd:")[1] + "/v3/kv/put", json.dumps(record).encode(), SOON).close()
+        done = on.attempt("backup create --output json")
+        self.assertEqual((done.returncode, json.loads(done.stdout)["topics"]), (3, 1))
+        self.assertIn(rule, json.loads(done.stdout)["warnings"][0])
+        backup(on, "restore latest --topic public/other/intact --as public/other/copy")
+        self.assertEqual(on.payloads("public/other/copy"), VALUES)
+        self.assertIn("intact", on.run("apply --export public/other"))
+        for line in ("apply --export public/default", "backup export"):
+            self.assertIn("a record of persistent://public/default/parts is damaged", on.attempt(line).stderr)
 
     def test_incomplete_backups_displace_only_each_other(self):
         folder = self.enterContext(Stage()).folder
