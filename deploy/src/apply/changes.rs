@@ -7,17 +7,16 @@ use magnetar_common::topic_name::decode;
 use serde_json::{Map, Value, json};
 
 use super::cluster::Cluster;
-use super::deletions;
 use super::export::inline;
 use super::objects::{Kind, Name, Objects, Values};
 use super::settings::{self, ALLOWED_CLUSTERS, CLUSTERS, PARTITIONS, Place, Setting};
 use super::shape::Shape;
 use super::step::{Stage, Step};
+use super::{deletions, queue_policies};
 use crate::admin::{Call, encode};
 
-/// The keys of a queue policy that delete messages.
-const DELETING_KEYS: [&str; 5] =
-    ["message-ttl", "expires", "max-length", "max-length-bytes", "delivery-limit"];
+/// The arguments of a stream that delete messages.
+const STREAM_LIMITS: [&str; 2] = ["x-max-age", "x-max-length-bytes"];
 
 pub(super) fn between(file: &Objects, cluster: &Cluster, prunes: bool) -> Result<Vec<Step>> {
     let mut steps = Vec::new();
@@ -28,7 +27,7 @@ pub(super) fn between(file: &Objects, cluster: &Cluster, prunes: bool) -> Result
             match setting.place {
                 Place::Declaration => {}
                 Place::Permissions | Place::SubscriptionPermissions | Place::SubscriptionDeadLetters => {
-                    object.compare_entries(setting, &mut steps)
+                    object.compare_entries(setting, &mut steps)?
                 }
                 Place::Rules | Place::Subscriptions | Place::Bindings => {
                     object.compare_items(setting, &mut steps)
@@ -136,9 +135,12 @@ impl Object<'_> {
                 )
             }
             Kind::Exchange => Step::put(Stage::Exchanges, effect, name.path(), Some(body)),
-            Kind::Queue => Step::put(Stage::Queues, effect, name.path(), Some(body)),
+            Kind::Queue => {
+                let warning = self.warning_of_stream(&body);
+                Step { warning, ..Step::put(Stage::Queues, effect, name.path(), Some(body)) }
+            }
             Kind::QueuePolicy => {
-                let warning = self.warning_of_queue_policy(&body["definition"]);
+                let warning = queue_policies::warning(name, self.file, self.cluster);
                 Step { warning, ..Step::put(Stage::QueuePolicies, effect, name.path(), Some(body)) }
             }
         };
@@ -176,12 +178,14 @@ impl Object<'_> {
         Ok(Some(Step { done_status: by_queue.then_some(409), ..step }))
     }
 
-    fn warning_of_queue_policy(&self, definition: &Value) -> Option<String> {
-        let key = DELETING_KEYS.into_iter().find(|key| !definition[key].is_null())?;
-        let mut queues = self.cluster.objects.keys().filter(|name| name.kind == Kind::Queue);
-        queues.any(|queue| queue.namespace() == self.name.namespace()).then(|| {
+    /// A stream lends its limits to a topic that existed before it.
+    fn warning_of_stream(&self, declaration: &Value) -> Option<String> {
+        let limit = STREAM_LIMITS.into_iter().find(|key| !declaration["arguments"][key].is_null())?;
+        let topic = Name::new(Kind::Topic, &self.name.text);
+        let is_stream = declaration["type"] == "stream";
+        (is_stream && self.cluster.objects.contains_key(&topic)).then(|| {
             format!(
-                "The {key} of the {} can delete messages that queues already hold. They were not counted.",
+                "The {limit} of the {} can delete messages of the existing {topic}. They were not counted.",
                 self.name
             )
         })
@@ -277,8 +281,8 @@ impl Object<'_> {
     }
 
     /// Adds the requests for a table whose entries are set one by one.
-    fn compare_entries(&self, setting: &Setting, steps: &mut Vec<Step>) {
-        let Shape::Map(shape) = setting.field.shape else { return };
+    fn compare_entries(&self, setting: &Setting, steps: &mut Vec<Step>) -> Result<()> {
+        let Shape::Map(shape) = setting.field.shape else { return Ok(()) };
         let current = self.current(setting).unwrap_or_default();
         let wanted = self.wanted(setting).unwrap_or_default();
         let base = self.name.path();
@@ -290,6 +294,13 @@ impl Object<'_> {
             if before == after || (is_removal && !self.prunes) {
                 continue;
             }
+            ensure!(
+                setting.place != Place::SubscriptionPermissions
+                    || wanted[entry].as_array().is_none_or(|roles| !roles.is_empty()),
+                "the {} lists no role for the subscription {entry:?}, which would open it to every consumer; name a role, \
+                 or remove the entry with --prune",
+                self.name
+            );
             let change = format!("from {} to {}", describe(before), describe(after));
             let effect =
                 format!("The {} changes its {} for {entry:?} {change}", self.name, setting.field.key);
@@ -317,10 +328,17 @@ impl Object<'_> {
                     let path = format!("{base}/permissions/{segment}/{}", encode(role));
                     steps.push(Step::delete(removal_stage, format!("{effect} (role {role:?})"), path));
                 }
+                if let Some(last) = steps.last_mut() {
+                    last.warning = Some(format!(
+                        "Every consumer may then use the subscription {entry:?} of the {}.",
+                        self.name
+                    ));
+                }
             } else {
                 steps.push(Step::delete(removal_stage, effect, path));
             }
         }
+        Ok(())
     }
 
     /// Adds the requests for a list whose items are added and removed one by one.

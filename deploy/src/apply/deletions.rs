@@ -6,6 +6,7 @@ use anyhow::{Result, bail, ensure};
 
 use super::cluster::Cluster;
 use super::objects::{Kind, Name, Objects, uses};
+use super::queue_policies;
 use super::settings::PARTITIONS;
 use super::step::{Stage, Step};
 
@@ -54,7 +55,10 @@ pub(super) fn find(file: &Objects, cluster: &Cluster) -> Result<Vec<Step>> {
                 delete(Stage::RemovedQueues, format!("{}?if-unused=true", name.path())).planned_if(is_planned)
             }
             Kind::Exchange => delete(Stage::RemovedExchanges, name.path()),
-            Kind::QueuePolicy => delete(Stage::RemovedQueuePolicies, name.path()),
+            Kind::QueuePolicy => {
+                let warning = queue_policies::warning(name, file, cluster);
+                Step { warning, ..delete(Stage::RemovedQueuePolicies, name.path()) }
+            }
             Kind::ResourceGroup | Kind::Tenant => continue,
         });
     }

@@ -10,6 +10,7 @@ mod deletions;
 mod export;
 mod file;
 mod objects;
+mod queue_policies;
 mod settings;
 mod shape;
 mod step;
@@ -84,7 +85,7 @@ impl Changes {
             };
             sent.with_context(|| {
                 format!(
-                    "applied {done} of {total}, and a second run applies the rest; this one failed: {}",
+                    "applied {done} of {total}; remove the cause and run the command again for the rest; this one failed: {}",
                     step.effect
                 )
             })?;

@@ -101,6 +101,7 @@ class Changes(Applying):
             "[queues.new]\nbindings = [{ exchange = 'none' }]": "the exchange public/default/none does not exist",
             f"[topics.plain]\n{five}": "needs 5 bookies",
             f"[namespaces.'first/new']\n{five}": "needs 5 bookies",
+            "[namespaces.'public/default']\nsubscription-permissions = { billing = [] }": "would open it to every consumer",
             "[namespaces.'first/new']\nclusters = ['standalone', 'east']": "east is not registered",
         }.items():
             done = self.apply(f"[tenants.first]\n{text}")
@@ -163,6 +164,18 @@ class Changes(Applying):
         wait_for(lambda: self.apply(kept, "--prune").returncode == 0)
         self.assertEqual(on.admin("topics list public/amqp"), ["persistent://public/amqp/log"])
         self.assertEqual(on.admin("topics get-retention public/amqp/log")["retentionTimeInMinutes"], -1)
+
+    def test_a_change_that_puts_held_messages_under_another_limit_is_harmful(self):
+        start = "[namespaces.'public/limits']\n[queues.'public/limits/orders']\n[topics.'public/limits/log']\n"
+        start += "[queue-policies.'public/limits/all']\npattern = '.*'\ndefinition = { max-length = 10 }\n"
+        shield = "[queue-policies.'public/limits/vip']\npriority = 5\ndefinition = { consumer-timeout = 60000 }\npattern = "
+        self.applied(f"{start}{shield}'^orders'")
+        for text, limit in {
+            f"{shield}'^other'": "max-length of the queue policy public/limits/all",
+            "": "max-length of the queue policy public/limits/all",
+            f"{shield}'^orders'\n[queues.'public/limits/log']\ntype = 'stream'\narguments = {{ x-max-age = '1m' }}": "x-max-age",
+        }.items():
+            self.assertIn(f"Warning: The {limit}", self.applied(start + text, "--prune --dry-run"))
 
     def test_a_topic_gets_its_own_retention_before_its_namespace_gets_a_shorter_one(self):
         self.applied("[namespaces.'public/short']\n[topics.'public/short/long']")
