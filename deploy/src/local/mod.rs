@@ -28,6 +28,7 @@ use crate::output;
 use crate::settings::{self, File};
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+const SETTINGS_CHANGED: &str = "Warning: The running servers keep their earlier settings until `magnetar local stop` and `magnetar local start`.";
 
 /// A local cluster, which may be stopped or may not exist yet.
 pub(crate) struct Cluster {
@@ -61,6 +62,14 @@ impl Cluster {
         let names = layout.members.iter().map(|member| member.name);
         let missing = Vec::from_iter(names.filter(|name| !self.runs(*name)));
         let missing = configure(&mut layout, &missing)?;
+        let has_changed = layout.settings != unconfigured.settings;
+        ensure!(
+            !has_changed || missing.iter().any(|member| member.name.role != Role::Etcd),
+            "the cluster runs with other settings than the environment has; run `magnetar local stop` first"
+        );
+        if has_changed && missing.len() < layout.members.len() {
+            output::note(SETTINGS_CHANGED);
+        }
         launch::check_ports(&missing, is_new)?;
         directory.save(&unconfigured, &lock)?;
         for member in layout.members.iter().filter(|member| self.runs(member.name)) {
@@ -87,7 +96,11 @@ impl Cluster {
         let mut layout = self.layout()?;
         self.check_running(Name::ETCD)?;
         let name = layout.add(role)?;
+        let earlier_settings = layout.settings.clone();
         let member = configure(&mut layout, &[name])?.remove(0);
+        if layout.settings != earlier_settings {
+            output::note(SETTINGS_CHANGED);
+        }
         // The process runs already if an earlier command was killed before it stored the layout.
         if !self.runs(member.name) {
             let members = std::slice::from_ref(&member);

@@ -120,6 +120,7 @@ class Local(unittest.TestCase):
         on.run(f"local start --port-base {self.base} --pulsar-only", **{f"MAGNETAR_BROKER_{name}": str(value) for name, value in security.items()})
         added = dict(word.split("=") for word in on.run("local add broker").split() if "=" in word)
         self.assertIn("HTTP 401", on.attempt(f"admin tenants list --admin-url {added['http']}").stderr)
+        self.assertIn("runs with other settings", self.failure("local start", MAGNETAR_BROKER_ACK_QUORUM="9"))
         on.run("local stop")
         self.start()
         self.assertIn("HTTP 401", on.attempt("admin tenants list").stderr)
