@@ -209,6 +209,27 @@ async fn messages_leave_in_order_by_expiry_overflow_rejection_and_exhaustion() {
 }
 
 #[tokio::test]
+async fn an_expired_message_neither_leaves_nor_is_lent_until_the_policies_are_current() {
+    for (message_ttl_ms, expected) in [(Some(60_000), &[][..]), (None, &["old"])] {
+        let world = World::start().await;
+        let topic = world.topic().await;
+        let queue = Protocol::attach(&topic, QueueOptions { message_ttl_ms: Some(60_000), ..plain() }).await;
+        queue.join(1, &[]);
+        publish(&topic, &["old"]).await;
+        world.env.policies_validity.expire();
+        world.clock.advance(Duration::from_secs(120));
+        assert_eq!(queue.pull_texts().await, [""; 0]);
+        assert_eq!(queue.status(true).await.ready.messages, 1);
+
+        queue.command(QueueCommand::Configure(Box::new(QueueOptions { message_ttl_ms, ..plain() })));
+        queue.status(true).await;
+        world.env.policies_validity.extend(Duration::MAX);
+        world.clock.advance(Duration::from_secs(1));
+        assert_eq!(queue.pull_texts().await, expected);
+    }
+}
+
+#[tokio::test]
 async fn a_message_stays_until_its_dead_letter_is_stored() {
     let world = World::start().await;
     let topic = world.topic().await;

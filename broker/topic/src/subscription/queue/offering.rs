@@ -331,7 +331,7 @@ impl Subscription {
         let due_ms = entry.time_ms().max(entry.summary.deliver_at_time.unwrap_or(0).max(0).unsigned_abs());
         let before_restore_ms = cx.topic.restored_ms.saturating_sub(due_ms);
         let queue_ttl_ms = queue.options.message_ttl_ms.map(|ms| ms.saturating_add(before_restore_ms));
-        let ttl_ms = traits.ttl_ms.into_iter().chain(queue_ttl_ms.filter(|_| has_limits)).min();
+        let ttl_ms = traits.ttl_ms.into_iter().chain(queue_ttl_ms).min();
         let is_new = self.dispatcher.attempts().of(message) == 0;
         let reservation = queue.reservation.filter(|_| is_new);
         let is_over_limit = !has_consumer && self.drops_first(reservation, cx);
@@ -357,7 +357,13 @@ impl Subscription {
         });
         let dropped_ms =
             overflows.then_some(if has_room && due_ms <= cx.now_ms { awaited_until_ms } else { 0 });
-        let exit = if expires_ms.is_some_and(|at_ms| at_ms <= cx.now_ms) {
+        let has_expired = expires_ms.is_some_and(|at_ms| at_ms <= cx.now_ms);
+        if has_expired && !has_limits && ttl_ms != traits.ttl_ms {
+            // The message can be neither delivered nor removed until the queue's TTL is known.
+            self.queue_mut().has_seen_head = true;
+            return Placement::Stays;
+        }
+        let exit = if has_expired {
             Exit::Expired
         } else if self.is_exhausted(message, cx) {
             Exit::Exhausted
