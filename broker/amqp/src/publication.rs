@@ -27,6 +27,14 @@ pub(crate) struct Publication {
     pub(crate) is_reply: bool,
 }
 
+/// The view of the queues and bindings by which a message may be routed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum View {
+    Current,
+    /// Any view will do. A client without confirms never resends, so a message that waits is lost if its connection ends.
+    LastKnown,
+}
+
 impl Publication {
     pub(crate) fn is_routed(&self) -> bool {
         self.is_reply || !self.queues.is_empty()
@@ -67,6 +75,22 @@ impl Host {
         if !self.amqp.service.may_route() {
             Box::pin(self.amqp.service.wait_until_routable()).await?;
         }
+        self.route_by_copy(exchange, routing_key, properties, headers).await
+    }
+
+    /// Returns whether a message names a known queue, so that no binding decides where it goes.
+    pub(crate) fn is_addressed_by_name(&self, message: &Message) -> bool {
+        message.exchange.is_empty()
+            && self.amqp.state.topology.queue(&self.namespace, &message.routing_key).is_some()
+    }
+
+    async fn route_by_copy(
+        &self,
+        exchange: &str,
+        routing_key: &str,
+        properties: &Properties,
+        headers: &Table,
+    ) -> Result<Route, Exception> {
         let found = self.amqp.state.topology.exchange(&self.namespace, exchange);
         let found = found.ok_or_else(|| names::not_found("exchange", exchange, &self.namespace))?;
         if found.record.internal {
@@ -85,6 +109,7 @@ impl Host {
         mut message: Message,
         user: &str,
         reply_address: Option<&str>,
+        view: View,
     ) -> Result<Publication, Exception> {
         let refuse = |reason: String| Err(Code::PreconditionFailed.because(reason));
         names::check_short("a routing key", &message.routing_key)?;
@@ -113,8 +138,11 @@ impl Host {
         {
             return refuse("invalid message: the headers CC and BCC must be arrays".into());
         }
+        if view == View::Current && !self.amqp.service.may_route() {
+            Box::pin(self.amqp.service.wait_until_routable()).await?;
+        }
         let Route { queues, delay_ms, .. } =
-            self.route(&message.exchange, &message.routing_key, &properties, &headers).await?;
+            self.route_by_copy(&message.exchange, &message.routing_key, &properties, &headers).await?;
         if properties.string(Property::ReplyTo) == Some(replies::PSEUDO_QUEUE.as_bytes()) {
             let Some(address) = reply_address else {
                 return refuse("fast reply consumer does not exist".into());

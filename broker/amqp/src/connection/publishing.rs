@@ -16,7 +16,7 @@ use super::{Connection, Handled};
 use crate::exception::{Code, Exception};
 use crate::host::{Host, Publisher, may_produce};
 use crate::message::{MESSAGE_COST_BYTES, Message};
-use crate::publication::Publication;
+use crate::publication::{Publication, View};
 use crate::topology::Queue;
 use magnetar_broker_queue::Outcome;
 
@@ -287,13 +287,22 @@ impl Connection {
         is_mandatory: bool,
         charge: Option<Arc<RequestCharge>>,
     ) -> Handled {
+        let mut view = View::Current;
         if !self.host.amqp.service.may_route() {
-            let service = Arc::clone(&self.host.amqp.service);
-            Box::pin(self.while_serving(service.wait_until_routable())).await?.map_err(Exception::from)?;
+            let channel = self.channel(number);
+            let is_confirmed = channel.confirms.is_some() || channel.transaction.is_some();
+            if !is_confirmed && self.host.is_addressed_by_name(&message) {
+                view = View::LastKnown;
+            } else {
+                let service = Arc::clone(&self.host.amqp.service);
+                Box::pin(self.while_serving(service.wait_until_routable()))
+                    .await?
+                    .map_err(Exception::from)?;
+            }
         }
         let publisher = self.exchange_permit(&message.exchange).await?;
         let address = self.channels[&number].requester.as_ref().map(|(_, address)| &*address.text);
-        let publication = self.host.prepare(message, &self.opened.user, address).await?;
+        let publication = self.host.prepare(message, &self.opened.user, address, view).await?;
         for queue in &publication.queues {
             self.permit(queue, publisher).await?;
         }

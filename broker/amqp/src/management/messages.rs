@@ -12,6 +12,7 @@ use super::{Answer, Answered, Call};
 use crate::exception::{Code, Exception};
 use crate::host::{may_consume, may_produce};
 use crate::message::Message;
+use crate::publication::View;
 use magnetar_broker_queue::{Delivery, Outcome, Reply, Request, Settlement};
 use magnetar_broker_queue::{LinkEvent, Links, REQUEST_TIMEOUT};
 
@@ -113,6 +114,7 @@ impl Call {
                 Message { exchange: exchange.into(), routing_key, properties, body: body.into() },
                 "guest",
                 None,
+                View::Current,
             )
             .await?;
         for queue in &publication.queues {
