@@ -17,6 +17,7 @@ use magnetar_broker_core::access::{
 };
 use magnetar_broker_core::calls::http::ORIGINAL_PRINCIPAL;
 use magnetar_broker_core::coordinator::StateTopic;
+use magnetar_broker_core::fitness::Stance;
 use magnetar_broker_core::namespace::internal_topics::is_internal;
 use magnetar_broker_core::namespace::recording;
 use magnetar_broker_core::service::BrokerService;
@@ -30,7 +31,7 @@ use super::error::{AdminError, AdminResult};
 use super::extract::{Namespace, Subscription, Tenant, Topic};
 use super::plan::Planning;
 use super::routes::{Requirement, Requirements};
-use super::{cross_site, request_body, streaming, websocket};
+use super::{cross_site, fitness, request_body, streaming, websocket};
 
 /// Authenticates and authorizes a request, then runs it. Adds the
 /// [`Caller`](magnetar_broker_core::access::Caller) to the request's extensions for the handlers.
@@ -167,6 +168,12 @@ async fn admit(
     let details = head.headers.get(ORIGINAL_DETAILS).map(HeaderValue::as_bytes);
     let session = Session::login_after(earlier.as_ref(), service, login, details, link).await?;
     *connection.0.lock() = Some(session.clone());
+    // Such a broker cannot learn of a revocation, and other brokers would carry its requests out. Flags name the other roles.
+    let is_by_stored_permission =
+        requirement != Requirement::Metrics && !service.access.is_superuser(session.caller());
+    if service.access.is_on() && is_by_stored_permission {
+        fitness::fail_if_aside(service, &[Stance::Closed])?;
+    }
     let permission = match permission(requirement, route, head).await {
         Ok(permission) => permission,
         Err(error) if service.access.is_on() => return Err(error),

@@ -49,6 +49,7 @@ async fn update(
     body: JsonBody<TenantInfo>,
 ) -> AdminResult<NoContent> {
     service.store.update_tenant(&name, body.json()?).await?;
+    service.confirm_policies().await?;
     Ok(NoContent)
 }
 

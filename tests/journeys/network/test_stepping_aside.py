@@ -32,8 +32,8 @@ class SteppingAside(unittest.TestCase):
         """The broker fails its readiness checks and stays alive, and a healthy broker reports what it lacks."""
         healthy = self.cluster.others(sick)[0]
         wait_for(lambda: sick.call("GET", "/status.html")[0] == 503)
-        paths = ("/admin/v2/brokers/ready", "/admin/v2/brokers/health", "/status.html?alive=true")
-        self.assertEqual([sick.call("GET", path)[0] for path in paths], [503, 503, 200])
+        paths = ("/admin/v2/brokers/ready", "/admin/v2/brokers/health", "/api/health/checks/is-in-service", "/status.html?alive=true")
+        self.assertEqual([sick.call("GET", path)[0] for path in paths], [503, 503, 503, 200])
         alert = f"Broker {sick.id} {words}"
         wait_for(lambda: alert in self.cluster.alerts(healthy), lambda: self.cluster.alerts(healthy))
         self.assertIn(alert, self.cluster.attempt(f"doctor --admin-url http://{healthy.id}").stdout)
@@ -54,6 +54,25 @@ class SteppingAside(unittest.TestCase):
             self.assertEqual(fresh.basic_get(queue)[2], b"after the binding")
         self.check_clients_are_served_without(sick, streams)
         self.check_is_named(sick, "has no current view of etcd")
+
+    def test_a_publisher_without_confirms_reaches_its_queue_until_a_broker_without_etcd_sends_it_away(self):
+        sick, healthy, _ = self.cluster.brokers
+        queue = self.cluster.topic_on(healthy, "tasks")
+        reader = amqp_channel(healthy)
+        reader.queue_declare(queue, durable=True)
+        connection = pika.BlockingConnection(pika.URLParameters(f"amqp://{sick}"))
+        channel = connection.channel()
+        channel.basic_publish("", queue, b"before")
+        wait_for(lambda: reader.basic_get(queue, auto_ack=True)[2])
+        self.cluster.cut([sick], self.cluster.members)
+        sent = 0
+        with contextlib.suppress(pika.exceptions.AMQPConnectionError):
+            while True:
+                channel.basic_publish("", queue, b"task")
+                sent += 1
+                connection.process_data_events(0.1)
+        # One message can cross the broker's request to close the connection.
+        wait_for(lambda: reader.queue_declare(queue, passive=True).method.message_count >= sent - 1)
 
     def test_a_broker_without_bookies_loses_its_topics_and_gets_no_new_ones(self):
         healthy, sick, _ = self.cluster.brokers

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use magnetar_broker_core::fitness::Stance;
 use magnetar_broker_core::protocol::{Port, Transport};
 use magnetar_common::bookies::Bookies;
 use serde_json::json;
@@ -13,6 +14,10 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 impl Call {
     /// Runs the check whose path follows `health/checks/`.
     pub(super) async fn check_health(&self, check: &[&str]) -> Answer {
+        let aside = self.amqp.service.reason_to_step_aside(&[Stance::Relaying, Stance::Closed]);
+        if let Some(reason) = aside.filter(|_| check != ["node-is-quorum-critical"]) {
+            return Answer::Unhealthy(reason);
+        }
         let outcome = match *check {
             ["alarms" | "local-alarms"] => self.check_storage().await,
             ["port-listener", number] if self.is_http_port(number) => Ok(()),

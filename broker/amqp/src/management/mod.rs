@@ -237,7 +237,8 @@ impl Call {
             ("GET", ["health", "checks", check @ ..]) => Ok(self.check_health(check).await),
             ("GET", ["healthchecks", "node"]) => Ok(self.check_health(&["alarms"]).await),
             ("GET", ["aliveness-test", host]) => {
-                self.host(host).await.map(|_| Answer::Json(json!({ "status": "ok" })))
+                self.host(host).await?;
+                Ok(self.check_health(&["is-in-service"]).await)
             }
             ("GET", ["vhosts"]) => self.list_virtual_hosts().await,
             ("GET", ["vhosts", host]) => Ok(Answer::Json(views::virtual_host(&self.member(host).await?))),

@@ -260,16 +260,12 @@ impl Call {
     ) -> Result<bool, Exception> {
         let role = self.role_of(user).await?;
         let role = role.ok_or_else(|| Code::PreconditionFailed.because(format_args!("no user '{user}'")))?;
-        Ok(self.amqp.service.access.set_pattern_grant(&host.namespace, &described.grant_to(&role)).await?)
+        Ok(self.amqp.service.set_pattern_grant(&host.namespace, &described.grant_to(&role)).await?)
     }
 
     pub(super) async fn delete_permission(&self, host: &str, user: &str) -> Answered {
         let host = self.administered(host).await?;
         let role = self.role_of(user).await?.unwrap_or_else(|| user.into());
-        deleted(
-            self.amqp.service.access.remove_pattern_grant(&host.namespace, &role).await?,
-            "permissions of",
-            user,
-        )
+        deleted(self.amqp.service.remove_pattern_grant(&host.namespace, &role).await?, "permissions of", user)
     }
 }

@@ -1,13 +1,13 @@
-//! Changes users and rules, and returns once every broker has the change.
+//! Changes users, rules and RabbitMQ's permissions, and returns once every broker has the change.
 //!
-//! Protocols call these functions instead of those of [`Access`](crate::access::Access). A client may use the result at any broker as
+//! Other crates can change rules and permissions only through these functions. A client may use the result at any broker as
 //! soon as it has the response.
 
 use magnetar_common::topic_name::NamespaceName;
 
 use super::BrokerService;
 use crate::access::Caller;
-use crate::access::rules::Rule;
+use crate::access::rules::{PatternGrant, Rule};
 use crate::access::users::{User, UserError};
 use crate::namespace::StoreError;
 
@@ -44,6 +44,30 @@ impl BrokerService {
     #[magnetar_common::boxed]
     pub async fn remove_rule(&self, namespace: &NamespaceName, id: &str) -> Result<bool, StoreError> {
         let has_existed = self.access.remove_rule(namespace, id).await?;
+        self.confirm_records().await?;
+        Ok(has_existed)
+    }
+
+    /// Replaces a role's RabbitMQ permissions. Returns whether it had none.
+    #[magnetar_common::boxed]
+    pub async fn set_pattern_grant(
+        &self,
+        namespace: &NamespaceName,
+        grant: &PatternGrant,
+    ) -> Result<bool, StoreError> {
+        let is_new = self.access.set_pattern_grant(namespace, grant).await?;
+        self.confirm_records().await?;
+        Ok(is_new)
+    }
+
+    /// Deletes a role's RabbitMQ permissions. Returns false if it has none.
+    #[magnetar_common::boxed]
+    pub async fn remove_pattern_grant(
+        &self,
+        namespace: &NamespaceName,
+        role: &str,
+    ) -> Result<bool, StoreError> {
+        let has_existed = self.access.remove_pattern_grant(namespace, role).await?;
         self.confirm_records().await?;
         Ok(has_existed)
     }

@@ -75,8 +75,10 @@ impl std::fmt::Debug for EtcdTls {
 
 /// The error for an invalid etcd URL. The message is one line and shows the expected form.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("'{url}' is not a valid etcd URL: {reason}; use etcd://host:2379[,host:2379...], or with TLS \
-     etcd:https://host:2379[,https://host:2379...]")]
+#[error(
+    "'{url}' is not a valid etcd URL: {reason}; use etcd://host:2379[,host:2379...], or with TLS \
+     etcd:https://host:2379[,https://host:2379...]"
+)]
 pub struct EtcdUrlError {
     url: String,
     reason: String,

@@ -1,8 +1,9 @@
 //! Revokes a user's permissions around a fault of the metadata store. A violated rule panics, which fails the run.
 //!
-//! - Every broker knows a user as soon as its creation is confirmed.
+//! - Every broker knows a user, and its permissions of RabbitMQ, as soon as their creation is confirmed.
 //! - From [`REVOCATION_TIME`] after the confirmation, no message of that user is stored, on old or on new connections.
 //! - The producers of another user go on during the fault.
+//! - A broker that has stepped aside without the metadata store serves no HTTP request of a deleted user.
 
 use std::time::Duration;
 
@@ -18,6 +19,9 @@ use crate::world::{now, sleep, within};
 
 const KEPT: &str = "kept";
 const REVOKED: &str = "revoked";
+const DELETED: &str = "deleted";
+/// The time beyond its lease in which a broker without the metadata store steps aside.
+const STEP_ASIDE_TIME: Duration = Duration::from_secs(10);
 /// The time in which a broker closes the connections that have lost a permission.
 const REVOCATION_TIME: Duration = Duration::from_secs(3);
 const FAULT_TIME: Duration = Duration::from_secs(25);
@@ -90,7 +94,45 @@ pub(crate) async fn run(context: &Context, dice: &Dice) -> String {
         );
         received.len()
     });
-    format!("messages={} faults=1", join_all(checks).await.iter().sum::<usize>())
+    let messages: usize = join_all(checks).await.iter().sum();
+    if brokers.len() > 1 {
+        delete_user_beside_a_cut(context, dice).await;
+    }
+    format!("messages={messages} faults=1")
+}
+
+async fn delete_user_beside_a_cut(context: &Context, dice: &Dice) {
+    let brokers = context.plan.cluster.brokers;
+    let at = |user, broker| context.with(ClientSettings { user, broker: Some(broker) });
+    create_user(context, DELETED).await;
+    let permissions = format!("/api/permissions/%2F/{DELETED}");
+    context.demand("PUT", &permissions, &json!({ "configure": ".*", "write": ".*", "read": ".*" })).await;
+    for broker in 0..brokers {
+        let known = at(None, broker).attempt("GET", &permissions, &Value::Null).await;
+        assert!(
+            known.is_ok_and(|known| known.status.is_success()),
+            "broker {broker} must know {permissions}"
+        );
+    }
+    let cut_off = dice.index(brokers);
+    at(Some(DELETED), cut_off).demand("GET", "/api/queues", &Value::Null).await;
+    let stale_time = context.plan.cluster.lease + STEP_ASIDE_TIME;
+    let from = vec![Node::Broker(cut_off)];
+    let fault =
+        Fault::Partition { node: Node::Metadata, from, one_way: false, duration: stale_time + FAULT_TIME };
+    let requests = async {
+        at(None, (cut_off + 1) % brokers).demand("DELETE", &format!("users/{DELETED}"), &Value::Null).await;
+        sleep(stale_time).await;
+        for path in ["/api/whoami", "/api/queues", "clusters"] {
+            let response = at(Some(DELETED), cut_off).attempt("GET", path, &Value::Null).await;
+            assert!(
+                !response.is_ok_and(|response| response.status.is_success()),
+                "a deleted user has read {path}"
+            );
+        }
+    };
+    let (injected, ()) = join(context.cluster.inject(&fault), requests).await;
+    injected.expect("no storage is lost");
 }
 
 fn grant_path(user: &str) -> String {

@@ -37,7 +37,7 @@ impl Access {
 
     /// Stores a rule. Returns false if it exists.
     #[magnetar_common::boxed]
-    pub async fn add_rule(&self, namespace: &NamespaceName, rule: &Rule) -> Result<bool, StoreError> {
+    pub(crate) async fn add_rule(&self, namespace: &NamespaceName, rule: &Rule) -> Result<bool, StoreError> {
         rule.check().and_then(|()| rule.check_client()).map_err(StoreError::Invalid)?;
         // An identity provider may name its users or groups as a directory does, in lower case.
         let may_be_of_token = self.verifies_tokens && !rule.principal.contains("CN");
@@ -54,7 +54,7 @@ impl Access {
 
     /// Deletes a rule, even if it is unreadable. Returns false if it does not exist.
     #[magnetar_common::boxed]
-    pub async fn remove_rule(&self, namespace: &NamespaceName, id: &str) -> Result<bool, StoreError> {
+    pub(crate) async fn remove_rule(&self, namespace: &NamespaceName, id: &str) -> Result<bool, StoreError> {
         self.remove_access_record::<Rule>(namespace, id).await
     }
 
@@ -76,7 +76,7 @@ impl Access {
 
     /// Replaces a role's RabbitMQ permissions. Returns whether it had none.
     #[magnetar_common::boxed]
-    pub async fn set_pattern_grant(
+    pub(crate) async fn set_pattern_grant(
         &self,
         namespace: &NamespaceName,
         grant: &PatternGrant,
@@ -92,7 +92,7 @@ impl Access {
 
     /// Deletes a role's RabbitMQ permissions. Returns false if it has none.
     #[magnetar_common::boxed]
-    pub async fn remove_pattern_grant(
+    pub(crate) async fn remove_pattern_grant(
         &self,
         namespace: &NamespaceName,
         principal: &str,

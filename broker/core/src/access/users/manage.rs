@@ -340,7 +340,7 @@ impl Access {
 
     /// Deletes a user. As in RabbitMQ, its permissions of that kind go with it, unless another user has the same role.
     #[magnetar_common::boxed]
-    pub async fn delete_user(&self, caller: &Caller, name: &str) -> Result<(), UserError> {
+    pub(crate) async fn delete_user(&self, caller: &Caller, name: &str) -> Result<(), UserError> {
         let known = self.user_for(caller, name).await?;
         let mut administered = self.administered_by(caller);
         let is_superuser = administered.includes(None).await?;

@@ -6,6 +6,7 @@ mod lifecycle;
 mod operations;
 mod settings;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use hyper::body::Body;
 use hyper::client::conn::http1;
 use hyper::{Request, StatusCode, Uri, header};
@@ -14,7 +15,7 @@ use magnetar_test_history::{Event, Outcome, RequestId};
 use serde_json::Value;
 
 use super::pulsar::consumer::subscription_name;
-use super::{Context, Retry, Socket, in_time};
+use super::{Context, PASSWORD, Retry, Socket, in_time};
 use crate::cluster::HTTP_PORT;
 use crate::plan::{StepId, TopicId, TopicKind};
 
@@ -24,7 +25,7 @@ const UNUSED_SUBSCRIPTION: &str = "unused";
 const NO_BODY: &Value = &Value::Null;
 
 pub(crate) struct Response {
-    pub(super) status: StatusCode,
+    pub(crate) status: StatusCode,
     pub(super) body: Value,
     /// Whether an earlier attempt failed in a way that leaves its effect unknown.
     pub(super) has_unanswered_attempt: bool,
@@ -109,12 +110,16 @@ impl Context {
             let io = TokioIo::new(tokio::io::join(stream.reader, stream.writer));
             let (mut sender, connection) = http1::handshake(io).await?;
             tokio::spawn(connection);
-            let request = Request::builder()
+            let mut request = Request::builder()
                 .method(method)
                 .uri(uri.path_and_query().map_or("/", |target| target.as_str()))
                 .header(header::HOST, authority)
-                .header(header::CONTENT_TYPE, "application/json")
-                .body(if body.is_null() { String::new() } else { body.to_string() })?;
+                .header(header::CONTENT_TYPE, "application/json");
+            if let Some(user) = self.settings.user {
+                let login = BASE64_STANDARD.encode(format!("{user}:{PASSWORD}"));
+                request = request.header(header::AUTHORIZATION, format!("Basic {login}"));
+            }
+            let request = request.body(if body.is_null() { String::new() } else { body.to_string() })?;
             let (head, mut incoming) = sender.send_request(request).await?.into_parts();
             if let Some(location) =
                 head.headers.get(header::LOCATION).filter(|_| head.status.is_redirection())
