@@ -26,6 +26,10 @@ pub(super) async fn a_stored_user_is_disconnected_when_it_is_changed_or_deleted<
         let site = TestBroker::start().await;
         site.remove_secrets();
         site.pass_seconds(60).await;
+        // Another thread reads the file of access keys, and does not follow the test's clock.
+        while site.login_with::<D>(Login::Secret).await.is_ok() {
+            site.pass_seconds(1).await;
+        }
         assert_eq!(site.login_with::<D>(Login::Secret).await.err(), Some(Failure::Unauthenticated));
         create_user(&site).await;
         let (mut producer, mut consumer) = working_pair_with::<D>(&site, Login::Secret).await;
