@@ -183,10 +183,18 @@ fn may_be_consumed(model: &Model<'_>, topic: TopicId, message: Message, time: Du
             .get(&reader)
             .is_some_and(|reader| reader.topic == topic && reader.source == Source::Subscription)
     };
-    let is_delivery = |(at, event): &Entry| matches!(event, Event::Delivered { session, message: delivered, .. } if *delivered == message && *at <= time && is_subscription(session.reader));
+    let has_left_subscription = |(at, event): &Entry| {
+        let (reader, received) = match *event {
+            Event::Delivered { session, message, .. } => (session.reader, message),
+            // A queue makes a dead letter of an expired message without delivering it.
+            Event::DeadLettered { subscription, message } => (subscription, message),
+            _ => return false,
+        };
+        received == message && *at <= time && is_subscription(reader)
+    };
     let expires_at = model.topic(topic).message_ttl.map(|ttl| model.messages[&message].sent + ttl);
     expires_at.is_some_and(|at| at <= time + model.clock_error())
-        || model.history.iter().any(is_delivery)
+        || model.history.iter().any(has_left_subscription)
         || model
             .workload
             .readers

@@ -6,6 +6,7 @@ use crate::*;
 
 const PRODUCER: ClientId = 0;
 const READER: ClientId = 1;
+const OTHER_READER: ClientId = 2;
 const DELETION: Change = Change::Delete { topic: 0, scope: Scope::Topic };
 
 /// Builds a history of one producer and one reader, with one second between events.
@@ -14,6 +15,8 @@ struct Story {
     topic: Topic,
     producer: Producer,
     reader: Reader,
+    /// A second reader, whose backlog is not checked.
+    other_reader: Option<Reader>,
     options: Options,
     history: Vec<Entry>,
     now: Duration,
@@ -42,6 +45,7 @@ fn story() -> Story {
         topic: Topic::default(),
         producer: Producer { topic: 0, partition: Some(0), duplicates: Duplicates::UntilReceipt },
         reader: Reader { topic: 0, source: Source::Subscription, order: Order::Partition },
+        other_reader: None,
         options: Options::default(),
         history: Vec::new(),
         now: Duration::ZERO,
@@ -126,13 +130,16 @@ impl Story {
     }
 
     fn violated_so_far(self) -> Option<Rule> {
-        let workload = Workload {
+        let mut workload = Workload {
             topics: vec![self.topic],
             producers: [(PRODUCER, self.producer)].into(),
             readers: [(READER, self.reader)].into(),
             options: [(READER, self.options)].into(),
             clock_skew_max: Duration::ZERO,
         };
+        if let Some(other_reader) = self.other_reader {
+            workload.readers.insert(OTHER_READER, other_reader);
+        }
         check(&workload, &self.history).err().map(|violation| violation.rule)
     }
 }
@@ -202,6 +209,23 @@ fn without_a_retention_only_a_consumed_message_may_go_and_none_that_a_group_need
     assert_eq!(missed(&story), None);
     let registered = story.then(Event::Registered { reader: READER, began: Duration::ZERO });
     assert_eq!(missed(&registered), Some(Rule::NothingLost));
+}
+
+#[test]
+fn a_message_counts_as_consumed_once_its_dead_letter_has_arrived() {
+    let story = story().with(|story| {
+        story.topic.retention = Retention::UntilConsumed(seconds(1_000));
+        story.other_reader = Some(story.reader);
+        story.reader.source = Source::Offsets;
+    });
+    let stored = |story: Story| story.store(0, 0).store(1, 1);
+    let letter = |number| Event::DeadLettered { subscription: OTHER_READER, message: message(number) };
+    let registered = story.clone().then(Event::Registered { reader: READER, began: Duration::ZERO });
+
+    assert_eq!(stored(story.clone()).then(letter(0)).consume(1, 1).violated_rule(), None);
+    assert_eq!(stored(story.clone()).then(letter(1)).consume(1, 1).violated_rule(), Some(Rule::NothingLost));
+    assert_eq!(stored(story).consume(1, 1).then(letter(0)).violated_rule(), Some(Rule::NothingLost));
+    assert_eq!(stored(registered).then(letter(0)).consume(1, 1).violated_rule(), Some(Rule::NothingLost));
 }
 
 #[test]
