@@ -226,6 +226,15 @@ impl Reads {
         *self = Reads { token, ..Reads::new(self.subscription.clone(), serial, &self.ahead_charge.budget) };
     }
 
+    /// Discards the buffered entries if the broker's budget is exceeded. It waits for a pending read or retry,
+    /// whose end would start another dispatch and so read the same entries again and again.
+    pub(crate) fn clear_if_over_budget(&mut self) {
+        let is_pending = self.reading_ahead || self.reading_replay || self.retry_at.is_some();
+        if !is_pending && self.ahead_charge.budget.is_exceeded() {
+            self.clear();
+        }
+    }
+
     pub(crate) fn pending(&self) -> (bool, bool) {
         (self.reading_ahead, self.reading_replay)
     }

@@ -134,6 +134,9 @@ impl Subscription {
         }
         self.dispatcher.end_turn();
         self.reads.release(self.read_position);
+        if self.is_unattended_queue() {
+            self.reads.clear_if_over_budget();
+        }
         if let Some(preparation) = &mut self.preparation {
             preparation.release();
         }

@@ -645,3 +645,21 @@ async fn a_lease_that_ends_after_a_move_does_not_overtake_an_unread_message() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_queue_without_consumers_keeps_no_entries_beyond_the_budget_for_reads() {
+    let texts = Vec::from_iter((0..30).map(|number| format!("{number:020000}")));
+    for priority_max in [0, 1] {
+        let mut world = World::start().await;
+        world.env.limits.tail_cache_bytes = 1_000;
+        world.env.read_budget = Arc::new(TailBudget::new(1_000));
+        for topic in both_kinds(&world).await {
+            let queue = Protocol::attach(&topic, QueueOptions { priority_max, ..plain() }).await;
+            queue.join(1, &[]);
+            publish(&topic, &Vec::from_iter(texts.iter().map(String::as_str))).await;
+            queue.status(true).await;
+            until("the queue frees what it has read", async || world.env.read_budget.used() <= 1_000).await;
+            assert!(queue.pull_texts().await == texts, "every message is still delivered in order");
+        }
+    }
+}

@@ -80,6 +80,17 @@ impl Subscription {
         self.wake_for_review(cx);
     }
 
+    /// Returns whether this is a queue without consumers that has finished its work. It has read its first message only to
+    /// learn when that expires, and may not need the entry again for days.
+    pub(in crate::subscription) fn is_unattended_queue(&self) -> bool {
+        let Some(queue) = &self.queue else { return false };
+        let is_preparing = self
+            .preparation
+            .as_ref()
+            .is_some_and(|preparation| preparation.is_running() || preparation.draft.is_some());
+        self.consumers.is_empty() && queue.has_seen_head && queue.leaving.is_empty() && !is_preparing
+    }
+
     /// Acknowledges the new markers and aborted entries of transactions, which would otherwise count as messages.
     fn skip_markers(&mut self, cx: &Context<'_>) {
         let Some(first) = cx.topic.cache.first_position().filter(|_| cx.topic.transactions.is_some()) else {
