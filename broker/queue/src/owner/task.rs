@@ -10,7 +10,7 @@ use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::{FuturesUnordered, StreamExt};
 use magnetar_broker_core::client::ClientError;
 
-use magnetar_broker_topic::accounts::{self, Account};
+use magnetar_broker_topic::accounts::{self, Account, Charge};
 use magnetar_broker_topic::{QueueCommand, QueueStatus, Timer, TopicEvent};
 use tokio::sync::{mpsc, oneshot};
 
@@ -42,6 +42,9 @@ const STUCK_LETTERS_TIMEOUT: Duration = Duration::from_millis(50);
 /// Time for which an ending queue waits for the receipts of the entries that it has sent.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The memory of a subscriber's task and its channels. A declared queue has a topic of its own, whose charge includes them.
+const SUBSCRIBER_BYTES: usize = 18 << 10;
+
 pub(super) struct Client {
     pub(super) sink: Sink,
     /// Number of the client's messages that have no outcome yet.
@@ -56,6 +59,8 @@ pub(super) struct Task {
     pub(super) layer: QueueLayer,
     pub(super) queue: Arc<Queue>,
     pub(super) account: Account,
+    /// A subscriber's charge. It counts with the subscriptions, so that new ones are refused when the share is used up.
+    _charge: Option<Charge>,
     pub(super) log: Log,
     /// The paging of a queue in memory, from its first page on.
     pub(super) paging: Option<Box<Paging>>,
@@ -127,10 +132,13 @@ impl Task {
         }
         let now = layer.service.clock.now();
         let awaited_clients = engine.as_ref().map_or(0, |engine| engine.opened.awaited_holders);
+        let account = layer.account_of(queue.namespace());
+        let charge = queue.subscriber().map(|_| account.charge(accounts::Purpose::Topics, SUBSCRIBER_BYTES));
         Ok(Task {
             layer: layer.clone(),
             queue: Arc::clone(queue),
-            account: layer.account_of(queue.namespace()),
+            account,
+            _charge: charge,
             log,
             paging: None,
             engine,
