@@ -209,7 +209,14 @@ impl<'a> Clients<'a> {
         let topic = format!("persistent://{}/{}", self.namespace, self.subscribed.name);
         let mut consumer = ConnectedConsumer::open(self.context, &topic, SUBSCRIPTION).await?;
         let (ids, texts): (Vec<_>, Vec<_>) = consumer.receive_backlog().await?.into_iter().unzip();
-        consumer.acknowledge(ids.into_iter().step_by(every).collect(), SAVE_TIME).await;
+        let chosen = Vec::from_iter(ids.into_iter().step_by(every));
+        // The load balancer can move the topic in the middle of this step.
+        while !consumer.acknowledge(chosen.clone(), SAVE_TIME).await {
+            println!("the consumer was closed, so it acknowledges again");
+            drop(consumer);
+            consumer =
+                repeat(self.dice, || ConnectedConsumer::open(self.context, &topic, SUBSCRIPTION)).await;
+        }
         Ok(texts)
     }
 

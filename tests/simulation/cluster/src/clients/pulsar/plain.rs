@@ -91,14 +91,24 @@ impl ConnectedConsumer {
         Ok(messages)
     }
 
-    /// Acknowledges messages one by one, and stays connected for `time`.
-    pub(crate) async fn acknowledge(&mut self, message_id: Vec<api::MessageIdData>, time: Duration) {
+    /// Acknowledges messages one by one, without a receipt, and stays connected for `time`. Returns false if the broker has
+    /// closed the consumer meanwhile, because the acknowledgements may then have arrived after their topic had left.
+    pub(crate) async fn acknowledge(&mut self, message_id: Vec<api::MessageIdData>, time: Duration) -> bool {
         self.0.send(api::CommandAck {
             ack_type: AckType::Individual as i32,
             message_id,
             ..Default::default()
         });
-        within(time, async { while self.0.receive().await.is_ok() {} }).await;
+        let mut is_attached = true;
+        let listen = async {
+            while let Ok(frame) = self.0.receive().await {
+                if matches!(frame.command, Command::CloseConsumer(_)) {
+                    is_attached = false;
+                }
+            }
+        };
+        let is_connected = within(time, listen).await.is_none();
+        is_connected && is_attached
     }
 
     /// Asks to unsubscribe or to go back to the start, and reads until the connection ends.
