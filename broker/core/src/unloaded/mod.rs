@@ -69,6 +69,8 @@ static INSPECTION_FAILURES: FailureLog = FailureLog::new("inspect unloaded topic
 
 /// The state of a topic at the end of a maintenance visit.
 struct VisitResult {
+    /// The start of the visit, in ms since the Unix epoch.
+    began_ms: u64,
     figures: Figures,
     at_rest: AtRest,
     dirty_since_ms: Option<u64>,
@@ -275,27 +277,13 @@ async fn note(
         .as_ref()
         .and_then(|_| stored.offload_ms(policies))
         .map(|at| if at <= now_ms { at.max(retry_ms) } else { at });
-    let due = stored
-        .due(policies, readers, oldest_ms, unused_ms, now_ms)
-        .earlier(compaction_ms)
-        .earlier(offload_ms);
-    // The first visit is delayed, because clients that lost their broker may be reconnecting, and the topic
-    // is better loaded on their behalf.
-    let back = later(now_ms, READER_GRACE_PERIOD);
-    let due = match (&visited, due) {
-        (None, Due::Never) => Due::Never,
-        (None, Due::Unknown) => Due::At(back),
-        (None, Due::At(at)) => Due::At(at.max(back)),
-        (Some(_), Due::Unknown) => Due::At(later(now_ms, REVISIT_INTERVAL_LONG)),
-        // The work is still due right after a visit, so another visit soon would not help.
-        (Some(_), Due::At(at)) if at <= now_ms => Due::At(later(now_ms, REVISIT_INTERVAL_LONG)),
-        (Some(_), Due::At(at)) => {
-            let pause =
-                policies.expiry().map_or(REVISIT_INTERVAL_MIN, |age| REVISIT_INTERVAL_MIN.max(age / 10));
-            Due::At(at.max(later(now_ms, pause)))
-        }
-        (Some(_), Due::Never) => Due::Never,
+    let due_as_of = |as_of_ms| {
+        stored
+            .due(policies, readers, oldest_ms, unused_ms, as_of_ms)
+            .earlier(compaction_ms)
+            .earlier(offload_ms)
     };
+    let due = next_visit(due_as_of, policies, visited.as_ref().map(|visited| visited.began_ms), now_ms);
     // If a client has loaded the topic in the meantime, the metrics use its live statistics instead.
     service.unloaded.note(
         topic.clone(),
@@ -303,6 +291,38 @@ async fn note(
         due,
         now_ms,
     );
+}
+
+/// Returns the time of a topic's next visit. `due_as_of` tells when work is due as seen at a given time, and reports overdue
+/// work at that time or earlier. `visit_began_ms` is the start of the visit that has just ended, if there was one.
+fn next_visit(
+    due_as_of: impl Fn(u64) -> Due,
+    policies: &TopicPolicies,
+    visit_began_ms: Option<u64>,
+    now_ms: u64,
+) -> Due {
+    let Some(began_ms) = visit_began_ms else {
+        // The first visit is delayed, because clients that lost their broker may be reconnecting, and the topic
+        // is better loaded on their behalf.
+        let back = later(now_ms, READER_GRACE_PERIOD);
+        return match due_as_of(now_ms) {
+            Due::Never => Due::Never,
+            Due::Unknown => Due::At(back),
+            Due::At(at) => Due::At(at.max(back)),
+        };
+    };
+    match due_as_of(began_ms) {
+        Due::Never => Due::Never,
+        Due::Unknown => Due::At(later(now_ms, REVISIT_INTERVAL_LONG)),
+        // The visit has left work that was due at its start, so another visit soon would not help. That does not follow for
+        // work which became due during the visit.
+        Due::At(at) if at <= began_ms => Due::At(later(now_ms, REVISIT_INTERVAL_LONG)),
+        Due::At(at) => {
+            let pause =
+                policies.expiry().map_or(REVISIT_INTERVAL_MIN, |age| REVISIT_INTERVAL_MIN.max(age / 10));
+            Due::At(at.max(later(now_ms, pause)))
+        }
+    }
 }
 
 fn later(now_ms: u64, by: Duration) -> u64 {

@@ -14,6 +14,7 @@ use super::figures::Due;
 use super::figures::{Figures, SubscriptionFigures};
 use super::records::TopicRecords;
 use super::stored_topic::StoredTopic;
+use super::{REVISIT_INTERVAL_LONG, REVISIT_INTERVAL_MIN, later, next_visit};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -140,5 +141,22 @@ async fn retention_of_the_last_ledger_and_compaction_are_due_without_a_subscript
     let own = serde_json::json!({"kafka": {"configs": {"cleanup.policy": "compact", "max.compaction.lag.ms": "500"}}});
     let lagged = TopicPolicies::new(&Default::default(), own.as_object().expect("an object"));
     assert_eq!(stored.compaction_ms(&lagged, Some(now_ms)), Some(now_ms + 500));
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn only_work_that_was_due_before_a_visit_delays_the_next_visit_for_long() {
+    let cluster = Cluster::start().await;
+    topic(&cluster).await;
+    let stored = read_stored(&cluster).await;
+    let kept =
+        TopicPolicies { retention: Retention { time: Some(HOUR), size_bytes: None }, ..Default::default() };
+    let due_as_of = |as_of_ms| stored.due(&kept, &TopicRecord::default(), None, as_of_ms, as_of_ms);
+    let Due::At(due_ms) = due_as_of(cluster.env.clock.unix_ms()) else { panic!("the retention must end") };
+
+    let ended_ms = due_ms + 100;
+    let after_visit = |began_ms| next_visit(due_as_of, &kept, Some(began_ms), ended_ms);
+    assert_eq!(after_visit(due_ms - 100), Due::At(later(ended_ms, REVISIT_INTERVAL_MIN)));
+    assert_eq!(after_visit(due_ms + 50), Due::At(later(ended_ms, REVISIT_INTERVAL_LONG)));
     cluster.stop().await;
 }

@@ -62,6 +62,7 @@ async fn visit(service: &Arc<BrokerService>, topic: &TopicName) -> Result<Option
     if service.topics.get(topic).is_some() {
         return Ok(None);
     }
+    let began_ms = service.clock.unix_ms();
     let handle = service.topics.get_or_load_for(topic, false, Purpose::Tidy).await?;
     let end = service.clock.now() + VISIT_TIMEOUT;
     let at_rest = loop {
@@ -84,5 +85,5 @@ async fn visit(service: &Arc<BrokerService>, topic: &TopicName) -> Result<Option
         return Ok(None);
     }
     service.topics.ignore_departure(topic);
-    Ok(Some(VisitResult { figures, at_rest, dirty_since_ms }))
+    Ok(Some(VisitResult { began_ms, figures, at_rest, dirty_since_ms }))
 }
