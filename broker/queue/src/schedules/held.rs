@@ -65,11 +65,23 @@ pub(super) struct Schedule {
     passing_properties: Vec<String>,
     pub(super) timing: Timing,
     pub(super) next: Occurrence,
+    /// The ledger and the entry that first held this occurrence, if it has been written again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    first_position: Option<(u64, u64)>,
+}
+
+/// The place of an occurrence in the order of its target's messages. It stays the same when its entry is written again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    due_ms: u64,
+    pub(super) first_position: (u64, u64),
 }
 
 pub(super) struct Held {
     pub(super) position: Position,
     pub(super) stored_bytes: usize,
+    /// The time at which the log passes the entry to the runner, in ms since 1970.
+    pub(super) deliver_at_ms: u64,
     pub(super) schedule: Schedule,
     /// The message without its schedule.
     metadata: MessageMetadata,
@@ -94,6 +106,7 @@ impl Scheduling<'_> {
                 .map(|name| (*name).to_owned())
                 .collect(),
             next: self.timing.first(self.now_ms)?,
+            first_position: None,
         };
         Ok(build(without_own_properties(metadata), &payload, &schedule, 0, self.now_ms))
     }
@@ -125,16 +138,30 @@ impl Held {
         Some(Held {
             position,
             stored_bytes: stored.len(),
+            deliver_at_ms: metadata.deliver_at_time.unwrap_or(0).cast_unsigned(),
             schedule,
             metadata: without_own_properties(metadata),
             payload,
         })
     }
 
+    pub(super) fn rank(&self) -> Rank {
+        let own_position = (self.position.ledger_id.0, self.position.entry_id.0);
+        let first_position = self.schedule.first_position.unwrap_or(own_position);
+        Rank { due_ms: self.schedule.next.due_ms, first_position }
+    }
+
+    /// Returns whether the entry was written again for a time after its due time.
+    pub(super) fn is_postponed(&self) -> bool {
+        self.deliver_at_ms > self.schedule.next.due_ms
+    }
+
     /// Returns the entry that replaces this one, and that the runner does not get before `earliest_ms`.
     pub(super) fn successor(&self, next: Occurrence, earliest_ms: u64, now_ms: u64) -> Bytes {
         let metadata = MessageMetadata { publish_time: now_ms, ..self.metadata.clone() };
-        build(metadata, &self.payload, &Schedule { next, ..self.schedule.clone() }, earliest_ms, now_ms)
+        let first_position = (next == self.schedule.next).then(|| self.rank().first_position);
+        let schedule = Schedule { next, first_position, ..self.schedule.clone() };
+        build(metadata, &self.payload, &schedule, earliest_ms, now_ms)
     }
 
     /// Returns the entry for the target. Its time to live begins now.

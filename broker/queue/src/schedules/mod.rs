@@ -5,9 +5,13 @@
 //! time, and acknowledges the old entry. A crash therefore neither loses nor repeats an occurrence.
 
 mod held;
+mod lanes;
 mod orders;
+mod postponed;
 mod releasing;
 mod runner;
+#[cfg(test)]
+mod tests;
 mod timing;
 
 use std::collections::BTreeMap;

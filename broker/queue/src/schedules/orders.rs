@@ -55,15 +55,15 @@ impl Log {
                     let covered = Vec::from_iter(messages.iter().filter(|held| order.covers(&held.schedule)));
                     *refusal = self.list(&covered, targets, listing).await.err();
                 } else {
-                    cancelled.extend(
-                        messages
-                            .extract_if(.., |held| order.covers(&held.schedule))
-                            .map(|held| held.position),
-                    );
+                    cancelled.extend(messages.extract_if(.., |held| order.covers(&held.schedule)));
                 }
             }
             if !cancelled.is_empty() {
-                self.topic.acknowledge_for(SUBSCRIPTION, acks_of(cancelled)).await.map_err(unavailable)?;
+                let acks = acks_of(cancelled.iter().map(|held| held.position));
+                self.topic.acknowledge_for(SUBSCRIPTION, acks).await.map_err(unavailable)?;
+                for held in &cancelled {
+                    self.postponed.lock().remove(held);
+                }
             }
         }
     }

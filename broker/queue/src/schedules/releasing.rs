@@ -10,9 +10,11 @@ use magnetar_broker_topic::transactions::Claim;
 use magnetar_broker_topic::{Acks, ConsumerKey, Handle};
 use magnetar_common::topic_name::{Domain, TopicName};
 use magnetar_proto_base::ids::Position;
+use parking_lot::Mutex;
 use tokio::sync::RwLock;
 
 use super::held::{Held, Target};
+use super::postponed::Postponed;
 use super::{SUBSCRIPTION, log_of};
 use crate::QueueLayer;
 use crate::catalog::topic_of;
@@ -33,6 +35,8 @@ pub(super) struct Log {
     pub(super) topic: Handle,
     /// Releases share this lock while they replace entries. An order has it alone, and so sees each message once.
     pub(super) turn: RwLock<()>,
+    /// Only a holder of `turn` adds to these, so a cancelled message is not added again.
+    pub(super) postponed: Mutex<Postponed>,
 }
 
 /// The reason why a target has not taken its messages.
@@ -103,6 +107,12 @@ impl Log {
             let acks = acks_of(messages.iter().map(|held| held.position));
             self.topic.ack_in(key, acks, commit.claim()).await.map_err(unavailable)?;
             commit.end(true).await.map_err(unavailable)?;
+            for held in &messages {
+                match postponed_to {
+                    Some(returns_ms) => self.postponed.lock().add(held, returns_ms),
+                    None => self.postponed.lock().remove(held),
+                }
+            }
             drop(turn);
             // A queue in memory cannot join a transaction, and may lose its messages anyway.
             if let Some(queue) = &queue

@@ -59,8 +59,8 @@ impl Jms<'_> {
         Scheduled(confirmed)
     }
 
-    /// A target that takes no messages delays those of no other, and gets its own in order once it takes them. The cluster must
-    /// be healthy.
+    /// A target that takes no messages delays those of no other, and gets its own in order once it takes them, also after a
+    /// reload of their log. The cluster must be healthy.
     pub(super) async fn pass_refusing_target(self) -> usize {
         let path = format!("persistent/{}/{BLOCKED}", self.namespace);
         let send = |message: MessageFields| async move { self.client().connect().await?.send(message).await };
@@ -83,9 +83,15 @@ impl Jms<'_> {
         };
         pass.await.expect("a healthy cluster must schedule messages");
         self.context.demand("DELETE", &format!("{path}/backlogQuota"), &serde_json::Value::Null).await;
+        if self.dice.pick(&[false, true]) {
+            let unload = format!("persistent/{}/__scheduled_messages/unload", self.namespace);
+            self.context.demand("PUT", &unload, &serde_json::Value::Null).await;
+        }
+        // The target would take this message at once, while the others are still postponed.
+        repeat(self.dice, || send(repeating(BLOCKED, PASSED + 1, 100, 0))).await;
         let mut received = self.drain(BLOCKED).await;
         received.dedup();
-        assert_eq!(received, Vec::from_iter(0..=PASSED), "postponed messages must keep their order");
+        assert_eq!(received, Vec::from_iter(0..=PASSED + 1), "postponed messages must keep their order");
         2 * PASSED
     }
 
