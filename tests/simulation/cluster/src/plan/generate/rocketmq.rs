@@ -1,5 +1,7 @@
 //! Draws RocketMQ's producers and consumer groups.
 
+use std::time::Duration;
+
 use magnetar_proto_pulsar::api::command_subscribe::SubType;
 
 use super::Generator;
@@ -7,6 +9,11 @@ use crate::plan::{
     Action, Batching, CompactionPlan, ConsumeMode, ProducerClient, ProducerPlan, RetentionPlan, Stage,
     SubscriptionPlan, TopicId, TopicKind,
 };
+
+/// The retention that Kafka's CreateTopics gives a topic without a policy.
+const KAFKA_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+/// An upper bound for the time that a run takes outside its idleness, until its readers have finished.
+const ACTIVE_TIME_MAX: Duration = Duration::from_secs(6 * 60 * 60);
 
 impl Generator {
     pub(super) fn add_rocketmq(&mut self) {
@@ -41,12 +48,28 @@ impl Generator {
                 if matches!(client.batching, Batching::Delayed | Batching::CppWithDelays | Batching::Chunks))
         };
         plan.compaction == CompactionPlan::None
-            && matches!(plan.retention, RetentionPlan::None | RetentionPlan::Unlimited)
+            && !self.can_reach_retention(topic)
             && !plan.has_dead_letters
             && !self
                 .plan
                 .producers()
                 .any(|(_, producer)| producer.topic == topic && is_special(producer.client))
+    }
+
+    /// Returns whether a retention policy can remove a message before the readers have finished.
+    fn can_reach_retention(&self, topic: TopicId) -> bool {
+        let plan = &self.plan.topics[topic];
+        let mut run_time = ACTIVE_TIME_MAX;
+        for step in self.plan.steps_of(Stage::Idleness) {
+            if let Action::Suspend(time) | Action::Idle(time) = step.action {
+                run_time += time;
+            }
+        }
+        match plan.retention {
+            RetentionPlan::Unlimited => false,
+            RetentionPlan::None => plan.is_created_by_kafka && run_time >= KAFKA_RETENTION,
+            RetentionPlan::OneMinute | RetentionPlan::KafkaTime(_) | RetentionPlan::KafkaBytes(_) => true,
+        }
     }
 
     fn rocketmq_producer(&self, topic: TopicId) -> ProducerPlan {
