@@ -3,6 +3,8 @@
 //! Each target has a lane with one attempt at a time. The messages of a target that refuses them go back into the log, so it
 //! holds up no other. They return in any order, and among newer ones. A message is therefore released only after every
 //! postponed message of a lower [`Rank`].
+//!
+//! A target may never have room for a whole batch. A retry therefore begins with one message, and doubles while it succeeds.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +20,7 @@ const LOADED_BYTES_MAX: usize = 8 << 20;
 const LANES_MAX: usize = 64;
 /// The range of the time for which a target is left alone after a refusal. It grows with the lateness of its messages.
 const PAUSE_MS_MIN: u64 = 1_000;
-const PAUSE_MS_MAX: u64 = 60_000;
+pub(super) const PAUSE_MS_MAX: u64 = 60_000;
 
 #[derive(Default)]
 pub(super) struct Lanes {
@@ -31,6 +33,8 @@ pub(super) struct Lanes {
 struct Lane {
     waiting: BTreeMap<Rank, Held>,
     has_attempt: bool,
+    /// The number of messages that the target has taken since its last refusal.
+    taken: usize,
 }
 
 pub(super) struct Attempt {
@@ -38,15 +42,6 @@ pub(super) struct Attempt {
     pub(super) messages: Vec<Held>,
     /// The time to which the messages are postponed, if they are not released.
     pub(super) postponed_to: Option<u64>,
-}
-
-impl Attempt {
-    /// Returns the attempt that postpones the messages after their target has refused them.
-    pub(super) fn after_refusal(self, now_ms: u64) -> Attempt {
-        let late_ms = now_ms.saturating_sub(self.messages[0].schedule.next.due_ms);
-        let pause_ms = (late_ms / 2).clamp(PAUSE_MS_MIN, PAUSE_MS_MAX);
-        Attempt { postponed_to: Some(now_ms + pause_ms), ..self }
-    }
 }
 
 impl Lanes {
@@ -69,13 +64,38 @@ impl Lanes {
         }
     }
 
+    fn lane_of(&mut self, attempt: &Attempt) -> &mut Lane {
+        self.lanes.get_mut(&attempt.target).expect("a lane stays until its last attempt has ended")
+    }
+
+    /// Records that a target has refused an attempt. Returns the attempt that postpones its messages, unless the lane retries
+    /// with fewer.
+    pub(super) fn after_refusal(&mut self, attempt: Attempt, now_ms: u64) -> Option<Attempt> {
+        let lane = self.lane_of(&attempt);
+        lane.taken = 0;
+        if attempt.messages.len() > 1 && attempt.messages[0].is_postponed() {
+            lane.has_attempt = false;
+            for held in attempt.messages {
+                self.loaded -= 1;
+                self.loaded_bytes -= held.stored_bytes;
+                self.add(held);
+            }
+            return None;
+        }
+        let late_ms = now_ms.saturating_sub(attempt.messages[0].schedule.next.due_ms);
+        let pause_ms = (late_ms / 2).clamp(PAUSE_MS_MIN, PAUSE_MS_MAX);
+        Some(Attempt { postponed_to: Some(now_ms + pause_ms), ..attempt })
+    }
+
     /// Records that an attempt has released or postponed its messages.
     pub(super) fn finish(&mut self, attempt: &Attempt) {
         self.loaded -= attempt.messages.len();
         self.loaded_bytes -= attempt.messages.iter().map(|held| held.stored_bytes).sum::<usize>();
-        let lane =
-            self.lanes.get_mut(&attempt.target).expect("a lane stays until its last attempt has ended");
+        let lane = self.lane_of(attempt);
         lane.has_attempt = false;
+        if attempt.postponed_to.is_none() {
+            lane.taken += attempt.messages.len();
+        }
         if lane.waiting.is_empty() {
             self.lanes.remove(&attempt.target);
         }
@@ -99,8 +119,11 @@ impl Lanes {
                     postponed_to = Some(returns_ms.max(now_ms));
                 }
             }
+            let is_retry =
+                postponed_to.is_none() && lane.waiting.values().next().is_some_and(Held::is_postponed);
+            let count_max = if is_retry { BATCH_MAX.min(lane.taken + 1) } else { BATCH_MAX };
             let mut messages = Vec::new();
-            while messages.len() < BATCH_MAX
+            while messages.len() < count_max
                 && let Some(first) = lane.waiting.first_entry()
                 && end.is_none_or(|end| *first.key() < end)
             {

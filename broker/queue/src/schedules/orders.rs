@@ -82,7 +82,7 @@ impl Log {
     }
 
     /// An open transaction hides all later entries, and one of an earlier runner may still add a successor.
-    async fn await_open_transactions(&self) -> Result<(), QueueError> {
+    pub(super) async fn await_open_transactions(&self) -> Result<(), QueueError> {
         let mut earlier: Option<Vec<_>> = None;
         loop {
             let open = self.topic.transaction_stats().await.map_err(unavailable)?.open;

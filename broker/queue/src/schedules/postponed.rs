@@ -43,8 +43,9 @@ impl Postponed {
         }
     }
 
-    /// Forgets the first messages of each target while they are long overdue.
-    pub(super) fn forget_overdue(&mut self, now_ms: u64) {
+    /// Forgets the first messages of each target while they are long overdue, and returns their number.
+    pub(super) fn forget_overdue(&mut self, now_ms: u64) -> usize {
+        let count_before = self.count;
         for messages in self.targets.values_mut() {
             while let Some(first) = messages.first_entry()
                 && first.get().saturating_add(OVERDUE_MS_MAX) < now_ms
@@ -54,6 +55,7 @@ impl Postponed {
             }
         }
         self.targets.retain(|_, messages| !messages.is_empty());
+        count_before - self.count
     }
 
     /// Returns a target's messages in their order, each with the time of its return.

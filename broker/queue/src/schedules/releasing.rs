@@ -1,5 +1,6 @@
 //! Releases messages to one target, and replaces their entries in the schedule log, in one transaction.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::RwLock;
 
 use super::held::{Held, Target};
+use super::lanes::PAUSE_MS_MAX;
 use super::postponed::Postponed;
 use super::{SUBSCRIPTION, log_of};
 use crate::QueueLayer;
@@ -52,7 +54,8 @@ pub(super) fn acks_of(positions: impl IntoIterator<Item = Position>) -> Acks {
 }
 
 impl Log {
-    /// Releases the messages that are due, unless they are postponed, and writes the others again.
+    /// Releases the messages that are due, unless they are postponed, and writes the others again. A message that is too large
+    /// for its target is kept until it fits, and later ones do not wait for it.
     pub(super) async fn release(
         &self,
         key: ConsumerKey,
@@ -64,17 +67,16 @@ impl Log {
         let mut messages = self.still_held(messages.iter().collect()).await?;
         while !messages.is_empty() {
             let now_ms = service.clock.unix_ms();
-            let is_released = |held: &Held| postponed_to.is_none() && held.schedule.next.due_ms <= now_ms;
-            let mut copies = Vec::from_iter(
-                messages.iter().filter(|held| is_released(held)).map(|held| held.released(now_ms)),
-            );
+            let is_due = |held: &Held| postponed_to.is_none() && held.schedule.next.due_ms <= now_ms;
+            let due = Vec::from_iter(messages.iter().copied().filter(|held| is_due(held)));
             let mut queue = None;
-            if !copies.is_empty() {
+            if !due.is_empty() {
                 queue = match self.find(target).await {
                     Ok(found) => found,
                     Err(error) => return Ok(Err(Refused(error))),
                 };
             }
+            let (mut copies, oversized) = self.copies_for(queue.as_deref(), &due, now_ms).await;
             let commit = Commit::begin(Arc::clone(service), None, service.random.next_u64())
                 .await
                 .map_err(unavailable)?;
@@ -95,7 +97,11 @@ impl Log {
             let mut successors = Vec::new();
             for held in &messages {
                 let schedule = &held.schedule;
-                let next = if is_released(held) {
+                if oversized.contains(&held.position) {
+                    successors.push(held.successor(schedule.next, now_ms + PAUSE_MS_MAX, now_ms));
+                    continue;
+                }
+                let next = if is_due(held) {
                     // A message ends with its queue.
                     queue.as_ref().and_then(|_| schedule.timing.after(schedule.next, now_ms))
                 } else {
@@ -123,6 +129,36 @@ impl Log {
             break;
         }
         Ok(Ok(()))
+    }
+
+    /// Returns the copies that a queue gets, and the positions of the messages that are too large for it.
+    async fn copies_for(
+        &self,
+        queue: Option<&Queue>,
+        due: &[&Held],
+        now_ms: u64,
+    ) -> (Vec<Bytes>, BTreeSet<Position>) {
+        let mut copies = Vec::new();
+        let mut oversized = BTreeSet::new();
+        let Some(queue) = queue else { return (copies, oversized) };
+        // Only a retry reads the policies. Without them, the queue itself refuses the message.
+        let mut bytes_max = None;
+        if queue.is_stored() && due.iter().any(|held| held.is_postponed()) {
+            let policies = self.layer.service.policies.of(&queue.topic).await;
+            bytes_max = policies.ok().and_then(|policies| policies.message_bytes_max);
+        }
+        for held in due {
+            let copy = held.released(now_ms);
+            if bytes_max.is_some_and(|bytes_max| copy.len() > bytes_max) {
+                oversized.insert(held.position);
+            } else {
+                copies.push(copy);
+            }
+        }
+        if !oversized.is_empty() {
+            tracing::warn!(topic = %queue.topic, count = oversized.len(), "keeping scheduled messages that are too large; cancel them, or raise the topic's maxMessageSize policy");
+        }
+        (copies, oversized)
     }
 
     /// Leaves out the messages that were cancelled.

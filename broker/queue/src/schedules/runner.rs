@@ -54,11 +54,15 @@ pub(super) async fn run(
 
 /// Finds the messages that an earlier runner has postponed.
 async fn recall_postponed(log: &Log) -> Result<(), QueueError> {
+    log.await_open_transactions().await?;
     let _turn = log.turn.read().await;
     let mut backlog = log.topic.backlog(SUBSCRIPTION).await.map_err(unavailable)?;
     loop {
         let entries = backlog.next().await.map_err(unavailable)?;
         if entries.is_empty() {
+            if backlog.was_left() {
+                tracing::warn!(topic = %log.name, "the schedule log is too long to be searched; postponed messages may lose their order");
+            }
             return Ok(());
         }
         let now_ms = log.layer.service.clock.unix_ms();
@@ -104,8 +108,8 @@ async fn release_when_due(log: &Log) -> Result<Infallible, QueueError> {
             Some((attempt, outcome)) = attempts.next() => {
                 let outcome: Result<Result<(), Refused>, QueueError> = outcome;
                 if let Err(Refused(error)) = outcome? {
-                    tracing::info!(topic = %log.name, %error, "a target did not take its scheduled messages; postponing them");
-                    attempts.push(carry_out(Attempt::after_refusal(attempt, service.clock.unix_ms())));
+                    tracing::info!(topic = %log.name, %error, "a target did not take its scheduled messages; retrying");
+                    attempts.extend(lanes.after_refusal(attempt, service.clock.unix_ms()).map(carry_out));
                 } else {
                     lanes.finish(&attempt);
                 }
@@ -126,7 +130,10 @@ async fn release_when_due(log: &Log) -> Result<Infallible, QueueError> {
         let mut postponed = log.postponed.lock();
         if now >= check_at {
             check_at = now + CHECK_INTERVAL;
-            postponed.forget_overdue(now_ms);
+            let count = postponed.forget_overdue(now_ms);
+            if count > 0 {
+                tracing::warn!(topic = %log.name, count, "postponed messages are long overdue; later ones may now overtake them");
+            }
         }
         // Each message is there as it was stored, as its copy and as its successor.
         charge.set(3 * lanes.loaded_bytes() + postponed.bytes());

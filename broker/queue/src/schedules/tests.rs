@@ -66,7 +66,8 @@ impl Model {
     fn end_attempt(&mut self, is_refusing: bool) {
         let Some(attempt) = self.attempt.take() else { return };
         if is_refusing && attempt.postponed_to.is_none() {
-            self.attempt = Some(attempt.after_refusal(self.now_ms));
+            self.attempt = self.lanes.after_refusal(attempt, self.now_ms);
+            self.start_attempt();
             return;
         }
         for held in &attempt.messages {
@@ -116,6 +117,27 @@ fn messages_keep_their_order_however_refusals_and_returns_fall() {
         model.drain(random);
         assert_eq!(model.released, Vec::from_iter(0..sent), "seed {seed}");
         assert_eq!(model.postponed.bytes(), 0);
+    }
+}
+
+#[test]
+fn a_target_with_room_for_few_messages_at_a_time_gets_all_in_their_order() {
+    for room in 1..10 {
+        let random: &dyn Random = &SeededRandom::new(room as u64);
+        let mut model = Model::default();
+        for number in 0..50 {
+            model.send(number);
+            model.deliver(random);
+        }
+        for _ in 0..1_000 {
+            model.now_ms += 100;
+            for _ in 0..50 {
+                model.deliver(random);
+            }
+            let is_too_many = model.attempt.as_ref().is_some_and(|attempt| attempt.messages.len() > room);
+            model.end_attempt(is_too_many);
+        }
+        assert_eq!(model.released, Vec::from_iter(0..50), "room for {room}");
     }
 }
 

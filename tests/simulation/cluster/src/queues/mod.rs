@@ -59,6 +59,8 @@ pub(crate) async fn run(context: &Context, dice: &Dice) -> String {
         join4(scripted, browsed, jms.check_pipeline(transactions), jms.check_schedules(scheduled)).await;
     let of_jms =
         subscribed + copied + released + jms.request_and_reply().await + jms.pass_refusing_target().await;
+    let (passed, filled) = join(jms.pass_oversized_message(), jms.fill_short_queue()).await;
+    let of_jms = of_jms + passed + filled;
     let paged = memory::page_out(queue(TURBULENT, "paged")).await;
     let fanned_out = memory::outlive_subscriber(queue(TURBULENT, "surviving")).await;
     format!("messages={}", selected + grouped + scripted + browsed + paged + fanned_out + of_jms)

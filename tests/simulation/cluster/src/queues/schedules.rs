@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::jms::Jms;
 use crate::clients::Retry;
+use crate::clients::amqp::options::Queue;
 use crate::clients::openwire::{message_to, queue, text_of, topic};
 use crate::clients::route::{SERVICE_TIMEOUT, back_off, repeat};
 use crate::world::{sleep, within};
@@ -16,10 +17,14 @@ const COUNTED: &str = "jms-counted";
 const ENDLESS: &str = "jms-endless";
 const BLOCKED: &str = "jms-blocked";
 const PASSING: &str = "jms-passing";
+const NARROW: &str = "jms-narrow";
+const SHORT: &str = "jms-short";
 const PASSED: usize = 8;
 const SCHEDULER: &str = "ActiveMQ.Scheduler.Management";
 const OCCURRENCES: usize = 20;
 const MESSAGES: usize = 4;
+/// A time in which every postponed message is retried.
+const RETRIED_AFTER: Duration = Duration::from_secs(70);
 
 /// The numbers of the messages that were confirmed at their first attempt, and so are scheduled once.
 pub(super) struct Scheduled(Vec<usize>);
@@ -93,6 +98,58 @@ impl Jms<'_> {
         received.dedup();
         assert_eq!(received, Vec::from_iter(0..=PASSED + 1), "postponed messages must keep their order");
         2 * PASSED
+    }
+
+    /// Schedules each message after the one before it has become due.
+    async fn schedule_in_turn(self, messages: impl IntoIterator<Item = MessageFields>) {
+        for message in messages {
+            repeat(self.dice, || async { self.client().connect().await?.send(message.clone()).await }).await;
+            sleep(Duration::from_secs(2)).await;
+        }
+    }
+
+    /// Later messages pass one that is too large for their target, and that one is kept. The cluster must be healthy.
+    pub(super) async fn pass_oversized_message(self) -> usize {
+        let limit = format!("persistent/{}/{NARROW}/maxMessageSize", self.namespace);
+        self.schedule_in_turn([message_to(&queue(NARROW), "0")]).await;
+        self.context.demand("POST", &limit, &json!(2_000)).await;
+        sleep(Duration::from_secs(5)).await;
+        let properties =
+            [("AMQ_SCHEDULED_DELAY", Value::Long(100)), ("padding", Value::Text("x".repeat(4_000)))];
+        let oversized = with_properties(message_to(&queue(NARROW), "2"), properties);
+        self.schedule_in_turn([repeating(NARROW, 1, 100, 0), oversized, repeating(NARROW, 3, 100, 0)]).await;
+        sleep(RETRIED_AFTER).await;
+        let mut received = self.drain(NARROW).await;
+        received.dedup();
+        assert_eq!(received, [0, 1, 3], "an oversized message must hold up no other");
+        self.context.demand("DELETE", &limit, &serde_json::Value::Null).await;
+        sleep(RETRIED_AFTER).await;
+        let mut received = self.drain(NARROW).await;
+        received.dedup();
+        assert_eq!(received, [2], "an oversized message must be released when it fits");
+        4
+    }
+
+    /// A queue gets all its postponed messages in order, although it never has room for all at once. The cluster must be healthy.
+    pub(super) async fn fill_short_queue(self) -> usize {
+        let short = Queue { context: self.context, dice: self.dice, namespace: self.namespace, name: SHORT };
+        short.declare(true, &json!({ "x-max-length": 2, "x-overflow": "reject-publish" })).await;
+        self.schedule_in_turn((0..PASSED).map(|number| repeating(SHORT, number, 100, 0))).await;
+        let mut received = Vec::new();
+        let receive_all = async {
+            let mut connection = self.client().connect().await?;
+            connection.consume(&queue(SHORT), 1, None).await?;
+            while received.len() < PASSED {
+                let message = connection.receive().await?;
+                connection.acknowledge(&message, None);
+                received.push(text_of(&message).parse::<usize>()?);
+                received.dedup();
+            }
+            Ok::<_, Retry>(())
+        };
+        let outcome = within(PASSED as u32 * RETRIED_AFTER, receive_all).await;
+        assert_eq!(received, Vec::from_iter(0..PASSED), "a short queue must get its messages: {outcome:?}");
+        PASSED
     }
 
     /// No occurrence is lost. A series is repeated only as a whole, if its send was. A listing has the message that goes on, and
