@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use magnetar_common::identity::AuthConfig;
 use magnetar_common::memory::{self, fitting};
+use magnetar_common::net::AllowedHosts;
 use magnetar_common::net::tls::TlsConfig;
 use magnetar_common::sizes::{FRAME_BYTES_MAX, ORDINARY_FRAME_BYTES_MAX};
 use magnetar_proto_bookkeeper::BookieId;
@@ -87,6 +88,9 @@ pub struct Config {
     /// certificate, and the control ports accept any authentication method. Requires `tls` with a client CA.
     /// Default `None`, which serves all clients.
     pub auth: Option<AuthConfig>,
+    /// Host names that the HTTP port accepts without `auth`, beside IP addresses, `localhost` and `advertise`. Default
+    /// none.
+    pub allowed_hosts: AllowedHosts,
     /// Free disk space below which the bookie becomes read-only. The remaining space is reserved for flushing
     /// accepted entries, for compaction and for checkpoints. The bookie becomes writable again when free
     /// space is 25 % above this threshold. Default 512 MiB; capped at a tenth of the disk size.
@@ -146,6 +150,7 @@ impl Config {
             tls: None,
             tls_required: false,
             auth: None,
+            allowed_hosts: AllowedHosts::default(),
             free_bytes_min: 512 << 20,
             space_interval: Duration::from_millis(500),
             gc_interval: Duration::from_secs(15 * 60),

@@ -5,12 +5,12 @@ use std::io;
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use axum::http::{Method, StatusCode, header};
+use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use magnetar_common::identity::{Authenticator, Credentials, Rejected};
 use magnetar_common::net::tls::{Offer, TlsError, TlsServer};
-use magnetar_common::net::{Link, Stream};
+use magnetar_common::net::{AllowedHosts, Link, Stream};
 use magnetar_common::telemetry::AUDIT;
 use tokio::io::AsyncReadExt;
 use tonic::{Code, Status};
@@ -34,6 +34,7 @@ pub(crate) struct Guard {
     tls: Option<Arc<TlsServer>>,
     tls_required: bool,
     authenticator: Option<Arc<Authenticator>>,
+    allowed_hosts: AllowedHosts,
 }
 
 impl Guard {
@@ -44,7 +45,13 @@ impl Guard {
     ) -> Result<Arc<Self>, TlsError> {
         let offer = Offer { optional_certificates: true, protocol };
         let tls = config.tls.clone().map(|files| TlsServer::offering(files, offer)).transpose()?;
-        Ok(Arc::new(Self { tls: tls.map(Arc::new), tls_required: config.tls_required, authenticator }))
+        let allowed_hosts = config.allowed_hosts.clone().with(config.advertise.as_deref());
+        Ok(Arc::new(Self {
+            tls: tls.map(Arc::new),
+            tls_required: config.tls_required,
+            authenticator,
+            allowed_hosts,
+        }))
     }
 
     /// Performs the TLS handshake if the peer starts one. A control port accepts both TLS and plaintext
@@ -66,14 +73,14 @@ impl Guard {
 
     /// Checks that the caller may access `path`. Returns the caller's role, or `None` if the path needs no
     /// authentication.
-    async fn admit(
-        &self,
-        path: &str,
-        credentials: Credentials,
-        link: &Link,
-    ) -> Result<Option<String>, Status> {
-        let Some(authenticator) = self.authenticator.as_ref().filter(|_| !PUBLIC_PATHS.contains(&path))
-        else {
+    async fn admit(&self, path: &str, headers: &HeaderMap, link: &Link) -> Result<Option<String>, Status> {
+        if PUBLIC_PATHS.contains(&path) {
+            return Ok(None);
+        }
+        let Some(authenticator) = &self.authenticator else {
+            self.allowed_hosts
+                .check(headers)
+                .map_err(|error| Status::permission_denied(error.to_string()))?;
             return Ok(None);
         };
         if self.tls_required && !link.is_encrypted {
@@ -81,7 +88,7 @@ impl Guard {
                 "this bookie accepts requests over TLS only; connect to this port with TLS",
             ));
         }
-        let role = match authenticator.authenticate(&credentials, link).await {
+        let role = match authenticator.authenticate(&Credentials::of_headers(headers), link).await {
             Ok(identity) => identity.role,
             Err(error @ Rejected::Unavailable(_)) => return Err(Status::unavailable(error.to_string())),
             Err(error) => return Err(Status::unauthenticated(error.to_string())),
@@ -107,7 +114,7 @@ pub(super) async fn check(
     let link = request.extensions().get::<Link>().cloned().unwrap_or_default();
     let from = &link.peer;
     let path = request.uri().path().to_owned();
-    let role = match guard.admit(&path, Credentials::of_headers(request.headers()), &link).await {
+    let role = match guard.admit(&path, request.headers(), &link).await {
         Ok(role) => role,
         Err(status) => {
             tracing::info!(from, path, reason = status.message(), "rejected a request on a control port");

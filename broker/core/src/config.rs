@@ -8,6 +8,7 @@ use magnetar_broker_log::managed_ledger::{MlConfig, Quorums};
 use magnetar_common::identity::sign_on::SignOnConfig;
 use magnetar_common::identity::{AuthConfig, CredentialsFrom};
 use magnetar_common::memory::{self, growing};
+use magnetar_common::net::AllowedHosts;
 use magnetar_common::net::tls::{TlsClientConfig, TlsConfig};
 use magnetar_common::sizes::MESSAGE_BYTES_MAX;
 use magnetar_proto_pulsar::frame::{MAX_FRAME_SIZE, MAX_MESSAGE_SIZE};
@@ -79,6 +80,8 @@ pub struct BrokerConfig {
     pub tls: Option<TlsPorts>,
     /// The authentication and authorization settings. With `None`, every client has all permissions.
     pub auth: Option<AuthConfig>,
+    /// The host names that the HTTP ports accept without `auth`, beside IP addresses, `localhost` and the advertised hosts.
+    pub allowed_hosts: AllowedHosts,
     /// The claim of a token that lists further roles of its holder.
     pub groups_claim: Option<String>,
     /// The rack or zone of this broker, written like a bookie's without the first slash.
@@ -157,6 +160,7 @@ impl Default for BrokerConfig {
             http_port: 8080,
             tls: None,
             auth: None,
+            allowed_hosts: AllowedHosts::default(),
             groups_claim: None,
             rack: None,
             principal_rules: PrincipalRules::default(),

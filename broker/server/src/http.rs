@@ -3,7 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::{Extension, Router};
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json, Router};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use magnetar_broker_admin::LatestSession;
@@ -12,7 +16,7 @@ use magnetar_broker_core::lookup::Owner;
 use magnetar_broker_core::protocol::{ConnectionHandler, Greeting, Port, Transport, port_of};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::clock::SharedClock;
-use magnetar_common::net::{Link, Stream, http};
+use magnetar_common::net::{AllowedHosts, Link, Stream, http};
 use magnetar_common::shutdown::Signal;
 use serde_json::json;
 
@@ -32,9 +36,27 @@ pub(super) struct HttpHandler {
 
 impl HttpHandler {
     pub(super) fn new(service: &Arc<BrokerService>, stop: &Signal) -> Self {
-        let router =
+        let mut router =
             magnetar_broker_admin::console::beside(magnetar_broker_admin::router(Arc::clone(service)));
+        if service.config.auth.is_none() {
+            let check = middleware::from_fn_with_state(Arc::new(allowed_hosts(&service.config)), check_host);
+            router = Router::new().fallback_service(router).layer(check);
+        }
         HttpHandler { router, clock: Arc::clone(&service.clock), stop: stop.clone() }
+    }
+}
+
+/// Returns the configured hosts and those that the broker advertises.
+fn allowed_hosts(config: &BrokerConfig) -> AllowedHosts {
+    let urls = config.listeners.values().flat_map(|urls| urls.split(','));
+    let listeners = urls.filter_map(|url| Some(url.split_once("://")?.1));
+    config.allowed_hosts.clone().with(config.advertise.as_deref()).with(listeners)
+}
+
+async fn check_host(State(allowed): State<Arc<AllowedHosts>>, request: Request, next: Next) -> Response {
+    match allowed.check(request.headers()) {
+        Ok(()) => next.run(request).await,
+        Err(error) => (StatusCode::FORBIDDEN, Json(json!({ "reason": error.to_string() }))).into_response(),
     }
 }
 

@@ -118,6 +118,7 @@ impl From<BrokerConfig> for inner::BrokerConfig {
             auth: released.auth,
             groups_claim: None,
             rack: None,
+            allowed_hosts: Default::default(),
             principal_rules: Default::default(),
             secret_keys: Default::default(),
             sign_on: None,

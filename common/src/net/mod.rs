@@ -1,6 +1,7 @@
 //! Abstracts the network behind one trait, implemented by TCP and by in-process pipes. TLS and QUIC provide
 //! the same stream type.
 
+mod allowed_hosts;
 mod attachments;
 pub mod http;
 mod link;
@@ -10,6 +11,7 @@ pub mod quic;
 pub mod tls;
 pub mod vectored;
 
+pub use allowed_hosts::{AllowedHosts, UnknownHost};
 #[doc(hidden)]
 pub use attachments::Attachments;
 pub use link::{ADMISSION_TIME, Link};
