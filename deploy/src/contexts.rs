@@ -12,11 +12,13 @@ use anyhow::{Context, Result, ensure};
 use magnetar_common::text::did_you_mean;
 use serde::{Deserialize, Serialize};
 
-use crate::settings::flag_value;
+use crate::credentials::Folder;
+use crate::settings::{expand_home, flag_value};
 
 const TOOLS: [&str; 8] = ["admin", "apply", "backup", "migrate", "client", "perf", "doctor", "bundle"];
 const ADMIN: (&str, &str) = ("--admin-url", "MAGNETAR_ADMIN_URL");
 const SERVICE: (&str, &str) = ("--service-url", "MAGNETAR_CLIENT_SERVICE_URL");
+const CREDENTIALS: (&str, &str) = ("--credentials", "MAGNETAR_CREDENTIALS");
 const LOGINS: [(&str, &str); 3] = [
     ("--token-file", "MAGNETAR_TOKEN_FILE"),
     ("--user", "MAGNETAR_USER"),
@@ -84,7 +86,8 @@ impl Contexts {
 }
 
 /// Sets the defaults of a tool's flags from the selected context. The context is not applied if a URL is
-/// given explicitly, so its credentials are never sent to another address.
+/// given explicitly, so its credentials are never sent to another address. A folder of credentials takes the place of
+/// the current context.
 pub(crate) fn layered(
     command: clap::Command,
     arguments: &[OsString],
@@ -97,6 +100,14 @@ pub(crate) fn layered(
         flag_value(arguments, flag).or_else(|| environment(variable)).filter(|value| !value.is_empty())
     };
     let named = given(("--context", "MAGNETAR_CONTEXT")).map(|name| name.to_string_lossy().into_owned());
+    if let Some(path) = given(CREDENTIALS).filter(|_| named.is_none()) {
+        let host = Folder::of_tool(&expand_home(path.into())?)?.host()?;
+        let urls = Flags::from([
+            ("admin-url".into(), format!("https://{host}:8443")),
+            ("service-url".into(), format!("pulsar+ssl://{host}:6651")),
+        ]);
+        return Ok(command.mut_subcommand(tool, |tool| with_defaults(tool, &urls)));
+    }
     let verb = arguments
         .iter()
         .find_map(|word| ["produce", "consume", "browse", "send"].into_iter().find(|verb| word == verb));

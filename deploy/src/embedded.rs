@@ -171,6 +171,7 @@ fn config(directory: &Path) -> standalone::Config {
         otlp_endpoint: None,
         object_stores: Default::default(),
         auth: None,
+        allowed_hosts: Default::default(),
         logins: Default::default(),
     }
 }

@@ -15,6 +15,7 @@ mod broker;
 mod cli;
 mod client;
 mod contexts;
+mod credentials;
 mod doctor;
 mod embedded;
 mod env_vars;
@@ -23,6 +24,7 @@ mod login;
 mod metadata;
 mod migration;
 mod object_stores;
+mod open_etcd;
 mod output;
 mod perf;
 mod plan;
@@ -52,8 +54,11 @@ pub fn run_command_line(commit: Option<&'static str>) -> ExitCode {
     warn_of_few_open_files(open_files_max);
     let arguments = std::env::args_os().collect::<Vec<_>>();
     let word = arguments.get(1).and_then(|word| word.to_str()).unwrap_or_default();
-    for line in &cli::misspelt_variables(word) {
-        output::error(line);
+    for variable in cli::misspelt_variables(word) {
+        if variable.stops_the_start {
+            return cli::fail(&anyhow::anyhow!(variable.message));
+        }
+        output::error(&variable.message);
     }
     let command = match cli::parse(&arguments, env_vars::variable) {
         Ok(command) => command,

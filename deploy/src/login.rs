@@ -8,6 +8,7 @@ use magnetar_common::identity::CredentialsFrom;
 use magnetar_common::net::tls::{TlsClientConfig, TlsIdentity, system_authorities};
 
 use crate::contexts::Flags;
+use crate::credentials::Folder;
 
 /// The TLS and authentication flags of the command-line tools.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -17,6 +18,10 @@ pub(crate) struct Login {
     /// current context, unless a URL is given]
     #[arg(long = "context", global = true, value_name = "NAME", env = "MAGNETAR_CONTEXT")]
     _context: Option<String>,
+    /// Folder from `magnetar credentials`, with the cluster's authority, a certificate to log in with and the default
+    /// broker; with --user or --token-file, its certificate is not used
+    #[arg(long, global = true, value_name = "DIR", env = "MAGNETAR_CREDENTIALS")]
+    credentials: Option<PathBuf>,
     /// File with an authentication token; it is read again when the broker requests fresh credentials
     #[arg(long, global = true, value_name = "FILE", env = "MAGNETAR_TOKEN_FILE")]
     token_file: Option<PathBuf>,
@@ -48,7 +53,16 @@ impl Login {
     ) -> Login {
         let (user, password_file) = password.unzip();
         let (tls_cert, tls_key) = identity.unzip();
-        Login { _context: None, token_file, user, password_file, tls_ca, tls_cert, tls_key }
+        Login {
+            _context: None,
+            credentials: None,
+            token_file,
+            user,
+            password_file,
+            tls_ca,
+            tls_cert,
+            tls_key,
+        }
     }
 
     /// Returns these flags for saving in a context. File paths are made absolute so that they work from any
@@ -56,6 +70,7 @@ impl Login {
     pub(crate) fn flags(&self) -> Result<Flags> {
         let mut flags: Flags = self.user.iter().map(|user| ("user".into(), user.clone())).collect();
         let files = [
+            ("credentials", &self.credentials),
             ("token-file", &self.token_file),
             ("password-file", &self.password_file),
             ("tls-ca", &self.tls_ca),
@@ -77,21 +92,43 @@ impl Login {
         match (self.user.clone().zip(self.password_file.clone()), self.token_file.clone()) {
             (Some((user, file)), _) => CredentialsFrom::PasswordFile(user, file),
             (None, Some(file)) => CredentialsFrom::TokenFile(file),
-            (None, None) if self.tls_cert.is_some() => CredentialsFrom::Certificate,
+            (None, None) if self.tls_cert.is_some() || self.credentials.is_some() => {
+                CredentialsFrom::Certificate
+            }
             (None, None) => CredentialsFrom::Nowhere,
         }
     }
 
+    /// Returns the folder of `--credentials`.
+    pub(crate) fn folder(&self) -> Result<Option<Folder>> {
+        self.credentials.as_deref().map(Folder::of_tool).transpose()
+    }
+
+    /// Fails if a connection without TLS would be made although `--credentials` is given, because it could reveal a
+    /// password. `instead` is the scheme with TLS.
+    pub(crate) fn check_plain_text(&self, instead: &str) -> Result<()> {
+        ensure!(
+            self.credentials.is_none(),
+            "--credentials connects only with TLS; use a URL with {instead}://"
+        );
+        Ok(())
+    }
+
     pub(crate) fn tls(&self) -> Result<TlsClientConfig> {
+        let folder = self.folder()?;
         let ca = self
             .tls_ca
             .clone()
+            .or(folder.as_ref().map(Folder::servers))
             .or_else(system_authorities)
             .context("no system CA certificates were found; set --tls-ca")?;
-        let identity = self.tls_cert.clone().zip(self.tls_key.clone());
+        let named = self.tls_cert.clone().zip(self.tls_key.clone());
+        // A broker falls back to a certificate's role, so a wrong login could act as the administrator.
+        let has_login = self.user.is_some() || self.token_file.is_some();
+        let of_folder = folder.filter(|_| !has_login).map(|folder| folder.identity());
         Ok(TlsClientConfig {
             ca,
-            identity: identity.map(|(certificate, key)| TlsIdentity { certificate, key }),
+            identity: named.map(|(certificate, key)| TlsIdentity { certificate, key }).or(of_folder),
         })
     }
 }
@@ -105,8 +142,13 @@ pub(crate) fn is_plaintext_peer(error: &impl ToString) -> bool {
 /// Returns advice for a known certificate error. Matches the error's text, because the libraries expose
 /// nothing else.
 pub(crate) fn certificate_advice(error: &str) -> Option<&'static str> {
-    error.contains("CaUsedAsEndEntity").then_some(
-        "the server's certificate is marked as a CA; create a self-signed server certificate with `openssl \
-         req -x509 -addext basicConstraints=CA:FALSE`",
-    )
+    if error.contains("CaUsedAsEndEntity") {
+        Some(
+            "the server's certificate is marked as a CA; create one with `magnetar credentials`, or with basicConstraints=CA:FALSE",
+        )
+    } else if error.contains("UnknownIssuer") {
+        Some("the authority of the server's certificate is not trusted; check --credentials or --tls-ca")
+    } else {
+        None
+    }
 }

@@ -14,6 +14,9 @@ use magnetar_common::metadata::{EtcdConfig, EtcdStore, EtcdTls, EtcdUser, Metada
 use magnetar_common::net::tls::{TlsClientConfig, TlsIdentity};
 use magnetar_common::{Environment, cluster, format_version, text};
 
+use crate::credentials::Folder;
+use crate::open_etcd;
+
 /// Delay between two attempts of a server that waits for the metadata store.
 const WAIT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(2));
 
@@ -40,7 +43,29 @@ pub(crate) struct Settings {
     pub(crate) key: Option<PathBuf>,
 }
 
+/// The conditions under which a server joins a cluster.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Joining {
+    /// Whether the server waits for as long as the store is unavailable.
+    pub(crate) waits: bool,
+    pub(crate) refuses_open_etcd: bool,
+}
+
 impl Settings {
+    /// Completes the settings with a folder of credentials, unless they have TLS files of their own, or ask for
+    /// `http://`. The members of `etcd://` then use TLS.
+    pub(crate) fn with_credentials(mut self, folder: Option<&Folder>) -> Self {
+        let has_own = self.authority.is_some() || self.certificate.is_some();
+        let Some(folder) = folder.filter(|_| !has_own && !self.address().contains("http://")) else {
+            return self;
+        };
+        if let Ok(EtcdConfig { endpoints, .. }) = EtcdConfig::parse(self.address()) {
+            self.url = Some(format!("etcd:{}", endpoints.join(",").replace("http://", "https://")));
+        }
+        let TlsIdentity { certificate, key } = folder.identity();
+        Self { authority: Some(folder.servers()), certificate: Some(certificate), key: Some(key), ..self }
+    }
+
     /// Returns the URL as the user typed it, for error messages.
     pub(crate) fn address(&self) -> &str {
         self.url.as_deref().unwrap_or_default()
@@ -97,7 +122,10 @@ impl Settings {
     fn explain(&self, error: MetadataError) -> anyhow::Error {
         let url = self.address();
         if matches!(error, MetadataError::Unavailable(_)) {
-            let advice = if self.authority.is_none() { " If it uses TLS, see --metadata-ca." } else { "" };
+            let advice = match self.authority {
+                None => " If it uses TLS, see --credentials or --metadata-ca.",
+                Some(_) => " It must use TLS, and its authority must have signed this process's certificate.",
+            };
             return anyhow::anyhow!("--metadata: {error}; is etcd running at {url}?{advice}");
         }
         anyhow::Error::new(error).context(format!("--metadata {url}"))
@@ -118,12 +146,12 @@ pub(crate) async fn connect(
     Ok(store)
 }
 
-/// Connects a server to the metadata store, and writes the metadata of a new cluster. With `waits`, it retries for as
-/// long as the store is unavailable, but still fails if the settings are wrong. Cancel-safe.
+/// Connects a server to the metadata store, and writes the metadata of a new cluster. A server that waits still
+/// fails if the settings are wrong. Cancel-safe.
 pub(crate) async fn join(
     settings: &Settings,
     role: &str,
-    waits: bool,
+    Joining { waits, refuses_open_etcd }: Joining,
     env: &Environment,
 ) -> anyhow::Result<SharedMetadata> {
     let url = settings.address();
@@ -136,6 +164,9 @@ pub(crate) async fn join(
         let error = match open(&config, settings.tls_files()?, env).await {
             Ok((store, version)) => {
                 version.check_supported().map_err(anyhow::Error::msg)?;
+                if refuses_open_etcd {
+                    open_etcd::refuse(&config).await?;
+                }
                 match cluster::initialize(&store, &*env.random).await {
                     Ok(_) => return Ok(store),
                     Err(error) if waits && is_outage(&error) => error,

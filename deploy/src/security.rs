@@ -3,16 +3,20 @@
 //! All server roles use this module. Credentials are verified elsewhere.
 
 use std::net::IpAddr;
-use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use magnetar_broker_core::principals::PrincipalRules;
 use magnetar_broker_core::secret_keys::SecretKeys;
 use magnetar_common::Environment;
+use magnetar_common::address::Host;
 use magnetar_common::identity::sign_on::SignOnConfig;
 use magnetar_common::identity::{AuthConfig, Authenticator, CredentialsFrom, Rejected};
-use magnetar_common::net::Link;
 use magnetar_common::net::tls::{Certificate, Naming, Subject, TlsClientConfig, TlsConfig};
+use magnetar_common::net::{AllowedHosts, Link};
+
+use crate::bookie::address;
+use crate::broker::first_user;
+use crate::credentials::{Folder, certificate_name};
 
 /// The TLS and authentication settings of a server.
 #[derive(Clone, Debug)]
@@ -22,13 +26,17 @@ pub(crate) struct Security {
     /// TLS settings for outgoing connections to other brokers and bookies.
     pub(crate) peer_tls: Option<TlsClientConfig>,
     pub(crate) auth: Option<AuthConfig>,
+    pub(crate) allowed_hosts: AllowedHosts,
+    /// Whether the operator accepts that this server, or its etcd, is open to the network.
+    pub(crate) is_insecure: bool,
+    /// The folder of `--credentials`.
+    pub(crate) folder: Option<Folder>,
 }
 
 /// The authentication settings that only a broker has.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Logins {
-    /// The file with the password of the first administrator.
-    pub(crate) admin_password: Option<PathBuf>,
+    pub(crate) first_user: Option<first_user::Settings>,
     pub(crate) groups_claim: Option<String>,
     pub(crate) principal_rules: PrincipalRules,
     pub(crate) secret_keys: SecretKeys,
@@ -36,11 +44,44 @@ pub(crate) struct Logins {
 }
 
 impl Security {
-    pub(crate) fn warn_if_open(&self, bind: IpAddr) {
-        if self.auth.is_none() && !bind.is_loopback() {
-            tracing::warn!(%bind, "authentication is off, so every client that can reach this address has full access; see \
-                 docs/operate/security.md");
+    /// Fails if the server would be open to the network at `bind` without its operator's consent.
+    pub(crate) fn check_exposure(&self, bind: IpAddr) -> Result<()> {
+        if self.auth.is_none() && !bind.to_canonical().is_loopback() {
+            ensure!(
+                self.is_insecure,
+                "authentication is off, so anyone who can reach {bind} could read and delete every message; give this server \
+                 --credentials from `magnetar credentials create`, or accept that with --insecure. For this machine alone, \
+                 use --bind 127.0.0.1"
+            );
+            tracing::warn!(%bind, "authentication is off, so every client that can reach this address has full access");
         }
+        Ok(())
+    }
+
+    pub(crate) fn refuses_open_etcd(&self) -> bool {
+        self.auth.is_some() && !self.is_insecure
+    }
+
+    /// Returns the `host[:port]` to advertise, given the value of `--advertise`. With `--credentials`, the default is a host
+    /// of the certificate, and any other host is an error, because no peer would accept the server there.
+    pub(crate) fn advertised(&self, advertise: Option<String>, bind: IpAddr) -> Result<Option<String>> {
+        let Some(folder) = &self.folder else { return Ok(advertise) };
+        let Some(advertise) = advertise else {
+            return Ok(Some(match bind.to_string().parse::<Host>() {
+                Ok(bound) if folder.is_valid_for(&bound)? => bound.to_string(),
+                _ => folder.host()?.to_string(),
+            }));
+        };
+        let host: Host = address::host(&address::bracketed(&advertise)).parse()?;
+        ensure!(
+            folder.is_valid_for(&host)?,
+            "the certificate in {} is not valid for --advertise {host}; add the name with `magnetar credentials \
+             add-server DIR {},{}`",
+            folder.path().display(),
+            certificate_name(&folder.host()?),
+            certificate_name(&host)
+        );
+        Ok(Some(advertise))
     }
 
     /// Checks that this process's own credentials authenticate as a superuser under its own settings.

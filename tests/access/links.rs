@@ -166,7 +166,7 @@ fn incomplete_security_flags_are_rejected_and_an_open_server_logs_a_warning() ->
         assert_refused(secrets.run(&format!("{start} {flags}")), advice);
     }
     for (bind, warnings) in [("127.0.0.1", 0), ("0.0.0.0", 1)] {
-        let mut open = secrets.start(&format!("{start} --bind {bind}"))?;
+        let mut open = secrets.start(&format!("{start} --bind {bind} --insecure"))?;
         open.terminate(STEP_TIMEOUT)?;
         assert_eq!(open.log().iter().filter(|line| line.contains("authentication is off")).count(), warnings);
     }

@@ -8,7 +8,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 
 def create(stage):
-    """Creates the files of docs/operate/certificates.md, and returns the flags with which a server uses them. Clients trust `ca.pem`."""
+    """Creates an authority and a certificate with openssl, and returns the flags with which a server uses them. Clients trust `ca.pem`."""
     new = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2"
     stage.run(f"{new} -keyout ca.key -out ca.pem -subj /CN=ca", program="openssl")
     server = "-addext basicConstraints=critical,CA:FALSE -addext subjectAltName=IP:127.0.0.1,IP:10.99.0.2"

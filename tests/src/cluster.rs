@@ -37,7 +37,7 @@ impl Broker {
     pub fn start(site: &Site, etcd: &Etcd, flags: &[&str]) -> Result<Self> {
         let ports = free_ports()?;
         let words = format!(
-            "broker --metadata {} --bind {} --broker-port {} --http-port {}",
+            "broker --metadata {} --insecure --bind {} --broker-port {} --http-port {}",
             etcd.url(),
             site.address,
             ports.0,
@@ -75,7 +75,7 @@ impl Broker {
 fn start_bookie(site: &Site, etcd: &Etcd, dir: &Path, flags: &[&str]) -> Result<Role> {
     let ports = free_ports()?;
     let words = format!(
-        "bookie --metadata {} --journal-dir {} --ledger-dir {} --bind {} --port {} --http-port {}",
+        "bookie --metadata {} --journal-dir {} --ledger-dir {} --insecure --bind {} --port {} --http-port {}",
         etcd.url(),
         dir.join("journal").display(),
         dir.join("ledgers").display(),

@@ -94,7 +94,10 @@ pub(crate) struct Rest {
 impl Rest {
     pub(crate) fn new(url: &str, login: Login) -> Result<Rest> {
         match url.split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase()).as_deref() {
-            Some("http" | "https") => {
+            Some(scheme @ ("http" | "https")) => {
+                if scheme == "http" {
+                    login.check_plain_text("https")?;
+                }
                 Ok(Rest { base: url.trim_end_matches('/').to_owned(), login, flag_prefix: "--", pool: None })
             }
             None => bail!("--admin-url {url} has no scheme; use http://{url}"),
@@ -325,7 +328,10 @@ fn error_message(status: u16, text: &str, prefix: &str) -> String {
     match reason.unwrap_or(text.trim()) {
         "" => format!("the request failed with HTTP {status}"),
         reason if status == 401 => {
-            format!("{reason} (HTTP 401); log in with {prefix}token-file, {prefix}user or {prefix}tls-cert")
+            let folder = if prefix == "--" { "--credentials, " } else { "" };
+            format!(
+                "{reason} (HTTP 401); log in with {folder}{prefix}token-file, {prefix}user or {prefix}tls-cert"
+            )
         }
         reason => format!("{reason} (HTTP {status})"),
     }

@@ -69,12 +69,17 @@ impl Role {
     pub(crate) async fn start(config: Config) -> anyhow::Result<Self> {
         let env = Environment::system();
         config.security.check_own_role(&CredentialsFrom::Nowhere, &Default::default(), &env).await?;
-        let store = metadata::join(&config.metadata, "bookie", config.waits_for_metadata, &env).await?;
-        let advertise = match config.advertise {
+        let endpoints = config.metadata.config("bookie")?.endpoints;
+        config.security.check_exposure(config.bind)?;
+        let advertise = config.security.advertised(config.advertise, config.bind)?;
+        let joining = metadata::Joining {
+            waits: config.waits_for_metadata,
+            refuses_open_etcd: config.security.refuses_open_etcd(),
+        };
+        let store = metadata::join(&config.metadata, "bookie", joining, &env).await?;
+        let advertise = match advertise {
             Some(advertise) => advertise,
-            None if config.bind.is_unspecified() => {
-                address::routing_to(config.metadata.config("bookie")?.endpoints).await?.to_string()
-            }
+            None if config.bind.is_unspecified() => address::routing_to(endpoints).await?.to_string(),
             None => config.bind.to_string(),
         };
         let advertise = address::bracketed(&advertise);
@@ -89,6 +94,7 @@ impl Role {
             tls: config.security.tls,
             tls_required: config.security.tls_required,
             auth: config.security.auth,
+            allowed_hosts: config.security.allowed_hosts,
             ..config.bookie
         };
         let client = ClientConfig { tls: config.security.peer_tls, ..Default::default() };

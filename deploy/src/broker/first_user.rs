@@ -3,7 +3,7 @@
 use std::fs::OpenOptions;
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use magnetar_broker_server::Broker;
@@ -16,10 +16,19 @@ use crate::text_file;
 pub(crate) const NAME: &str = "admin";
 
 /// The length of a generated password, which has 124 random bits.
-const PASSWORD_CHARS: usize = 24;
+pub(crate) const PASSWORD_CHARS: usize = 24;
+
+/// The source of the first administrator's login.
+#[derive(Clone, Debug)]
+pub(crate) struct Settings {
+    pub(crate) password_file: PathBuf,
+    /// The path of `--credentials`, with which the command line needs no password.
+    pub(crate) credentials: Option<PathBuf>,
+}
 
 /// Creates the user unless it exists. Returns the lines that follow the ready line.
-pub(super) async fn create(broker: &Broker, file: &Path) -> Result<String> {
+pub(super) async fn create(broker: &Broker, settings: &Settings) -> Result<String> {
+    let file = &settings.password_file;
     let service = broker.service();
     let mut is_created = false;
     let is_missing = match service.access.has_first_user(NAME).await {
@@ -37,11 +46,14 @@ pub(super) async fn create(broker: &Broker, file: &Path) -> Result<String> {
             );
             return Ok(String::new());
         }
-        service
-            .access
-            .check_format_allows("a stored user")
-            .await
-            .context("start without --auth-admin-password until then")?;
+        if let Err(error) = service.access.check_format_allows("a stored user").await {
+            if settings.credentials.is_none() {
+                return Err(error).context("start without --auth-admin-password until then");
+            }
+            // The administrator's certificate can finalise the upgrade.
+            tracing::warn!(%error, "the user {NAME} is created at the first start after the upgrade is finalised");
+            return Ok(String::new());
+        }
         let password = read_or_generate(file, &service.random)
             .with_context(|| format!("cannot use {}", file.display()))?;
         is_created = service.access.create_first_user(NAME, &password).await?;
@@ -54,7 +66,7 @@ pub(super) async fn create(broker: &Broker, file: &Path) -> Result<String> {
         "\nThe user {NAME} was created. Its password is in {}. Clients log in like this:",
         file.display()
     );
-    for (clients, login) in logins(broker, file) {
+    for (clients, login) in logins(broker, settings) {
         text.push_str(&format!("\n  {clients:<9} {login}"));
     }
     Ok(text)
@@ -73,18 +85,16 @@ fn read_or_generate(path: &Path, random: &SharedRandom) -> io::Result<String> {
 }
 
 /// Returns the login for each kind of client that the broker serves, over TLS if it can.
-fn logins(broker: &Broker, file: &Path) -> Vec<(&'static str, String)> {
+fn logins(broker: &Broker, settings: &Settings) -> Vec<(&'static str, String)> {
     let advertised = &broker.service().advertised;
     let http = advertised.http_url_tls.as_ref().unwrap_or(&advertised.http_url);
     let pulsar = advertised.broker_url_tls.as_ref().unwrap_or(&advertised.broker_url);
+    let login = match &settings.credentials {
+        Some(folder) => format!("--credentials {}", folder.display()),
+        None => format!("--user {NAME} --password-file {}", settings.password_file.display()),
+    };
     let mut logins = vec![
-        (
-            "Commands",
-            format!(
-                "magnetar admin --admin-url {http} --user {NAME} --password-file {} users list",
-                file.display()
-            ),
-        ),
+        ("Commands", format!("magnetar admin --admin-url {http} {login} users list")),
         ("Console", format!("{http}/console/ with the user name and the password")),
         ("Pulsar", format!("{pulsar} with basic authentication as {NAME}:PASSWORD")),
     ];

@@ -7,7 +7,6 @@ pub(crate) mod first_user;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -120,12 +119,17 @@ impl Role {
             "--tls-required needs --tls-ca, because brokers connect to each other"
         );
         config.security.check_own_role(&config.own_credentials, &config.logins.principal_rules, &env).await?;
-        let store = metadata::join(&config.metadata, "broker", config.waits_for_metadata, &env).await?;
-        let advertise = match config.advertise {
+        let endpoints = config.metadata.config("broker")?.endpoints;
+        config.security.check_exposure(config.bind)?;
+        let advertise = config.security.advertised(config.advertise, config.bind)?;
+        let joining = metadata::Joining {
+            waits: config.waits_for_metadata,
+            refuses_open_etcd: config.security.refuses_open_etcd(),
+        };
+        let store = metadata::join(&config.metadata, "broker", joining, &env).await?;
+        let advertise = match advertise {
             Some(advertise) => advertise,
-            None if config.bind.is_unspecified() => {
-                address::routing_to(config.metadata.config("broker")?.endpoints).await?.to_string()
-            }
+            None if config.bind.is_unspecified() => address::routing_to(endpoints).await?.to_string(),
             None => config.bind.to_string(),
         };
         let broker = BrokerConfig {
@@ -145,6 +149,7 @@ impl Role {
             idle_topics: Some(config.idle_topics),
             tls: config.tls,
             auth: config.security.auth,
+            allowed_hosts: config.security.allowed_hosts,
             groups_claim: config.logins.groups_claim,
             principal_rules: config.logins.principal_rules,
             secret_keys: config.logins.secret_keys,
@@ -166,7 +171,7 @@ impl Role {
         if let Some(endpoint) = config.otlp_endpoint {
             crate::traces::export(&broker, endpoint);
         }
-        let ready_text = get_ready(&broker, "broker", config.logins.admin_password).await?;
+        let ready_text = get_ready(&broker, "broker", config.logins.first_user).await?;
         Ok(Self { broker, ready_text, drain_timeout })
     }
 
@@ -194,13 +199,13 @@ impl Role {
 pub(crate) async fn get_ready(
     broker: &Broker,
     role: &str,
-    admin_password: Option<PathBuf>,
+    first_user: Option<first_user::Settings>,
 ) -> anyhow::Result<String> {
     broker.service().records.loaded().await;
     let mut text = format!("magnetar {role} ready {}", addresses(broker));
-    if let Some(file) = admin_password {
+    if let Some(settings) = first_user {
         let logins =
-            first_user::create(broker, &file).await.context("cannot create the first administrator")?;
+            first_user::create(broker, &settings).await.context("cannot create the first administrator")?;
         text.push_str(&logins);
     }
     Ok(text)

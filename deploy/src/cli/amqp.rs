@@ -16,8 +16,12 @@ pub(super) struct Args {
 }
 
 impl Args {
-    pub(super) fn open_usual_port(&mut self) {
-        self.amqp_port.get_or_insert(5672);
+    pub(super) fn open_usual_port(&mut self, requires_tls: bool) {
+        if requires_tls {
+            self.amqp_tls_port.get_or_insert(5671);
+        } else {
+            self.amqp_port.get_or_insert(5672);
+        }
     }
 
     pub(super) fn checked(self, has_tls: bool) -> Result<AmqpPorts> {

@@ -38,7 +38,7 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 8080)]
     http_port: u16,
     /// Host name or IP address that clients and other brokers connect to [default: the --bind address; if
-    /// that is a wildcard, the local address that routes to the metadata store]
+    /// that is a wildcard, the first name in --credentials, or else the local address that routes to the metadata store]
     #[arg(long, value_name = "HOST")]
     advertise: Option<Host>,
     /// Additional advertised addresses that clients select by listener name, comma-separated:
@@ -141,8 +141,9 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     args.log.start();
     let mut signals = StopSignals::install()?;
     args.memory.apply();
-    let (security, logins) = args.security.checked_with(args.logins)?;
-    security.warn_if_open(args.bind);
+    let folder = args.security.folder()?;
+    let metadata = crate::metadata::Settings::from(args.metadata).with_credentials(folder.as_ref());
+    let (security, logins) = args.security.checked_with(args.logins, folder)?;
     let tls = args.tls_ports.with(&security)?;
     let config = Config {
         otlp_endpoint: args.traces.otlp_endpoint,
@@ -157,7 +158,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         logins,
         security,
         own_credentials: args.auth_own_token.map(CredentialsFrom::TokenFile).unwrap_or_default(),
-        metadata: args.metadata.into(),
+        metadata,
         waits_for_metadata: args.wait.wait_for_metadata,
         cluster: args.cluster,
         rack: args.rack.filter(|rack| !rack.is_empty()),

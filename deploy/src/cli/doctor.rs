@@ -8,12 +8,13 @@ use tokio::task::block_in_place;
 
 use super::admin::AdminUrl;
 use crate::admin::Rest;
+use crate::credentials::Folder;
 use crate::doctor::checklist::{self, Facts, Outcome};
 use crate::doctor::{Finding, cluster, etcd_versions, machine};
 use crate::login::Login;
 use crate::metadata::Settings;
 use crate::output;
-use crate::settings::File;
+use crate::settings::{File, expand_home};
 
 #[derive(Debug, clap::Args)]
 #[group(id = "doctor-command")]
@@ -46,6 +47,9 @@ pub(crate) struct Target {
     metadata: super::metadata::Args,
     #[command(flatten)]
     login: Login,
+    /// The folder of credentials that a broker's config file names.
+    #[arg(skip)]
+    server_folder: Option<Folder>,
 }
 
 impl Target {
@@ -53,9 +57,18 @@ impl Target {
         self.at.rest(&self.login)
     }
 
+    /// Returns the settings for etcd. Only a server's folder has a certificate that etcd accepts.
+    fn etcd(&self) -> Result<Settings> {
+        let folder =
+            self.server_folder.clone().map_or_else(|| self.login.folder(), |folder| Ok(Some(folder)))?;
+        let settings = Settings::from(self.metadata.clone());
+        Ok(if settings.url.is_some() { settings.with_credentials(folder.as_ref()) } else { settings })
+    }
+
     /// Runs all checks and passes each finding to the callback as soon as it is available.
     pub(super) async fn examine(mut self, mut report: impl FnMut(Finding) -> Result<()>) -> Result<()> {
         let rest = self.rest()?;
+        let etcd = self.etcd()?;
         let is_local = self.at.admin_url.is_none();
         block_in_place(|| {
             self.data_dir
@@ -73,7 +86,6 @@ impl Target {
                 .into_iter()
                 .try_for_each(&mut report)
         })?;
-        let etcd = Settings::from(self.metadata);
         if etcd.url.is_some() {
             let (reads, versions) = tokio::join!(cluster::etcd(&etcd), etcd_versions::check(&etcd));
             report(reads)?;
@@ -89,10 +101,14 @@ impl Target {
 /// not affect the exit code.
 pub(super) async fn run(Args { production, config, mut target }: Args) -> Result<ExitCode> {
     if let Some(path) = config {
-        target.metadata.complete(&File::load(path)?)?;
+        let file = File::load(path)?;
+        target.metadata.complete(&file)?;
+        if let Some(path) = file.value("broker", "credentials") {
+            target.server_folder = Some(Folder::of_server(&expand_home(path.into())?)?);
+        }
     }
     let rest = target.rest()?;
-    let etcd = Settings::from(target.metadata.clone());
+    let etcd = target.etcd()?;
     let mut has_failed = false;
     let print = |finding: Finding| {
         has_failed |= finding.is_failure();

@@ -33,8 +33,12 @@ pub(super) struct Args {
 }
 
 impl Args {
-    pub(super) fn open_usual_port(&mut self) {
-        self.kafka_port.get_or_insert(9092);
+    pub(super) fn open_usual_port(&mut self, requires_tls: bool) {
+        if requires_tls {
+            self.kafka_tls_port.get_or_insert(9093);
+        } else {
+            self.kafka_port.get_or_insert(9092);
+        }
     }
 
     /// Validates the flags and returns the Kafka config, or `None` if neither Kafka port is set.

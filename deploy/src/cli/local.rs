@@ -32,6 +32,10 @@ enum Verb {
         /// In a new cluster, open no ports for Kafka, AMQP, RocketMQ and OpenWire
         #[arg(long)]
         pulsar_only: bool,
+        /// Secure etcd, the bookies and the brokers with the credentials in this directory, which is created if it is
+        /// missing; later starts keep them
+        #[arg(long, value_name = "DIR")]
+        credentials: Option<PathBuf>,
     },
     /// Show the processes, and the broker of each topic; exits with 3 unless every process is running
     Status,
@@ -58,7 +62,9 @@ enum Verb {
 pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
     let cluster = Cluster::at(&args.dir, args.port_base)?;
     match args.verb {
-        Verb::Start { etcd, pulsar_only } => cluster.start(etcd, pulsar_only).await?,
+        Verb::Start { etcd, pulsar_only, credentials } => {
+            cluster.start(etcd, pulsar_only, credentials).await?
+        }
         Verb::Status => {
             if !cluster.status().await? {
                 return Ok(ExitCode::from(PARTIAL_EXIT_CODE));

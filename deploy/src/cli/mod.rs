@@ -14,6 +14,7 @@ mod bundle;
 mod client;
 mod consume;
 mod context;
+mod credentials;
 mod doctor;
 mod help;
 mod kafka;
@@ -94,6 +95,9 @@ pub(crate) enum Command {
     /// Manage contexts: named sets of cluster addresses and credentials
     #[command(subcommand)]
     Context(context::Verb),
+    /// Create and renew the certificates and keys that secure a cluster
+    #[command(subcommand)]
+    Credentials(credentials::Verb),
     /// Create signing keys and tokens for authentication
     #[command(subcommand)]
     Token(token::Verb),
@@ -187,7 +191,7 @@ pub(crate) fn parse(
         _ => ParseError::Settings(error),
     };
     let command = contexts::layered(command, arguments, &environment).map_err(unless_help)?;
-    let mut layered = settings::layered(command, arguments, environment).map_err(ParseError::Settings)?;
+    let mut layered = settings::layered(command, arguments, &environment).map_err(ParseError::Settings)?;
     let command = std::mem::take(&mut layered.command);
     let refuse = |error: clap::Error| {
         if !error.use_stderr() || error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
@@ -199,23 +203,40 @@ pub(crate) fn parse(
         ParseError::Usage(origin.map(|origin| format!("{origin}: {line}")).unwrap_or(line))
     };
     let matches = command.try_get_matches_from(arguments).map_err(refuse)?;
-    match empty_flag(&matches) {
-        Some(flag) => {
-            Err(ParseError::Usage(format!("--{flag} has an empty value; give a value or omit the flag")))
-        }
-        None => Cli::from_arg_matches(&matches).map(|cli| cli.command).map_err(refuse),
+    if let Some(flag) = empty_flag(&matches) {
+        return Err(ParseError::Usage(format!("--{flag} has an empty value; give a value or omit the flag")));
     }
+    if let Some((role, matches)) = matches.subcommand()
+        && settings::ROLES.contains(&role)
+        && matches.subcommand().is_none()
+    {
+        let server = settings::Server {
+            role,
+            matches,
+            flags: flags_of(role),
+            file: &layered.file,
+            environment: &environment,
+        };
+        server.check().map_err(ParseError::Settings)?;
+    }
+    Cli::from_arg_matches(&matches).map(|cli| cli.command).map_err(refuse)
+}
+
+/// Returns the ids of a command's flags.
+fn flags_of(command: &str) -> Vec<String> {
+    let root = Cli::command();
+    let flags = root.find_subcommand(command).into_iter().flat_map(clap::Command::get_arguments);
+    flags.map(|flag| flag.get_id().to_string()).collect()
 }
 
 fn with_help() -> clap::Command {
     help::grouped(Cli::command(), "magnetar")
 }
 
-/// Returns a warning for each `MAGNETAR_*` environment variable that resembles a setting of `command` but is
-/// not one.
-pub(crate) fn misspelt_variables(command: &str) -> Vec<String> {
+/// Returns the `MAGNETAR_*` environment variables that resemble a setting of `command` but are not one.
+pub(crate) fn misspelt_variables(command: &str) -> Vec<settings::Misspelt> {
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    let names: Vec<_> = names.filter(|name| name.starts_with("MAGNETAR_")).collect();
+    let names: Vec<_> = names.filter(|name| name.to_uppercase().starts_with("MAGNETAR_")).collect();
     if names.is_empty() { Vec::new() } else { settings::misspelt(&Cli::command(), command, &names) }
 }
 
@@ -263,6 +284,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Doctor(args) => return doctor::run(args).await,
         Command::Bundle(args) => bundle::run(args).await,
         Command::Context(verb) => context::run(verb),
+        Command::Credentials(verb) => credentials::run(verb),
         Command::Token(verb) => token::run(verb),
         Command::Completions { shell } => completions(shell),
     }?;

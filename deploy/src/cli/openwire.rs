@@ -16,8 +16,12 @@ pub(super) struct Args {
 }
 
 impl Args {
-    pub(super) fn open_usual_port(&mut self) {
-        self.openwire_port.get_or_insert(61616);
+    pub(super) fn open_usual_port(&mut self, requires_tls: bool) {
+        if requires_tls {
+            self.openwire_tls_port.get_or_insert(61617);
+        } else {
+            self.openwire_port.get_or_insert(61616);
+        }
     }
 
     pub(super) fn checked(self, has_tls: bool) -> Result<OpenWirePorts> {

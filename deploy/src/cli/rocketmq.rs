@@ -38,8 +38,12 @@ pub(super) struct Args {
 }
 
 impl Args {
-    pub(super) fn open_usual_port(&mut self) {
-        self.rocketmq_port.get_or_insert(9876);
+    pub(super) fn open_usual_port(&mut self, requires_tls: bool) {
+        if requires_tls {
+            self.rocketmq_tls_port.get_or_insert(9877);
+        } else {
+            self.rocketmq_port.get_or_insert(9876);
+        }
     }
 
     pub(super) fn checked(self, has_tls: bool, has_authentication: bool) -> Result<RocketMqSettings> {

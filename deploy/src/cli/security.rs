@@ -1,17 +1,20 @@
 //! Declares the TLS and authentication flags that broker, bookie and standalone share.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use magnetar_broker_core::config::TlsPorts;
 use magnetar_broker_core::principals::PrincipalRules;
 use magnetar_broker_core::secret_keys::SecretKeys;
+use magnetar_common::address::HostPort;
 use magnetar_common::identity::keys::{self, Algorithm};
 use magnetar_common::identity::sign_on::SignOnConfig;
 use magnetar_common::identity::{AuthConfig, Roles, TokenConfig};
+use magnetar_common::net::AllowedHosts;
 use magnetar_common::net::tls::{Subject, TlsClientConfig, TlsConfig, TlsIdentity};
 
 use crate::broker::first_user;
+use crate::credentials::{Folder, SERVER_ROLE};
 use crate::security::{Logins, Security};
 
 /// The TLS and authentication flags of a server.
@@ -19,6 +22,18 @@ use crate::security::{Logins, Security};
 #[group(id = "security")]
 #[command(next_help_heading = "TLS and authentication")]
 pub(super) struct Args {
+    /// This server's folder from `magnetar credentials`; it turns on TLS, authentication and the encryption of stored
+    /// secrets, for clients, other servers and etcd. A standalone creates a missing directory with all credentials
+    #[arg(long, value_name = "DIR")]
+    credentials: Option<PathBuf>,
+    /// Start even though anyone who can reach this server, or its etcd, can read and delete every message; without
+    /// authentication, this is required for any --bind address other than loopback
+    #[arg(long, default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    insecure: bool,
+    /// Host names that HTTP requests may use without authentication, comma-separated, or * for all; IP addresses,
+    /// localhost and the advertised hosts are always allowed
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = allowed_host)]
+    allowed_hosts: Vec<String>,
     /// PEM file with this server's certificate; enables TLS. All certificate, key and password files in this
     /// section are reloaded when they change [default: TLS is off]
     #[arg(long, value_name = "FILE")]
@@ -34,9 +49,9 @@ pub(super) struct Args {
     /// over TLS and presents --tls-cert [default: connect without TLS]
     #[arg(long, value_name = "FILE")]
     tls_ca: Option<PathBuf>,
-    /// Reject requests that do not use TLS, except health probes
-    #[arg(long, default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
-    tls_required: bool,
+    /// Reject requests that do not use TLS, except health probes [default: true with --credentials, otherwise false]
+    #[arg(long, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
+    tls_required: Option<bool>,
     /// Authenticate clients by certificate, using its common name (CN) as the role; requires --tls-client-ca
     #[arg(long, default_value_t = false, action = clap::ArgAction::Set, num_args = 0..=1, default_missing_value = "true")]
     auth_tls: bool,
@@ -131,16 +146,67 @@ pub(super) struct Ports {
     quic: bool,
 }
 
+fn allowed_host(text: &str) -> Result<String, String> {
+    match text.trim() {
+        "*" => Ok("*".to_owned()),
+        name => name
+            .parse::<HostPort>()
+            .map(|address| address.host.to_string())
+            .map_err(|error| error.to_string()),
+    }
+}
+
 impl Args {
-    /// Validates the flags and returns the security config. Rejects an incomplete configuration, which would
-    /// leave the server open to everyone. Clap's `requires` rules cannot do this, because they ignore values
-    /// from the environment and the config file.
-    pub(super) fn checked(self) -> Result<Security> {
-        self.checked_with_users(false)
+    /// Returns the path that --credentials names.
+    pub(super) fn credentials(&self) -> Option<&Path> {
+        self.credentials.as_deref()
     }
 
-    /// Works like [`Self::checked`], for a broker.
-    pub(super) fn checked_with(mut self, logins: LoginArgs) -> Result<(Security, Logins)> {
+    /// Returns the folder that --credentials names.
+    pub(super) fn folder(&self) -> Result<Option<Folder>> {
+        self.credentials().map(Folder::of_server).transpose()
+    }
+
+    /// Validates the flags of a bookie, and returns the security config. Rejects an incomplete
+    /// configuration, which would leave the server open to everyone. Clap's `requires` rules cannot do this, because
+    /// they ignore values from the environment and the config file.
+    pub(super) fn checked(mut self) -> Result<Security> {
+        let folder = self.folder()?;
+        if let Some(folder) = &folder {
+            self.adopt(folder)?;
+        }
+        self.checked_with_users(false, folder)
+    }
+
+    /// Completes the flags with the files of a server's folder.
+    fn adopt(&mut self, folder: &Folder) -> Result<()> {
+        ensure!(
+            self.tls_cert.is_none() && self.tls_key.is_none(),
+            "--credentials has this server's certificate; omit --tls-cert and --tls-key, or omit --credentials"
+        );
+        let TlsIdentity { certificate, key } = folder.identity();
+        self.tls_cert = Some(certificate);
+        self.tls_key = Some(key);
+        self.tls_ca.get_or_insert_with(|| folder.servers());
+        self.tls_client_ca.get_or_insert_with(|| folder.clients());
+        self.tls_required.get_or_insert(true);
+        self.auth_tls = true;
+        self.superusers.extend([SERVER_ROLE, first_user::NAME].map(String::from));
+        Ok(())
+    }
+
+    /// Works like [`Self::checked`], for a broker with this folder of credentials.
+    pub(super) fn checked_with(
+        mut self,
+        mut logins: LoginArgs,
+        folder: Option<Folder>,
+    ) -> Result<(Security, Logins)> {
+        if let Some(folder) = &folder {
+            self.adopt(folder)?;
+            logins.auth_admin_password.get_or_insert_with(|| folder.admin_password());
+            // Keys of the operator's come first, so they encrypt, and the generated one still decrypts.
+            logins.secrets_key.push(folder.secrets_key());
+        }
         ensure!(
             logins.auth_token_groups_claim.is_none() || self.tokens()?.is_some(),
             "--auth-token-groups-claim needs token authentication; set --auth-token-issuer or a token key"
@@ -173,12 +239,14 @@ impl Args {
             );
         }
         let admin_password = logins.auth_admin_password;
-        if admin_password.is_some() {
+        if admin_password.is_some() && folder.is_none() {
             self.superusers.push(first_user::NAME.into());
         }
-        let security = self.checked_with_users(admin_password.is_some())?;
+        let credentials = self.credentials.clone();
+        let security = self.checked_with_users(admin_password.is_some(), folder)?;
         let logins = Logins {
-            admin_password,
+            first_user: admin_password
+                .map(|password_file| first_user::Settings { password_file, credentials }),
             groups_claim: logins.auth_token_groups_claim,
             principal_rules: logins.auth_tls_principal_rules.unwrap_or_default(),
             secret_keys: SecretKeys::load(&logins.secrets_key)?,
@@ -187,13 +255,14 @@ impl Args {
         Ok((security, logins))
     }
 
-    fn checked_with_users(self, has_users: bool) -> Result<Security> {
+    fn checked_with_users(self, has_users: bool, folder: Option<Folder>) -> Result<Security> {
+        let tls_required = self.tls_required.unwrap_or(false);
         ensure!(
             self.tls_cert.is_some() == self.tls_key.is_some(),
             "--tls-cert and --tls-key must be given together"
         );
         ensure!(
-            self.tls_cert.is_some() || !(self.tls_required || self.tls_client_ca.is_some()),
+            self.tls_cert.is_some() || !(tls_required || self.tls_client_ca.is_some()),
             "--tls-required and --tls-client-ca need --tls-cert and --tls-key"
         );
         ensure!(!self.auth_tls || self.tls_client_ca.is_some(), "--auth-tls needs --tls-client-ca");
@@ -204,7 +273,10 @@ impl Args {
             |TlsIdentity { certificate, key }| TlsConfig { certificate, key, client_ca: self.tls_client_ca };
         Ok(Security {
             tls: identity.clone().map(served),
-            tls_required: self.tls_required,
+            tls_required,
+            allowed_hosts: AllowedHosts::default().with(self.allowed_hosts.iter().map(String::as_str)),
+            is_insecure: self.insecure,
+            folder,
             peer_tls: self.tls_ca.map(|ca| TlsClientConfig { ca, identity }),
             auth,
         })

@@ -4,8 +4,10 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use magnetar_broker_server::Broker;
+use magnetar_common::Environment;
 use magnetar_common::address::Host;
 
+use crate::credentials::{self, certificate_name};
 use crate::standalone::{Config, Standalone, StopSignals};
 
 /// Flags of `magnetar standalone`.
@@ -27,7 +29,7 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 8080)]
     pub(super) http_port: u16,
     /// Also serve Kafka on port 9092, AMQP on 5672, RocketMQ on 9876 and OpenWire on 61616, unless their own flags name other ports, and
-    /// print how to connect with each protocol
+    /// print how to connect with each protocol; if TLS is required, the ports are 9093, 5671, 9877 and 61617
     #[arg(long)]
     all_protocols: bool,
     /// Number of bookies, 1 to 64. With 1, each message is stored once and synced to disk before it is
@@ -91,14 +93,17 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
     args.log.start();
     let mut signals = StopSignals::install()?;
     args.memory.apply();
+    let own = |path| credentials::self_managed(path, own_hosts(&args), Environment::system());
+    let folder = args.security.credentials().map(own).transpose()?;
+    let (security, logins) = args.security.checked_with(args.logins, folder)?;
+    security.check_exposure(args.bind)?;
+    let advertise = security.advertised(args.advertise.map(|host| host.to_string()), args.bind)?;
     if args.all_protocols {
-        args.kafka.open_usual_port();
-        args.amqp.open_usual_port();
-        args.openwire.open_usual_port();
-        args.rocketmq.open_usual_port();
+        args.kafka.open_usual_port(security.tls_required);
+        args.amqp.open_usual_port(security.tls_required);
+        args.openwire.open_usual_port(security.tls_required);
+        args.rocketmq.open_usual_port(security.tls_required);
     }
-    let (security, logins) = args.security.checked_with(args.logins)?;
-    security.warn_if_open(args.bind);
     let tls = args.tls_ports.with(&security)?;
     let config = Config {
         otlp_endpoint: args.traces.otlp_endpoint,
@@ -112,6 +117,7 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
         tls,
         logins,
         auth: security.auth,
+        allowed_hosts: security.allowed_hosts,
         data_dir: args.data_dir,
         bind: args.bind,
         broker_port: args.broker_port,
@@ -119,7 +125,7 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
         bookies: args.bookies,
         readmits: args.readmit,
         buffers: args.buffers.checked()?,
-        advertise: args.advertise.map(|host| host.to_string()),
+        advertise,
         cluster: args.cluster,
     };
     let standalone = tokio::select! {
@@ -136,20 +142,35 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
     standalone.serve(signals).await
 }
 
+/// Returns the hosts for a certificate that the standalone creates itself.
+fn own_hosts(args: &Args) -> Vec<String> {
+    let bound = if args.bind.is_unspecified() { "localhost".to_owned() } else { args.bind.to_string() };
+    let mut hosts = vec![bound];
+    hosts.extend(args.advertise.iter().map(certificate_name));
+    hosts.dedup();
+    hosts
+}
+
 /// Returns one line for each protocol, with its address as its clients write it.
 fn connection_lines(broker: &Broker) -> String {
-    let advertised = &broker.service().advertised;
-    let [kafka, _] = broker.kafka_addresses();
-    let [amqp, _] = broker.amqp_addresses();
-    let [rocketmq, _] = broker.rocketmq_addresses();
-    let [openwire, _] = broker.openwire_addresses();
+    let service = broker.service();
+    let advertised = &service.advertised;
+    let has_tls = service.config.tls.as_ref().is_some_and(|tls| tls.required);
+    let pick = |[plain, with_tls]: [Option<String>; 2]| if has_tls { with_tls } else { plain };
+    let http = pick([Some(advertised.http_url.clone()), advertised.http_url_tls.clone()]);
+    let pulsar = pick([Some(advertised.broker_url.clone()), advertised.broker_url_tls.clone()]);
+    let (amqp, openwire) = if has_tls { ("amqps", "ssl") } else { ("amqp", "tcp") };
     let lines = [
-        ("Console", Some(format!("{}/console/", advertised.http_url))),
-        ("Pulsar", Some(advertised.broker_url.clone())),
-        ("Kafka", kafka.map(|address| format!("bootstrap.servers={address}"))),
-        ("AMQP", amqp.map(|address| format!("amqp://{address}"))),
-        ("RocketMQ", rocketmq.map(|address| format!("{address} as the name server or the gRPC endpoint"))),
-        ("ActiveMQ", openwire.map(|address| format!("tcp://{address}"))),
+        ("Console", http.map(|url| format!("{url}/console/"))),
+        ("Pulsar", pulsar),
+        ("Kafka", pick(broker.kafka_addresses()).map(|address| format!("bootstrap.servers={address}"))),
+        ("AMQP", pick(broker.amqp_addresses()).map(|address| format!("{amqp}://{address}"))),
+        (
+            "RocketMQ",
+            pick(broker.rocketmq_addresses())
+                .map(|address| format!("{address} as the name server or the gRPC endpoint")),
+        ),
+        ("ActiveMQ", pick(broker.openwire_addresses()).map(|address| format!("{openwire}://{address}"))),
     ];
     let mut text = String::new();
     for (protocol, address) in lines {

@@ -31,7 +31,10 @@ pub(super) struct QuicConnections {
 impl Transport {
     pub(super) fn new(scheme: Scheme, network: Arc<dyn Network>, login: &Login) -> anyhow::Result<Self> {
         Ok(match scheme {
-            Scheme::Plain => Self::Plain(network),
+            Scheme::Plain => {
+                login.check_plain_text("pulsar+ssl")?;
+                Self::Plain(network)
+            }
             Scheme::Tls => Self::Tls(network, TlsClient::load(login.tls()?)?),
             Scheme::Quic => Self::Quic(TlsClient::load(login.tls()?)?, Mutex::default()),
         })

@@ -7,6 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use super::layout::Member;
+use crate::credentials::Folder;
 
 /// Parts of the log line with which the releases of etcd report that they serve clients.
 const READY_TEXTS: [&str; 4] = [
@@ -41,10 +42,19 @@ fn resolve(program: &Path) -> Option<PathBuf> {
     std::path::absolute(found?).ok()
 }
 
-pub(super) fn command(program: &Path, member: &Member, data: &Path) -> Command {
-    let clients = format!("http://{}", member.address("client"));
-    let peers = format!("http://{}", member.address("peer"));
+pub(super) fn command(program: &Path, member: &Member, data: &Path, credentials: Option<&Folder>) -> Command {
+    let scheme = if credentials.is_some() { "https" } else { "http" };
+    let clients = format!("{scheme}://{}", member.address("client"));
+    let peers = format!("{scheme}://{}", member.address("peer"));
     let mut command = Command::new(program);
+    if let Some(folder) = credentials {
+        for prefix in ["--", "--peer-"] {
+            command.arg(format!("{prefix}cert-file")).arg(folder.identity().certificate);
+            command.arg(format!("{prefix}key-file")).arg(folder.identity().key);
+            command.arg(format!("{prefix}trusted-ca-file")).arg(folder.authority());
+            command.arg(format!("{prefix}client-cert-auth"));
+        }
+    }
     command.args(["--name", "local", "--logger", "zap", "--log-outputs", "stderr", "--data-dir"]).arg(data);
     command.args(["--auto-compaction-mode", "periodic", "--auto-compaction-retention", "1h"]);
     command.args(["--quota-backend-bytes", "4294967296"]);

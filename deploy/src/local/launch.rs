@@ -111,7 +111,8 @@ fn command(directory: &Directory, layout: &Layout, member: &Member) -> Result<Co
     let role = member.name.role;
     let data = directory.data(member.name);
     if role == Role::Etcd {
-        return Ok(etcd::command(&etcd::find(None, layout.etcd.as_deref())?, member, &data));
+        let program = etcd::find(None, layout.etcd.as_deref())?;
+        return Ok(etcd::command(&program, member, &data, super::folder(layout)?.as_ref()));
     }
     let mut command = Command::new(std::env::current_exe().context("cannot find this program's own file")?);
     command.args([&role.to_string(), "--metadata", &layout.metadata_url(), "--bind", "127.0.0.1"]);
@@ -123,7 +124,24 @@ fn command(directory: &Directory, layout: &Layout, member: &Member) -> Result<Co
         command.arg("--journal-dir").arg(data.join("journal")).arg("--ledger-dir").arg(data.join("ledgers"));
         command.env(GRACE_VARIABLE, GRACE_SECONDS);
     }
-    command.envs(&layout.settings);
+    // A server refuses to start with security settings that are meant for another role or for the command line.
+    for (name, _) in std::env::vars_os() {
+        if [
+            "MAGNETAR_BROKER_",
+            "MAGNETAR_BOOKIE_",
+            "MAGNETAR_STANDALONE_",
+            "MAGNETAR_TLS_",
+            "MAGNETAR_CREDENTIALS",
+        ]
+        .iter()
+        .any(|prefix| name.to_string_lossy().starts_with(prefix))
+            && name != GRACE_VARIABLE
+        {
+            command.env_remove(name);
+        }
+    }
+    let own = format!("MAGNETAR_{role}_").to_uppercase();
+    command.envs(layout.settings.iter().filter(|(name, _)| name.starts_with(&own)));
     Ok(command)
 }
 

@@ -155,6 +155,13 @@ impl Layout {
         self.settings.retain(|_, value| !value.is_empty());
     }
 
+    /// Gives all servers this folder of credentials.
+    pub(super) fn set_credentials(&mut self, folder: &str) {
+        for prefix in SETTING_PREFIXES {
+            self.settings.insert(format!("{prefix}CREDENTIALS"), folder.to_owned());
+        }
+    }
+
     /// Returns the path of a role's config file, if the cluster has one.
     pub(super) fn config_file(&self, role: Role) -> Option<&String> {
         self.settings.get(&format!("MAGNETAR_{role}_CONFIG").to_uppercase())

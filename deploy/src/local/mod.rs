@@ -11,10 +11,10 @@ mod process;
 mod removal;
 mod view;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use magnetar_common::Environment;
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_proto_bookkeeper::BookieId;
@@ -24,6 +24,7 @@ pub(crate) use self::layout::Role;
 use self::layout::{Layout, Member, Name, PROTOCOL_PORTS};
 use self::process::Process;
 use self::view::View;
+use crate::credentials::{self, Folder};
 use crate::output;
 use crate::settings::{self, File};
 
@@ -39,13 +40,18 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn at(directory: &std::path::Path, port_base: Option<u16>) -> Result<Self> {
+    pub(crate) fn at(directory: &Path, port_base: Option<u16>) -> Result<Self> {
         process::check_system()?;
         Ok(Self { directory: Directory::new(directory)?, port_base, env: Environment::system() })
     }
 
     /// Starts the members that do not run, and prints the ready line.
-    pub(crate) async fn start(&self, etcd: Option<PathBuf>, is_pulsar_only: bool) -> Result<()> {
+    pub(crate) async fn start(
+        &self,
+        etcd: Option<PathBuf>,
+        is_pulsar_only: bool,
+        credentials: Option<PathBuf>,
+    ) -> Result<()> {
         let directory = &self.directory;
         directory.create()?;
         let lock = directory.lock()?;
@@ -59,6 +65,16 @@ impl Cluster {
         layout.etcd = Some(etcd::find(etcd.as_deref(), layout.etcd.as_deref())?);
         // Settings are stored only once they have worked.
         let unconfigured = layout.clone();
+        if let Some(path) = credentials {
+            let folder = credentials::self_managed(
+                &std::path::absolute(path)?,
+                vec!["127.0.0.1".into()],
+                self.env.clone(),
+            )?;
+            layout.set_credentials(
+                folder.path().to_str().context("the path of --credentials must be valid UTF-8")?,
+            );
+        }
         let names = layout.members.iter().map(|member| member.name);
         let missing = Vec::from_iter(names.filter(|name| !self.runs(*name)));
         let missing = configure(&mut layout, &missing)?;
@@ -66,6 +82,10 @@ impl Cluster {
         ensure!(
             !has_changed || missing.iter().any(|member| member.name.role != Role::Etcd),
             "the cluster runs with other settings than the environment has; run `magnetar local stop` first"
+        );
+        ensure!(
+            missing.len() == layout.members.len() || has_same_credentials(&layout, &unconfigured),
+            "the running servers have other credentials; run `magnetar local stop` first"
         );
         if has_changed && missing.len() < layout.members.len() {
             output::note(SETTINGS_CHANGED);
@@ -121,8 +141,10 @@ impl Cluster {
                 .to_owned()
         } else {
             let metadata = layout.metadata_url();
-            let config =
+            let mut config =
                 layout.config_file(Role::Bookie).map(|file| format!(" --config {file}")).unwrap_or_default();
+            config
+                .extend(folder(&layout)?.map(|folder| format!(" --credentials {}", folder.path().display())));
             format!(
                 "New ledgers use it. To move closed ledgers to it, run `magnetar bookie rebalance --metadata {metadata}{config}`."
             )
@@ -181,6 +203,7 @@ impl Cluster {
     async fn connect(&self, layout: &Layout) -> Result<SharedMetadata> {
         self.check_running(Name::ETCD)?;
         let settings = crate::metadata::Settings { url: Some(layout.metadata_url()), ..Default::default() };
+        let settings = settings.with_credentials(folder(layout)?.as_ref());
         crate::metadata::connect(&settings, "local cluster", &self.env).await
     }
 
@@ -207,16 +230,30 @@ impl Cluster {
 /// Adopts the settings in the environment, and returns the members of these names as they must start with them.
 fn configure(layout: &mut Layout, names: &[Name]) -> Result<Vec<Member>> {
     layout.adopt_settings(std::env::vars_os());
-    let file = layout
-        .config_file(Role::Broker)
-        .map(|path| File::load(settings::expand_home(path.into())?))
-        .transpose()?;
-    let has_certificate = layout.settings.contains_key("MAGNETAR_BROKER_TLS_CERT")
-        || file.is_some_and(|file| file.value("broker", "tls_cert").is_some());
+    let has_certificate = broker_setting(layout, "tls_cert")?.is_some() || folder(layout)?.is_some();
     for name in names.iter().filter(|name| name.role == Role::Broker) {
         layout.set_tls_ports(*name, has_certificate)?;
     }
     Ok(layout.members.iter().filter(|member| names.contains(&member.name)).cloned().collect())
+}
+
+/// Returns a setting of the brokers from their variables or their config file, by the id of its flag.
+fn broker_setting(layout: &Layout, id: &str) -> Result<Option<String>> {
+    if let Some(value) = layout.settings.get(&format!("MAGNETAR_BROKER_{}", id.to_uppercase())) {
+        return Ok(Some(value.clone()));
+    }
+    let Some(path) = layout.config_file(Role::Broker) else { return Ok(None) };
+    Ok(File::load(settings::expand_home(path.into())?)?.value("broker", id))
+}
+
+/// Returns the servers' folder of credentials, which etcd uses too.
+fn folder(layout: &Layout) -> Result<Option<Folder>> {
+    let open = |path: String| Folder::of_server(&settings::expand_home(path.into())?);
+    broker_setting(layout, "credentials")?.map(open).transpose()
+}
+
+fn has_same_credentials(layout: &Layout, other: &Layout) -> bool {
+    broker_setting(layout, "credentials").ok() == broker_setting(other, "credentials").ok()
 }
 
 /// Returns a broker's addresses for the protocols other than Pulsar, each with a space before it.

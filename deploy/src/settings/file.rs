@@ -80,9 +80,23 @@ impl File {
 
     /// Returns one setting of a role, by the id of its flag.
     pub(crate) fn value(&self, role: &str, id: &str) -> Option<String> {
+        as_flag_value(self.raw_value(role, id)?).filter(|value| !value.is_empty())
+    }
+
+    /// Returns one setting of a role as it is written, even if it is empty.
+    pub(super) fn raw_value(&self, role: &str, id: &str) -> Option<&toml::Value> {
         let (_, value) =
             self.tables.get(role)?.as_table()?.iter().find(|(key, _)| key.replace('-', "_") == id)?;
-        as_flag_value(value).filter(|value| !value.is_empty())
+        Some(value)
+    }
+
+    /// Returns whether a file is configured, and has neither a table nor a setting.
+    pub(super) fn is_blank(&self) -> bool {
+        self.path != PathBuf::new() && self.tables.is_empty()
+    }
+
+    pub(super) fn name(&self) -> String {
+        format!("config file {}", self.path.display())
     }
 
     fn place(&self, outer: &str, inner: Option<&str>) -> String {

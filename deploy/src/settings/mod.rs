@@ -8,6 +8,7 @@
 
 mod file;
 mod home;
+mod ignored;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -17,6 +18,7 @@ use magnetar_common::text::similar;
 
 pub(crate) use file::{File, as_flag_value};
 pub(crate) use home::expanding;
+pub(crate) use ignored::Server;
 
 /// The server subcommands, which read settings from the environment and the config file.
 pub(crate) const ROLES: [&str; 3] = ["standalone", "broker", "bookie"];
@@ -26,11 +28,12 @@ pub(crate) struct Layered {
     pub(crate) command: clap::Command,
     /// Pairs of a flag and the environment variable or config file line that supplied its default.
     origins: Vec<(String, String)>,
+    pub(crate) file: File,
 }
 
 impl Layered {
     fn bare(command: clap::Command) -> Self {
-        Self { command, origins: Vec::new() }
+        Self { command, origins: Vec::new(), file: File::default() }
     }
 
     /// Returns the environment variable or config file line that supplied a flag's value, unless the flag was
@@ -101,7 +104,7 @@ pub(crate) fn layered(
         // A role's tools share its settings, so that they work on a server without further flags.
         role_command.mut_args(&mut with_default).mut_subcommands(|tool| tool.mut_args(&mut with_default))
     });
-    outcome.map(|()| Layered { command, origins })
+    outcome.map(|()| Layered { command, origins, file })
 }
 
 /// Expands `~/` in a path that does not pass through the command-line parser.
@@ -130,10 +133,16 @@ pub(crate) fn flag_value(arguments: &[OsString], flag: &str) -> Option<OsString>
     value
 }
 
-/// Returns a warning for each variable in `names` that resembles a setting of the command `word` but that no
-/// command reads. These are not errors, because the deployment environment may define such variables for
-/// other purposes.
-pub(crate) fn misspelt(root: &clap::Command, word: &str, names: &[String]) -> Vec<String> {
+/// A variable that resembles a setting, and that no command reads.
+pub(crate) struct Misspelt {
+    pub(crate) message: String,
+    /// Whether it concerns a server's security. Other variables cause only a warning, because the deployment environment
+    /// may define them for other purposes.
+    pub(crate) stops_the_start: bool,
+}
+
+/// Returns the variables in `names` that resemble a setting of the command `word` but that no command reads.
+pub(crate) fn misspelt(root: &clap::Command, word: &str, names: &[String]) -> Vec<Misspelt> {
     let Some(command) = root.find_subcommand(word) else { return Vec::new() };
     let own = variables(command);
     let all: Vec<_> = root.get_subcommands().flat_map(variables).collect();
@@ -145,17 +154,29 @@ pub(crate) fn misspelt(root: &clap::Command, word: &str, names: &[String]) -> Ve
     };
     let line = |name: &String| {
         let known = own.iter().filter_map(|known| known.strip_prefix("MAGNETAR_"));
-        let typed = name.strip_prefix("MAGNETAR_")?;
-        let ending = format!("_{}", name.strip_prefix(&prefix).unwrap_or(typed));
-        let typo =
-            similar(typed, known.clone().filter(|known| known.len() <= typed.len() + 2)).first().copied();
-        let hint = match known.clone().find(|known| known.ends_with(&ending)).or(typo) {
+        let upper = name.to_uppercase().replace('-', "_");
+        let typed = upper.strip_prefix("MAGNETAR_")?;
+        let ending = format!("_{}", upper.strip_prefix(&prefix).unwrap_or(typed));
+        // The role may be missing from the name, or be another one.
+        let setting = ROLES.iter().find_map(|role| upper.strip_prefix(&variable(role, ""))).unwrap_or(typed);
+        let with_role = variable(word, setting);
+        let typo = [typed, &with_role["MAGNETAR_".len()..]].into_iter().find_map(|typed| {
+            similar(typed, known.clone().filter(|known| known.len() <= typed.len() + 2)).first().copied()
+        });
+        let near = known.clone().find(|known| *known == typed || known.ends_with(&ending)).or(typo);
+        let is_for_security = ignored::concerns_security(&format!("_{}", near.unwrap_or(setting)));
+        let is_a_setting =
+            upper.starts_with(&prefix) || ["AUTH_", "TLS_"].iter().any(|start| setting.starts_with(start));
+        let hint = match near {
             Some(near) => format!("did you mean MAGNETAR_{near}?"),
-            None => {
-                name.starts_with(&prefix).then(|| format!("`magnetar {word} --help` lists the settings"))?
-            }
+            None => is_a_setting.then(|| format!("`magnetar {word} --help` lists the settings"))?,
         };
-        Some(format!("{name} is not a known setting and is ignored; {hint}"))
+        let stops_the_start = is_for_security && ROLES.contains(&word);
+        let outcome = if stops_the_start { "may be meant to protect this server" } else { "is ignored" };
+        Some(Misspelt {
+            message: format!("{name} is not a known setting and {outcome}; {hint}"),
+            stops_the_start,
+        })
     };
     names.iter().filter(|name| !all.contains(name) && !is_of_service(name)).filter_map(line).collect()
 }

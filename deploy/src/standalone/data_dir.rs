@@ -8,6 +8,7 @@
 //! VERSION              a copy of the format version, one decimal number, which every release checks first
 //! LOCK                 flock'ed while a process uses the directory
 //! RUNNING              exists from a start until a clean stop
+//! credentials/         the usual place for --credentials
 //! metadata/            the embedded metadata store
 //! bookie-N/journal/    N = 0, 1, …
 //! bookie-N/ledgers/
@@ -30,9 +31,10 @@ const METADATA_DIR: &str = "metadata";
 /// Temporary file that is written first and then renamed to VERSION.
 const UNFINISHED_VERSION_FILE: &str = "VERSION.new";
 
-/// Names allowed in a directory that holds no data yet: the files of an interrupted first start, and
-/// `lost+found` of a new file system.
-const EXPECTED: [&str; 5] = [VERSION_FILE, UNFINISHED_VERSION_FILE, LOCK_FILE, METADATA_DIR, "lost+found"];
+/// Names allowed in a directory that holds no data yet: the files of an interrupted first start, the
+/// credentials, and `lost+found` of a new file system.
+const EXPECTED: [&str; 6] =
+    [VERSION_FILE, UNFINISHED_VERSION_FILE, LOCK_FILE, METADATA_DIR, "credentials", "lost+found"];
 
 /// The reason why a data directory cannot be used. Each message is one line and includes the fix.
 #[derive(Debug, thiserror::Error)]

@@ -22,7 +22,7 @@ use magnetar_broker_core::namespace::cluster_name;
 use magnetar_broker_server::{Broker, Protocols, Stores};
 use magnetar_common::identity::AuthConfig;
 use magnetar_common::metadata::{EmbeddedStore, SharedMetadata};
-use magnetar_common::net::PrivateNetwork;
+use magnetar_common::net::{AllowedHosts, PrivateNetwork};
 use magnetar_common::{Environment, format_version};
 use magnetar_ledger::replication::Settings;
 use tokio::task::JoinSet;
@@ -61,6 +61,7 @@ pub(crate) struct Config {
     pub(crate) otlp_endpoint: Option<crate::traces::Endpoint>,
     pub(crate) object_stores: crate::object_stores::Settings,
     pub(crate) auth: Option<AuthConfig>,
+    pub(crate) allowed_hosts: AllowedHosts,
     pub(crate) logins: Logins,
 }
 
@@ -132,6 +133,7 @@ impl Standalone {
             ack_quorum: write_quorum / 2 + 1,
             tls: config.tls,
             auth: config.auth,
+            allowed_hosts: config.allowed_hosts,
             groups_claim: config.logins.groups_claim,
             principal_rules: config.logins.principal_rules,
             secret_keys: config.logins.secret_keys,
@@ -150,8 +152,7 @@ impl Standalone {
         if let Some(endpoint) = config.otlp_endpoint {
             crate::traces::export(&broker, endpoint);
         }
-        let ready_text =
-            crate::broker::get_ready(&broker, "standalone", config.logins.admin_password).await?;
+        let ready_text = crate::broker::get_ready(&broker, "standalone", config.logins.first_user).await?;
         Ok(Self { broker, bookies, store, metadata, ready_text, recoveries, data_dir, marker })
     }
 

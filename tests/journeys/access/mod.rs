@@ -29,3 +29,8 @@ fn stored_secrets_are_encrypted_with_the_operators_key() -> Result<()> {
 fn one_clients_mistake_keeps_no_other_out() -> Result<()> {
     run("access/stale_logins", Ok(()))
 }
+
+#[test]
+fn a_server_is_open_only_on_loopback_or_with_consent() -> Result<()> {
+    run("access/closed", etcd::program().map(drop))
+}

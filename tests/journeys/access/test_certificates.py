@@ -30,7 +30,7 @@ class Site(Stage):
         (self.folder / "new.pem").replace(self.folder / "trusted.pem")
 
     def revoke(self, name):
-        """Writes the revocation list NAME.crl as docs/operate/certificates.md does."""
+        """Writes the revocation list NAME.crl with openssl."""
         if not (self.folder / "ca.cnf").exists():
             for file, text in (("ca.cnf", AUTHORITY), ("index.txt", "")):
                 (self.folder / file).write_text(text)

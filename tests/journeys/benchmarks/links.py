@@ -71,7 +71,7 @@ class Sites:
         self.network, self.a = Network(stage), stage.broker("standalone --cluster a")
         self.b = stage.enter_context(Stage(MEMORY))
         tls = certificates.create(self.b)
-        self.far = self.b.serve(f"{self.network.far} {BINARY} standalone --cluster tcp --bind {FAR} {tls} --quic", program="nsenter")
+        self.far = self.b.serve(f"{self.network.far} {BINARY} standalone --cluster tcp --bind {FAR} --insecure {tls} --quic", program="nsenter")
         told = self.far.told
         for cluster, scheme in (("tcp", "ssl"), ("quic", "quic")):
             url = told["quic"].replace("+quic", f"+{scheme}")

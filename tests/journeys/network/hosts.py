@@ -75,7 +75,7 @@ class Cluster(Stage):
 
     def bookie_line(self, number):
         places = f"--journal-dir b{number}/journal --ledger-dir b{number}/ledgers"
-        return f"bookie {self.metadata} {places} --journal-segment 8MiB --journal-limit 16MiB --memory 512MiB"
+        return f"bookie {self.metadata} --insecure {places} --journal-segment 8MiB --journal-limit 16MiB --memory 512MiB"
 
     def start(self, line):
         host = Host(next(self.numbers))
@@ -83,7 +83,7 @@ class Cluster(Stage):
         return host
 
     def start_broker(self, listeners=LISTENERS):
-        return self.start(f"broker {self.metadata} --memory 1GiB {listeners}")
+        return self.start(f"broker {self.metadata} --insecure --memory 1GiB {listeners}")
 
     def cut(self, these, those, verdict="drop"):
         """Makes the packets between two groups of hosts vanish. Their senders learn that only with `reject`."""

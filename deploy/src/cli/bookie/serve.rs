@@ -50,8 +50,8 @@ pub(super) struct Args {
     #[arg(long, default_value_t = 8000)]
     http_port: u16,
     /// Address that brokers and other bookies connect to; without --bookie-id, it becomes the permanent id of
-    /// a new bookie [default: the --bind address; if that is a wildcard, the local address that routes to the
-    /// metadata store]
+    /// a new bookie [default: the --bind address; if that is a wildcard, the first name in --credentials, or
+    /// else the local address that routes to the metadata store]
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
     /// Permanent id of a bookie that starts with empty directories; the id stays the same if the address
@@ -109,11 +109,12 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     args.log.start();
     let mut signals = StopSignals::install()?;
     args.memory.apply();
+    let metadata =
+        crate::metadata::Settings::from(args.metadata).with_credentials(args.security.folder()?.as_ref());
     let security = args.security.checked()?;
-    security.warn_if_open(args.bind);
     let config = Config {
         security,
-        metadata: args.metadata.into(),
+        metadata,
         waits_for_metadata: args.wait.wait_for_metadata,
         bookie: args.tuning.config(journal_dir, args.ledger_dir),
         extra_journal_dirs: args.extra_journal_dir,

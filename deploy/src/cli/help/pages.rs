@@ -35,11 +35,20 @@ pub(super) const PAGES: &[Page] = &[
         &["standalone", "client produce orders -m hello", "admin topics stats orders"],
         &[
             group("Everyday", "standalone client admin apply doctor"),
-            group("Run a cluster", "local broker bookie"),
+            group("Run a cluster", "local broker bookie credentials"),
             group("Protect and move data", "backup migrate"),
             group("Measure and report", "perf bundle"),
             group("Set up the command line", "context token completions"),
         ],
+    ),
+    page(
+        "magnetar credentials",
+        &[
+            "create ./credentials host-1 host-2 host-3",
+            "add-server ./credentials host-4,10.0.0.4",
+            "renew ./credentials",
+        ],
+        &[],
     ),
     page(
         "magnetar admin",

@@ -78,7 +78,7 @@ const CHECKS: &[Check] = &[
     Check {
         name: "tls",
         requirement: "Brokers accept only TLS, and use it to each other and to the bookies.",
-        remedy: "Give every server `--tls-cert`, `--tls-key`, `--tls-ca` and `--tls-required`.",
+        remedy: "Give every server `--credentials`, or `--tls-cert`, `--tls-key`, `--tls-ca` and `--tls-required`.",
         judge: Some(checks::tls),
     },
     Check {

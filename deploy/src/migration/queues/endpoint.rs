@@ -79,7 +79,12 @@ impl Endpoint {
                 .context("the virtual host is not UTF-8")?
                 .into_owned(),
             credentials: login.credentials().read()?,
-            tls: if has_tls { Some(TlsClient::load(login.tls()?)?) } else { None },
+            tls: if has_tls {
+                Some(TlsClient::load(login.tls()?)?)
+            } else {
+                login.check_plain_text("amqps:// or ssl")?;
+                None
+            },
         })
     }
 

@@ -9,7 +9,6 @@ use magnetar_proto_bookkeeper::BookieId;
 use super::{connect, print_line};
 use crate::bookie::drain_plan::Facts;
 use crate::bookie::drain_progress;
-use crate::cli::metadata;
 use crate::plan::Approval;
 
 /// Flags of `magnetar bookie drain`.
@@ -18,7 +17,7 @@ pub(in crate::cli::bookie) struct Args {
     /// Id of the bookie
     bookie: BookieId,
     #[command(flatten)]
-    metadata: metadata::Args,
+    metadata: super::Store,
     /// Request the drain and exit without waiting for it to finish
     #[arg(long, conflicts_with = "cancel")]
     no_wait: bool,

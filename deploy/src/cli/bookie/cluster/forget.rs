@@ -9,7 +9,6 @@ use magnetar_proto_bookkeeper::BookieId;
 
 use super::{BookieTls, check_tls, connect, print_line};
 use crate::admin::replicas;
-use crate::cli::metadata;
 
 /// Flags of `magnetar bookie forget`.
 #[derive(Debug, clap::Args)]
@@ -17,7 +16,7 @@ pub(in crate::cli::bookie) struct Args {
     /// Id of the bookie
     bookie: BookieId,
     #[command(flatten)]
-    metadata: metadata::Args,
+    metadata: super::Store,
     /// Forget the bookie although ledgers still use it. If entries would be lost, only show them
     #[arg(long)]
     force: bool,

@@ -22,6 +22,23 @@ use magnetar_common::{Environment, layout};
 use magnetar_ledger::{Client, ClientConfig};
 
 use crate::cli::metadata;
+use crate::credentials::Folder;
+
+/// The flags of a tool that connects to the metadata store.
+#[derive(Clone, Debug, clap::Args)]
+struct Store {
+    #[command(flatten)]
+    metadata: metadata::Args,
+    /// A server's folder from `magnetar credentials`, with which the tool connects to etcd and to the bookies
+    #[arg(long, value_name = "DIR")]
+    credentials: Option<PathBuf>,
+}
+
+impl Store {
+    fn folder(&self) -> anyhow::Result<Option<Folder>> {
+        self.credentials.as_deref().map(Folder::of_server).transpose()
+    }
+}
 
 /// The flags of a tool that connects to the bookies.
 #[derive(Clone, Debug, clap::Args)]
@@ -39,14 +56,17 @@ struct BookieTls {
 
 impl BookieTls {
     /// Connects to the metadata store, and returns a client for the bookies.
-    async fn connect(self, metadata: metadata::Args) -> anyhow::Result<Client> {
+    async fn connect(self, metadata: Store) -> anyhow::Result<Client> {
         anyhow::ensure!(
             self.tls_cert.is_some() == self.tls_key.is_some(),
             "--tls-cert and --tls-key must be given together"
         );
         let identity =
             self.tls_cert.zip(self.tls_key).map(|(certificate, key)| TlsIdentity { certificate, key });
-        let tls = self.tls_ca.map(|ca| TlsClientConfig { ca, identity });
+        let folder = metadata.folder()?;
+        let identity = identity.or(folder.as_ref().map(Folder::identity));
+        let ca = self.tls_ca.or(folder.as_ref().map(Folder::servers));
+        let tls = ca.map(|ca| TlsClientConfig { ca, identity });
         let (store, env) = connect(metadata).await?;
         let client = Client::new(store, env, ClientConfig { tls, ..ClientConfig::default() });
         client.await.context("cannot start the ledger client")
@@ -64,16 +84,17 @@ async fn check_tls(client: &Client) -> anyhow::Result<()> {
     }
     anyhow::ensure!(
         running.is_empty(),
-        "the bookies use TLS, and none of them responds; check --tls-ca, --tls-cert and --tls-key"
+        "the bookies use TLS, and none of them responds; check --credentials, or --tls-ca, --tls-cert and --tls-key"
     );
     Ok(())
 }
 
 /// Connects to the metadata store. Fails if the store contains no cluster, because the tools would otherwise
 /// report misleading empty results.
-async fn connect(args: metadata::Args) -> anyhow::Result<(SharedMetadata, Environment)> {
+async fn connect(args: Store) -> anyhow::Result<(SharedMetadata, Environment)> {
     let env = Environment::system();
-    let settings = crate::metadata::Settings::from(args);
+    let folder = args.folder()?;
+    let settings = crate::metadata::Settings::from(args.metadata).with_credentials(folder.as_ref());
     let store = crate::metadata::connect(&settings, "bookie tool", &env).await?;
     anyhow::ensure!(
         store.get(layout::INSTANCE_ID).await?.is_some(),

@@ -7,7 +7,6 @@ use magnetar_ledger::replication::readmission::{self, LedgersAtRisk};
 use magnetar_proto_bookkeeper::BookieId;
 
 use super::{connect, print_line};
-use crate::cli::metadata;
 use crate::plan::{Approval, Plan};
 
 /// Maximum number of ledger ids listed in the warning about possible data loss.
@@ -19,7 +18,7 @@ pub(in crate::cli::bookie) struct Args {
     /// Id of the bookie
     bookie: BookieId,
     #[command(flatten)]
-    metadata: metadata::Args,
+    metadata: super::Store,
     #[command(flatten)]
     approval: Approval,
 }

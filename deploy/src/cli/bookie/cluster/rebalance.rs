@@ -9,7 +9,7 @@ use magnetar_common::text::{age, size};
 use magnetar_ledger::replication::rebalance::{self, Progress, Settings, Usage};
 
 use super::{BookieTls, check_tls, print_line};
-use crate::cli::{metadata, units};
+use crate::cli::units;
 
 /// Minimum interval between two lines of progress.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
@@ -18,7 +18,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Debug, clap::Args)]
 pub(in crate::cli::bookie) struct Args {
     #[command(flatten)]
-    metadata: metadata::Args,
+    metadata: super::Store,
     /// Maximum bytes per second to copy (KiB, MiB, GiB); 0 means no limit
     #[arg(long, default_value = "16MiB", value_parser = units::bytes, value_name = "SIZE")]
     rate: u64,

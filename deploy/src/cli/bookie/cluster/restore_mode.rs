@@ -10,7 +10,6 @@ use magnetar_common::restore_mode;
 use magnetar_proto_bookkeeper::BookieId;
 
 use super::{connect, print_line};
-use crate::cli::metadata;
 
 /// Flags of `magnetar bookie restore-mode`.
 #[derive(Debug, clap::Args)]
@@ -18,7 +17,7 @@ pub(in crate::cli::bookie) struct Args {
     /// The action on the restore mode
     action: Action,
     #[command(flatten)]
-    metadata: metadata::Args,
+    metadata: super::Store,
     /// End the mode although bookies are pending, and give up the entries that only they have
     #[arg(long)]
     force: bool,

@@ -4,14 +4,13 @@ use std::process::ExitCode;
 
 use super::{BookieTls, print_line};
 use crate::bookie::safe_to_stop;
-use crate::cli::metadata;
 
 /// Flags of `magnetar bookie safe-to-stop`.
 #[derive(Clone, Debug, clap::Args)]
 #[group(id = "safe-to-stop")]
 pub(in crate::cli::bookie) struct Args {
     #[command(flatten)]
-    metadata: metadata::Args,
+    metadata: super::Store,
     #[command(flatten)]
     tls: BookieTls,
 }

@@ -6,13 +6,12 @@ use magnetar_ledger::replication::{Status, status};
 use serde_json::{Value, json};
 
 use super::{connect, print_line};
-use crate::cli::metadata;
 
 /// Flags of `magnetar bookie under-replicated`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli::bookie) struct Args {
     #[command(flatten)]
-    metadata: metadata::Args,
+    metadata: super::Store,
     /// Print the result as one JSON object
     #[arg(long)]
     json: bool,

@@ -1,0 +1,192 @@
+//! Finds security settings that a server would ignore, so that it refuses to start instead of serving everyone.
+//!
+//! Such a setting is in another role's table or variable, or in a variable whose name is misspelt.
+
+use std::ffi::OsString;
+
+use anyhow::{Result, bail};
+use clap::ArgMatches;
+use clap::parser::ValueSource;
+
+use super::{File, ROLES, variable};
+
+/// The settings that turn authentication on.
+const LOGIN_METHODS: [&str; 7] = [
+    "auth_admin_password",
+    "auth_passwords",
+    "auth_tls",
+    "auth_token_secret",
+    "auth_token_public_key",
+    "auth_token_jwks",
+    "auth_token_issuer",
+];
+/// The settings that make a server accept fewer tokens.
+const TOKEN_RESTRICTIONS: [&str; 3] = ["auth_token_audience", "auth_token_issuer", "auth_token_algorithms"];
+/// The settings that are meant for the command-line tools, and that would be as plausible for a server.
+const TOOL_SETTINGS: [&str; 2] = ["credentials", "tls_cert"];
+/// Parts of the names of the variables that concern security.
+const SECURITY_WORDS: [&str; 5] = ["AUTH", "TLS", "CREDENTIAL", "SECRETS", "SUPERUSER"];
+
+/// The settings of the server that is about to start.
+pub(crate) struct Server<'a, E> {
+    pub(crate) role: &'a str,
+    pub(crate) matches: &'a ArgMatches,
+    /// The ids of the role's flags.
+    pub(crate) flags: Vec<String>,
+    pub(crate) file: &'a File,
+    pub(crate) environment: &'a E,
+}
+
+impl<E: Fn(&str) -> Option<OsString>> Server<'_, E> {
+    /// Fails if the server lacks a protection that is configured where it does not look.
+    pub(crate) fn check(&self) -> Result<()> {
+        let role = self.role;
+        if self.file.is_blank() {
+            bail!(
+                "{}: the file is empty, so its settings may be lost; write at least the line [{role}]",
+                self.file.name()
+            );
+        }
+        if self.is_on("insecure") {
+            return Ok(());
+        }
+        for id in self.flags.iter().filter(|id| self.would_miss(id)) {
+            let flag = id.replace('_', "-");
+            let own_variable = variable(role, id);
+            let mut variables = Vec::new();
+            for other in ROLES.into_iter().filter(|other| *other != role) {
+                if self.file.value(other, id).is_some_and(|value| value != "false") {
+                    bail!(
+                        "{}: '{flag}' is in [{other}], which a {role} does not read; set it in [{role}] too, or start \
+                         with --insecure to go without it",
+                        self.file.name()
+                    );
+                }
+                variables.push(variable(other, id));
+            }
+            if TOOL_SETTINGS.contains(&id.as_str()) {
+                variables.push(format!("MAGNETAR_{}", id.to_uppercase()));
+            }
+            let is_set = |name: &&String| (self.environment)(name).is_some_and(|value| value != "false");
+            if let Some(name) = variables.iter().find(is_set) {
+                bail!(
+                    "a {role} does not read {name}; set {own_variable} too, or start with --insecure to go without it"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the server is less protected because it does not have this setting.
+    fn would_miss(&self, id: &str) -> bool {
+        let has_credentials = self.is_on("credentials");
+        let has_logins = has_credentials || LOGIN_METHODS.iter().any(|method| self.is_on(method));
+        let has_tokens =
+            LOGIN_METHODS.iter().any(|method| method.starts_with("auth_token") && self.is_on(method));
+        if self.is_mentioned(id) {
+            false
+        } else if id.starts_with("tls_") || id == "secrets_key" {
+            !has_credentials
+        } else if id.starts_with("auth_") || id == "superusers" || id == "credentials" {
+            // A further way to log in protects nothing once there is one.
+            !has_logins || (has_tokens && TOKEN_RESTRICTIONS.contains(&id))
+        } else {
+            false
+        }
+    }
+
+    /// Returns whether the server has a value for a setting. `false` and an empty value in its table turn it off.
+    fn is_mentioned(&self, id: &str) -> bool {
+        self.matches.value_source(id) == Some(ValueSource::CommandLine)
+            || (self.environment)(&variable(self.role, id)).is_some()
+            || self.file.raw_value(self.role, id).is_some()
+    }
+
+    fn is_on(&self, id: &str) -> bool {
+        let values = self.matches.try_get_raw(id).ok().flatten();
+        values.into_iter().flatten().any(|value| value != "false")
+    }
+}
+
+/// Returns whether a text names a variable that concerns security.
+pub(super) fn concerns_security(name: &str) -> bool {
+    let name = name.to_uppercase();
+    SECURITY_WORDS.iter().any(|word| name.contains(&format!("_{word}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::{ParseError, parse};
+
+    /// Returns the reason why a server with this config file and these variables does not start.
+    fn refusal(line: &str, config: &str, variables: &[(&str, &str)]) -> Option<String> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, config).unwrap();
+        let line = format!("magnetar {line} --config {}", file.path().display());
+        let words = Vec::from_iter(line.split(' ').map(OsString::from));
+        let lookup =
+            |name: &str| variables.iter().find(|(key, _)| *key == name).map(|(_, value)| value.into());
+        match parse(&words, lookup) {
+            Ok(_) => None,
+            Err(ParseError::Settings(error)) => Some(error.to_string()),
+            Err(other) => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn a_protection_in_another_roles_table_stops_the_start() {
+        for (line, config, setting) in [
+            ("standalone", "[broker]\nauth-admin-password = 'a'", "auth-admin-password"),
+            ("bookie", "[bookie]\n[broker]\ncredentials = 'a'", "credentials"),
+            ("broker --auth-admin-password a", "[standalone]\ntls_required = true", "tls-required"),
+            ("standalone --auth-tls", "[broker]\nsecrets-key = ['a']", "secrets-key"),
+            ("broker --auth-token-secret a", "[bookie]\nauth-token-audience = 'a'", "auth-token-audience"),
+        ] {
+            let error = refusal(line, config, &[]).expect(config);
+            assert!(error.contains(&format!("'{setting}' is in [")), "{error}");
+            assert_eq!(refusal(&format!("{line} --insecure"), config, &[]), None);
+        }
+    }
+
+    #[test]
+    fn a_shared_file_works_if_each_role_is_protected_or_turns_the_setting_off() {
+        for (line, config) in [
+            (
+                "bookie",
+                "[bookie]\nauth-tls = true\n[broker]\nauth-token-secret = 'a'\nauth-token-audience = 'a'",
+            ),
+            ("bookie", "[bookie]\ncredentials = 'a'\n[broker]\ntls-cert = 'a'\nsecrets-key = 'a'"),
+            (
+                "broker",
+                "[bookie]\ntls-client-ca = 'a'\ntls-required = true\n[broker]\ntls-client-ca = ''\ntls-required = false",
+            ),
+            ("standalone", "[standalone]\ninsecure = true\n[broker]\ncredentials = 'a'"),
+            ("standalone", "[broker]\nlease = 5\nauth-tls = false"),
+            ("bookie under-replicated", "[broker]\ncredentials = 'a'"),
+        ] {
+            assert_eq!(refusal(line, config, &[]), None, "{config}");
+        }
+    }
+
+    #[test]
+    fn a_variable_of_another_role_or_of_the_tools_stops_the_start() {
+        for name in
+            ["MAGNETAR_BROKER_AUTH_ADMIN_PASSWORD", "MAGNETAR_CREDENTIALS", "MAGNETAR_BOOKIE_TLS_CERT"]
+        {
+            let error = refusal("standalone", "[standalone]", &[(name, "a")]).expect(name);
+            assert!(error.contains(name) && error.contains("MAGNETAR_STANDALONE_"), "{error}");
+        }
+        assert_eq!(
+            refusal("standalone --credentials a", "[standalone]", &[("MAGNETAR_CREDENTIALS", "a")]),
+            None
+        );
+    }
+
+    #[test]
+    fn an_empty_config_file_stops_the_start() {
+        for config in ["", "\n", "\u{feff}# auth-tls = true\n"] {
+            assert!(refusal("broker", config, &[]).expect(config).contains("the file is empty"));
+        }
+    }
+}
