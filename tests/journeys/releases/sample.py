@@ -18,7 +18,8 @@ import zstandard
 from pulsar.schema import AvroSchema, Integer, Record, String
 from stage import ROOT, SOON, Stage, receive, wait_for
 
-sys.path.append(str(ROOT / "tests/interop/rocketmq"))
+sys.path += [str(ROOT / "tests/interop/openwire"), str(ROOT / "tests/interop/rocketmq")]
+from site_of_openwire import java, url_of
 from site_of_rocketmq import Client as RocketMqClient
 
 SAMPLES = ROOT / "tests/released/data"
@@ -37,6 +38,7 @@ BULK_MESSAGES = 3_000
 REGISTRY = "/schema-registry/public/default"
 FIELDS = [{"name": "id", "type": "long"}, {"name": "note", "type": "string", "default": ""}]
 PASSWORD = "a sample passphrase"
+STORAGE_QUOTA = 5 << 30
 
 
 class User(Record):
@@ -160,13 +162,29 @@ def store_objects_and_bulk(on, bulk_messages):
     on.send(f"{SPACE}/bulk", [str(number).ljust(64 << 10) for number in range(bulk_messages)])
 
 
-def store(on, bulk_messages):
+def run_jms(on, action):
+    """Returns the lines that JmsSample.java prints."""
+    source = ROOT / "tests/journeys/releases/JmsSample.java"
+    return on.run(java(source, f"{action} {url_of(on.process)}"), program="java").splitlines()
+
+
+def store_jms_and_schedules(on):
+    """Comes last, so that the scheduled messages are still held when the standalone is killed."""
+    on.admin(f"tenants set-limits acme --max-storage-bytes {STORAGE_QUOTA}")
+    run_jms(on, "store")
+    with RocketMqClient(on.process) as client:
+        client.send("tagged", "held;", TAGS="held", TIMER_DELAY_SEC=15)
+
+
+def store(on, bulk_messages, with_jms=True):
     """Fills a new standalone in the stage's folder, and kills it."""
     (on.folder / "objects").mkdir()
-    on.broker(f"{STANDALONE} --object-store {on.folder}/objects")
+    on.broker(f"{STANDALONE} --object-store {on.folder}/objects --openwire-port 0")
     for part in (store_pulsar, store_kafka_and_scalable_topics, store_transactions, store_queues, store_access):
         part(on)
     store_objects_and_bulk(on, bulk_messages)
+    if with_jms:
+        store_jms_and_schedules(on)
     on.process.kill()
     on.process.wait()
 

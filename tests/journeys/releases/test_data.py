@@ -1,6 +1,7 @@
 """This build opens the sample of each release whole, and its own after a kill. sample.py shows what they hold."""
 
 import json
+import os
 import unittest
 
 import confluent_kafka as rdkafka
@@ -10,7 +11,7 @@ import records
 from pulsar.schema import AvroSchema
 from releases import sample
 from releases.sample import NUMBERS, SPACE, STANDALONE, subscribe
-from stage import SOON, Stage, clock_set_back_to, receive, wait_for
+from stage import IS_FULL, SOON, Stage, clock_set_back_to, receive, wait_for
 
 END = b"-1"
 
@@ -18,6 +19,7 @@ END = b"-1"
 class Sample(unittest.TestCase):
     maxDiff = None
     release = None
+    listeners = ""
     bulk_messages = sample.BULK_MESSAGES
 
     @classmethod
@@ -36,7 +38,7 @@ class Sample(unittest.TestCase):
         on = cls.on
         if (on.folder / "objects").exists():
             flags += f" --object-store {on.folder}/objects"
-        on.connect(on.serve(f"{STANDALONE} --bind 127.0.0.1 --broker-port 0 --http-port 0 {flags}", **cls.clock))
+        on.connect(on.serve(f"{STANDALONE} --bind 127.0.0.1 --broker-port 0 --http-port 0 {cls.listeners} {flags}", **cls.clock))
 
     def restart(self, flags=""):
         self.on.client.shutdown()
@@ -171,6 +173,25 @@ class SinceBb1f8bf0(Since6abd530):
         self.assertEqual(list(rdkafka.Producer(records.settings(self.on) | login).list_topics(timeout=SOON).topics), ["records"])
 
 
+def held_messages(on):
+    with sample.RocketMqClient(on.process) as client:
+        return client.bodies("tagged", subscription="held")
+
+
+class Since6ced01a4(SinceBb1f8bf0):
+    listeners = "--openwire-port 0"
+
+    @unittest.skipUnless(os.environ.get("MAGNETAR_OPENWIRE"), "MAGNETAR_OPENWIRE is not set")
+    def test_jms_keeps_its_priorities_its_subscribers_and_its_schedule(self):
+        self.assertEqual(sample.run_jms(self.on, "read"), ["[t2, t1, t0, map7]", "[t1, t2]", "[t0, t1, t2]", "[due, due]"])
+
+    def test_a_held_message_of_rocketmq_is_released(self):
+        self.assertEqual(wait_for(lambda: held_messages(self.on)), ["held;"])
+
+    def test_the_storage_quota_is_kept(self):
+        self.assertIn(sample.STORAGE_QUOTA, self.on.admin("tenants get-limits acme").values())
+
+
 class ReleaseEc3e3f6(SinceEc3e3f6, Sample):
     release = "ec3e3f6"
 
@@ -187,12 +208,17 @@ class ReleaseBb1f8bf0(SinceBb1f8bf0, Sample):
     release = "bb1f8bf0"
 
 
-class ThisBuild(SinceBb1f8bf0, Sample):
+class Release6ced01a4(Since6ced01a4, Sample):
+    release = "6ced01a4"
+
+
+# The default run saves two JVMs and the wait for the schedules.
+class ThisBuild(Since6ced01a4 if IS_FULL else SinceBb1f8bf0, Sample):
     bulk_messages = 30
 
     @classmethod
     def fill(cls):
-        sample.store(cls.on, cls.bulk_messages)
+        sample.store(cls.on, cls.bulk_messages, with_jms=IS_FULL)
         return {}
 
 
@@ -216,8 +242,11 @@ class Samples(unittest.TestCase):
             roles["records-partition-1"] = "stream"
         if issubclass(case, Since6abd530):
             roles |= {"jobs": "queue", "tagged-partition-0": "stream"}
+        if issubclass(case, Since6ced01a4):
+            wait_for(lambda: held_messages(on))
+        else:
+            self.assertIn("share group", on.run("admin upgrade status"))
         before = {topic: on.payloads(topic) for topic in roles}
-        self.assertIn("share group", on.run("admin upgrade status"))
         on.admin("upgrade finalize")
         if issubclass(case, Since6abd530):
             with sample.RocketMqClient(on.process) as client:

@@ -1,4 +1,4 @@
-"""Clusters of releases 0b170d4, 6abd530 and bb1f8bf0 are upgraded and rolled back under load, one process at a time.
+"""Clusters of every release since 0b170d4 are upgraded and rolled back under load, one process at a time.
 
 Each release is built from the repository's history, unless a variable such as MAGNETAR_BIN_6abd530 names its binary.
 """
@@ -157,6 +157,14 @@ class FromBb1f8bf0(WithAllProtocols):
 
     def test_all_protocols_go_on_through_an_upgrade_a_rollback_and_a_finalised_upgrade(self):
         self.upgrade_roll_back_and_finalise(released_format_version=4)
+
+
+class From6ced01a4(WithAllProtocols):
+    release = "6ced01a4"
+    has_drain_timeout = True
+
+    def test_all_protocols_go_on_through_an_upgrade_a_rollback_and_a_finalised_upgrade(self):
+        self.upgrade_roll_back_and_finalise(released_format_version=5)
 
 
 class OldOwner(unittest.TestCase):
