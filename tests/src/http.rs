@@ -55,7 +55,7 @@ pub fn call(
         ureq::http::Request::builder().method(method).uri(url).header("content-type", "application/json");
     let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
     let agent = match tls {
-        Some(tls) => settings().tls_config(tls.for_https()?).build().into(),
+        Some(tls) => tls.https_agent(settings().build())?,
         None => agent(),
     };
     let response = match method {

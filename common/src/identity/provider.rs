@@ -133,12 +133,12 @@ pub(super) fn client_for(url: &str, flag: &str) -> Result<(Uri, ureq::Agent), Co
         let ca = system_authorities().ok_or_else(|| {
             wrong("no system CA certificates were found; set SSL_CERT_FILE to a file with the provider's CA certificate")
         })?;
-        let tls = TlsClientConfig { ca, identity: None }.for_https();
-        agent.tls_config(tls.map_err(|error| wrong(&error.to_string()))?)
+        let tls = TlsClientConfig { ca, identity: None };
+        tls.https_agent(agent.build()).map_err(|error| wrong(&error.to_string()))?
     } else {
-        agent.proxy(None)
+        agent.proxy(None).build().into()
     };
-    Ok((url, agent.build().into()))
+    Ok((url, agent))
 }
 
 /// Returns whether keys may be fetched from `url`, which must use HTTPS unless it points to this machine.

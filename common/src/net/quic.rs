@@ -11,9 +11,9 @@ use futures::future::select_ok;
 use quinn::congestion::BbrConfig;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{ConnectionId, Endpoint, RecvStream, SendStream, TransportConfig, VarInt};
-use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::{ClientConfig, ServerConfig};
 
 use super::tls::{Presented, TlsClient, TlsServer, Watched, server_name};
 use super::{BindError, Link, Stream};
@@ -67,6 +67,8 @@ pub struct Accepted {
 pub struct Dialled {
     endpoint: Endpoint,
     connection: quinn::Connection,
+    /// The server's certificate, with which all streams end.
+    watched: Option<Watched>,
 }
 
 impl Listener {
@@ -100,8 +102,7 @@ impl Incoming {
             settings.transport_config(for_link(transport(UNAUTHENTICATED_LIMITS)));
         }
         let connection = self.incoming.accept_with(Arc::new(settings))?.await?;
-        let chain = connection.peer_identity().and_then(|chain| chain.downcast::<Vec<CertificateDer>>().ok());
-        let chain = chain.unwrap_or_default();
+        let chain = peer_chain(&connection);
         let link = Link::encrypted(&connection.remote_address().to_string(), &chain, self.tls.naming);
         let presented = Presented::new(&chain, None, current.verifier);
         let watched = presented.map(|presented| self.tls.files.watch(&link.peer, presented));
@@ -123,11 +124,7 @@ impl Accepted {
             halves = self.connection.accept_bi() => halves?,
             never = widened => never,
         };
-        let stream = stream(&self.connection, halves);
-        Ok(match &self.watched {
-            Some(watched) => watched.guard(stream),
-            None => stream,
-        })
+        Ok(stream(&self.connection, halves, self.watched.as_ref()))
     }
 
     /// Closes the connection and all its streams.
@@ -139,7 +136,7 @@ impl Accepted {
 impl Dialled {
     /// Connects to `host:port`. The server's certificate must be valid for that host.
     pub async fn connect(address: &str, tls: &TlsClient) -> io::Result<Self> {
-        Self::dial(address, client_settings(tls)?).await
+        Self::dial(address, tls, |_| {}).await
     }
 
     /// Connects like [`Self::connect`], for one stream that carries much data over a long distance.
@@ -151,14 +148,22 @@ impl Dialled {
             .fill(&mut id)
             .map_err(|_| io::Error::other("the system has no random numbers"))?;
         id[..LINK_PREFIX.len()].copy_from_slice(LINK_PREFIX);
-        let mut settings = client_settings(tls)?;
-        settings
-            .transport_config(for_link(transport(CLIENT_LIMITS)))
-            .initial_dst_cid_provider(Arc::new(move || ConnectionId::new(&id)));
-        Self::dial(address, settings).await
+        let adjust = |settings: &mut quinn::ClientConfig| {
+            settings
+                .transport_config(for_link(transport(CLIENT_LIMITS)))
+                .initial_dst_cid_provider(Arc::new(move || ConnectionId::new(&id)));
+        };
+        Self::dial(address, tls, adjust).await
     }
 
-    async fn dial(address: &str, settings: quinn::ClientConfig) -> io::Result<Self> {
+    async fn dial(
+        address: &str,
+        tls: &TlsClient,
+        adjust: impl FnOnce(&mut quinn::ClientConfig),
+    ) -> io::Result<Self> {
+        let current = tls.0.current();
+        let mut settings = client_settings(current.config)?;
+        adjust(&mut settings);
         let settings = &settings;
         let name = &server_name(address)?;
         // All resolved addresses are tried concurrently, because a UDP address without a listener gives no
@@ -167,19 +172,22 @@ impl Dialled {
             Box::pin(async move {
                 let endpoint = Endpoint::client(wildcard_address_for(server))?;
                 let connecting = endpoint.connect_with(settings.clone(), server, &name.to_str());
-                io::Result::Ok(Self { connection: connecting.map_err(io::Error::other)?.await?, endpoint })
+                io::Result::Ok((connecting.map_err(io::Error::other)?.await?, endpoint))
             })
         };
         let tries: Vec<_> = tokio::net::lookup_host(address).await?.map(dial).collect();
         if tries.is_empty() {
             return Err(io::ErrorKind::HostUnreachable.into());
         }
-        Ok(select_ok(tries).await?.0)
+        let (connection, endpoint) = select_ok(tries).await?.0;
+        let presented = Presented::new(&peer_chain(&connection), Some(name.clone()), current.verifier);
+        let watched = presented.map(|presented| tls.0.watch(address, presented));
+        Ok(Self { endpoint, connection, watched })
     }
 
     /// Opens a new stream. Waits while the server's stream limit is reached.
     pub async fn open(&self) -> io::Result<Stream> {
-        Ok(stream(&self.connection, self.connection.open_bi().await?))
+        Ok(stream(&self.connection, self.connection.open_bi().await?, self.watched.as_ref()))
     }
 
     /// Moves the connection to another local socket.
@@ -195,8 +203,13 @@ impl Dialled {
     }
 }
 
-fn client_settings(tls: &TlsClient) -> io::Result<quinn::ClientConfig> {
-    let mut crypto = Arc::unwrap_or_clone(tls.0.current().config);
+fn peer_chain(connection: &quinn::Connection) -> Vec<CertificateDer<'static>> {
+    let chain = connection.peer_identity().and_then(|chain| chain.downcast::<Vec<CertificateDer>>().ok());
+    *chain.unwrap_or_default()
+}
+
+fn client_settings(tls: Arc<ClientConfig>) -> io::Result<quinn::ClientConfig> {
+    let mut crypto = Arc::unwrap_or_clone(tls);
     crypto.alpn_protocols = vec![PROTOCOL.to_vec()];
     let crypto = QuicClientConfig::try_from(crypto).map_err(io::Error::other)?;
     let mut settings = quinn::ClientConfig::new(Arc::new(crypto));
@@ -242,10 +255,15 @@ fn for_link(mut transport: TransportConfig) -> Arc<TransportConfig> {
     Arc::new(transport)
 }
 
-fn stream(connection: &quinn::Connection, (writer, reader): (SendStream, RecvStream)) -> Stream {
-    Stream {
-        reader: Box::new(reader),
-        writer: Box::new(writer),
-        peer: connection.remote_address().to_string(),
+fn stream(
+    connection: &quinn::Connection,
+    (writer, reader): (SendStream, RecvStream),
+    watched: Option<&Watched>,
+) -> Stream {
+    let peer = connection.remote_address().to_string();
+    let stream = Stream { reader: Box::new(reader), writer: Box::new(writer), peer };
+    match watched {
+        Some(watched) => watched.guard(stream),
+        None => stream,
     }
 }

@@ -5,7 +5,9 @@
 mod certificate;
 mod client;
 mod files;
+mod https;
 mod in_use;
+mod names;
 mod revocation;
 mod revocation_lists;
 mod subject;

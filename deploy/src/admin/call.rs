@@ -307,7 +307,7 @@ fn is_encrypted(url: &str) -> bool {
 }
 
 fn agent(url: &str, login: &Login, overall_timeout: Option<Duration>) -> Result<ureq::Agent> {
-    let mut config = ureq::Agent::config_builder()
+    let config = ureq::Agent::config_builder()
         .http_status_as_error(false)
         .max_idle_connections_per_host(REQUESTS_AT_A_TIME)
         .max_redirects(0)
@@ -315,7 +315,7 @@ fn agent(url: &str, login: &Login, overall_timeout: Option<Duration>) -> Result<
         .timeout_connect(Some(TIMEOUT))
         .timeout_global(overall_timeout);
     if is_encrypted(url) {
-        config = config.tls_config(login.tls()?.for_https()?);
+        return Ok(login.tls()?.https_agent(config.build())?);
     }
     Ok(config.build().into())
 }

@@ -47,19 +47,19 @@ impl FromStr for Endpoint {
         let agent =
             ureq::Agent::config_builder().max_redirects(0).proxy(None).timeout_global(Some(REQUEST_TIMEOUT));
         let agent = match url.as_ref().and_then(Uri::scheme_str) {
-            Some("http") => agent,
+            Some("http") => agent.build().into(),
             Some("https") => {
                 let ca = system_authorities().ok_or("no CA certificates were found; set SSL_CERT_FILE")?;
-                agent.tls_config(
-                    TlsClientConfig { ca, identity: None }.for_https().map_err(|error| error.to_string())?,
-                )
+                TlsClientConfig { ca, identity: None }
+                    .https_agent(agent.build())
+                    .map_err(|error| error.to_string())?
             }
             _ => return Err("must be an http:// or https:// URL, such as http://collector:4318".into()),
         };
         let has_path = url.is_some_and(|url| url.path() != "/" || url.query().is_some());
         let url =
             if has_path { text.to_owned() } else { format!("{}/v1/traces", text.trim_end_matches('/')) };
-        Ok(Endpoint { url, agent: agent.build().into() })
+        Ok(Endpoint { url, agent })
     }
 }
 

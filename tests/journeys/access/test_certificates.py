@@ -1,7 +1,9 @@
 """Client certificates: rules for their subjects, mapping rules, and their revocation."""
 
 import json
+import os
 import ssl
+import subprocess
 import unittest
 import urllib.error
 import urllib.request
@@ -9,10 +11,11 @@ import urllib.request
 import certificates
 import confluent_kafka as rdkafka
 import pika
-from stage import SOON, Stage, wait_for
+from stage import SOON, Stage, full_run_only, wait_for
 
 NEW = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2"
 AUTHORITY = "[ca]\ndefault_ca = own\n[own]\ndatabase = index.txt\ndefault_md = sha256\ndefault_crl_days = 30\n"
+AUTHORITY += "crl_extensions = list\n[list]\nauthorityKeyIdentifier = keyid:always\n"
 
 
 class Site(Stage):
@@ -29,13 +32,13 @@ class Site(Stage):
         (self.folder / "new.pem").write_text("".join((self.folder / name).read_text() for name in files))
         (self.folder / "new.pem").replace(self.folder / "trusted.pem")
 
-    def revoke(self, name):
-        """Writes the revocation list NAME.crl with openssl."""
+    def revoke(self, name, signer="ca"):
+        """Writes the revocation list NAME.crl with `openssl ca`."""
         if not (self.folder / "ca.cnf").exists():
             for file, text in (("ca.cnf", AUTHORITY), ("index.txt", "")):
                 (self.folder / file).write_text(text)
         for step in (f"-revoke {name}.pem", f"-gencrl -out {name}.crl"):
-            self.run(f"ca -config ca.cnf -cert ca.pem -keyfile ca.key {step}", program="openssl")
+            self.run(f"ca -config ca.cnf -cert {signer}.pem -keyfile {signer}.key {step}", program="openssl")
 
     def context(self, name):
         context = ssl.create_default_context(cafile=self.folder / "ca.pem")
@@ -137,3 +140,53 @@ class Certificates(unittest.TestCase):
             wait_for(lambda ended=ended: is_closed(ended))
             self.assertEqual([other for other, connection in connections.items() if is_closed(connection)], [])
             self.assertRaises(OSError, on.status, name, "/admin/v2/tenants")
+
+    def test_a_list_counts_with_a_renewed_key_and_another_encoding_of_the_name(self):
+        on = self.on
+        (on.folder / "printable.cnf").write_text("[req]\ndistinguished_name = name\nstring_mask = nombstr\n[name]\n")
+        on.run(f"{NEW} -config printable.cnf -addext subjectKeyIdentifier=hash -keyout renewed.key -out renewed.pem -subj /CN=ca", program="openssl")
+        on.issue("lost", "/CN=root")
+        on.revoke("lost", "renewed")
+        on.trust("ca.pem", "lost.crl")
+        self.start("--superusers root")
+        self.assertEqual(on.status("root", "/admin/v2/tenants"), 200)
+        self.assertRaises(OSError, on.status, "lost", "/admin/v2/tenants")
+
+    def test_a_list_of_an_unknown_authority_stops_a_start_but_not_the_other_lists_of_a_running_server(self):
+        on = self.on
+        self.start("--superusers root")
+        on.run(f"{NEW} -keyout partner.key -out partner.pem -subj /CN=partner", program="openssl")
+        on.issue("guest", "/CN=guest", "partner")
+        on.revoke("guest", "partner")
+        on.issue("lost", "/CN=root")
+        on.revoke("lost")
+        on.trust("ca.pem", "guest.crl", "lost.crl")
+        self.assertRaises(OSError, on.status, "lost", "/admin/v2/tenants")
+        self.assertEqual(on.status("root", "/admin/v2/tenants"), 200)
+        reason = 'trusted.pem: the revocation list of "CN=partner" matches no authority'
+        wait_for(lambda: reason in (on.folder / "log").read_text())
+        self.assertIn(reason, on.attempt(f"standalone --data-dir other --broker-port 0 --http-port 0 --superusers root {on.flags}").stderr)
+        self.assertIn(reason, on.attempt("admin tenants list", MAGNETAR_TLS_CA="trusted.pem").stderr)
+
+    def test_the_command_line_refuses_a_revoked_server(self):
+        on = self.on
+        self.start("--superusers root")
+        on.revoke("server")
+        (on.folder / "revoked.pem").write_text((on.folder / "ca.pem").read_text() + (on.folder / "server.crl").read_text())
+        on.run("admin tenants list")
+        self.assertIn("Revoked", on.attempt("admin tenants list", MAGNETAR_TLS_CA="revoked.pem").stderr)
+
+    @full_run_only
+    @unittest.skipUnless(os.environ.get("MAGNETAR_ETCD"), "MAGNETAR_ETCD is not set")
+    def test_a_revoked_member_of_etcd_is_refused(self):
+        on = self.on
+        clients, peers = f"https://127.0.0.1:{on.closed_port()}", f"http://127.0.0.1:{on.closed_port()}"
+        urls = f"--listen-client-urls {clients} --advertise-client-urls {clients} --listen-peer-urls {peers}"
+        on.spawn(f"{urls} --cert-file server.pem --key-file server.key", os.environ["MAGNETAR_ETCD"], subprocess.DEVNULL)
+        doctor = f"doctor --metadata etcd:{clients} --metadata-ca trusted.pem --admin-url http://127.0.0.1:{on.closed_port()}"
+        wait_for(lambda: "runs version" in on.attempt(doctor).stdout)
+        on.revoke("server")
+        on.trust("ca.pem", "server.crl")
+        findings = on.attempt(doctor).stdout
+        self.assertRegex(findings, r"FAIL +etcd .*Revoked")
+        self.assertRegex(findings, r"the version of member \S+ is unknown: .*Revoked")

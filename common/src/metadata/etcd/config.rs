@@ -52,7 +52,7 @@ impl std::fmt::Debug for EtcdUser {
 /// The PEM-encoded certificates and key for TLS connections to etcd.
 #[derive(Clone, PartialEq, Eq)]
 pub struct EtcdTls {
-    /// The CA certificates that are trusted to sign etcd's certificate.
+    /// The CA certificates that are trusted to sign etcd's certificate, and their revocation lists.
     pub authority: Vec<u8>,
     /// The client certificate and its private key, if etcd requires client certificates.
     pub identity: Option<(Vec<u8>, Vec<u8>)>,

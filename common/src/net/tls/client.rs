@@ -11,11 +11,11 @@ use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 
-use super::TlsError;
 use super::files::OwnCertificate;
 use super::in_use::{FileKind, Settings, TlsFiles};
 use super::revocation::{Presented, Verifier};
 use super::verifiers::Unrevoked;
+use super::{TlsError, https};
 use crate::key_files::encode_pem;
 use crate::net::Stream;
 use crate::reloaded::File;
@@ -31,35 +31,26 @@ pub struct TlsClientConfig {
 }
 
 impl TlsClientConfig {
-    /// Builds the equivalent TLS configuration for the blocking HTTP client. Reads the files once.
-    pub fn for_https(&self) -> Result<ureq::tls::TlsConfig, TlsError> {
-        let convert = |all: &[CertificateDer<'_>]| -> Vec<_> {
-            all.iter().map(|der| ureq::tls::Certificate::from_der(der).to_owned()).collect()
-        };
-        let mut settings = ureq::tls::TlsConfig::builder()
-            .unversioned_rustls_crypto_provider(Arc::new(ring::default_provider()))
-            .root_certs(convert(&self.checked_authorities()?).into());
-        if let Some(identity) = &self.identity {
-            // This also checks that the key belongs to the certificate. The HTTP client panics if it does not.
-            let own = identity.read()?;
-            let key = ureq::tls::PrivateKey::from_pem(own.key_pem().as_bytes())
-                .map_err(|error| TlsError::Read { path: identity.key.clone(), source: error.into_io() })?;
-            settings =
-                settings.client_cert(Some(ureq::tls::ClientCert::new_with_certs(&convert(&own.chain), key)));
+    /// Returns a blocking HTTP client that uses these files for `https://` URLs. Reads the files once.
+    pub fn https_agent(&self, http: ureq::config::Config) -> Result<ureq::Agent, TlsError> {
+        let mut files = vec![File::read(&self.ca)?];
+        if let Some(TlsIdentity { certificate, key }) = &self.identity {
+            files.extend([File::read(certificate)?, File::read(key)?]);
         }
-        Ok(settings.build())
+        files[0].check_lists()?;
+        Ok(https::agent(http, settings(&files, None)?.config))
     }
 
-    /// Reads and validates the CA certificates, and returns them as strict PEM for a library that parses them
-    /// itself.
+    /// Reads and validates the CA certificates and their revocation lists, and returns them as strict PEM.
     pub(crate) fn authorities_pem(&self) -> Result<Vec<u8>, TlsError> {
-        Ok(certificates_pem(&self.checked_authorities()?))
-    }
-
-    fn checked_authorities(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         let file = File::read(&self.ca)?;
         file.authorities()?;
-        file.certificates()
+        file.check_lists()?;
+        let mut pem = certificates_pem(&file.certificates()?);
+        for list in file.lists()? {
+            pem.extend(encode_pem("X509 CRL", &list).into_bytes());
+        }
+        Ok(pem)
     }
 }
 
@@ -179,9 +170,9 @@ pub(in crate::net) fn server_name(address: &str) -> io::Result<ServerName<'stati
 
 #[cfg(test)]
 mod tests {
-    use super::super::{TlsConfig, TlsServer};
+    use super::super::{Offer, TlsConfig, TlsServer};
     use super::*;
-    use crate::net::{Network, TcpNetwork};
+    use crate::net::{Network, TcpNetwork, quic};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     /// Sends five bytes from a client that trusts `ca` and expects the server name `host`, and returns what
@@ -223,6 +214,63 @@ mod tests {
         assert_eq!(&bytes, b"hello");
         exchange(server.clone(), path("other.pem"), "bookie").await.expect_err("another authority");
         exchange(server, path("cert.pem"), "another").await.expect_err("another host");
+    }
+
+    /// Writes a server's files and `ca.pem` to a folder. Returns the text of `ca.pem` that revokes the server.
+    fn issue_server(dir: &std::path::Path) -> (TlsConfig, String) {
+        let mut params = rcgen::CertificateParams::default();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let authority =
+            rcgen::CertifiedIssuer::self_signed(params, rcgen::KeyPair::generate().unwrap()).unwrap();
+        let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        params.distinguished_name.push(rcgen::DnType::CommonName, "server");
+        params.serial_number = Some(7.into());
+        let key = rcgen::KeyPair::generate().unwrap();
+        let server =
+            TlsConfig { certificate: dir.join("cert.pem"), key: dir.join("key.pem"), client_ca: None };
+        std::fs::write(&server.certificate, params.signed_by(&key, &authority).unwrap().pem()).unwrap();
+        std::fs::write(&server.key, key.serialize_pem()).unwrap();
+        std::fs::write(dir.join("ca.pem"), authority.pem()).unwrap();
+        let revoked = rcgen::RevokedCertParams {
+            serial_number: 7.into(),
+            revocation_time: rcgen::date_time_ymd(2020, 1, 1),
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let list = rcgen::CertificateRevocationListParams {
+            this_update: rcgen::date_time_ymd(2020, 1, 1),
+            next_update: rcgen::date_time_ymd(2020, 2, 1),
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: vec![revoked],
+            key_identifier_method: rcgen::KeyIdMethod::Sha256,
+        };
+        (server, authority.pem() + &list.signed_by(&authority).unwrap().pem().unwrap())
+    }
+
+    #[tokio::test]
+    async fn an_open_quic_link_ends_when_its_server_is_revoked() {
+        let dir = tempfile::tempdir().unwrap();
+        let (server, with_list) = issue_server(dir.path());
+        let offer = Offer { protocol: Some(quic::PROTOCOL), ..Offer::default() };
+        let server = Arc::new(TlsServer::offering(server, offer).unwrap());
+        let address = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let listener = quic::Listener::bind(address, server).await.unwrap();
+        let ca = dir.path().join("ca.pem");
+        let client = TlsClient::load(TlsClientConfig { ca: ca.clone(), identity: None }).unwrap();
+        let (_accepted, mut stream) =
+            tokio::join!(async { listener.accept().await.unwrap().handshake().await.unwrap() }, async {
+                quic::Dialled::connect_link(&address.to_string(), &client)
+                    .await
+                    .unwrap()
+                    .open()
+                    .await
+                    .unwrap()
+            },);
+        std::fs::write(ca, with_list).unwrap();
+        let ended = tokio::time::timeout(std::time::Duration::from_secs(60), stream.reader.read_u8()).await;
+        let error = ended.expect("the link stays open").unwrap_err();
+        assert!(error.to_string().contains("not trusted any more"), "{error}");
     }
 
     #[test]

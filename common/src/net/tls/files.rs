@@ -112,10 +112,21 @@ impl File {
         Ok((roots, refused))
     }
 
+    /// Checks that each of the file's lists belongs to one of its authorities. Any other list is probably the wrong one.
+    pub(super) fn check_lists(&self) -> Result<(), TlsError> {
+        self.revoked()?.check_issuers(&self.certificates()?).map_err(|error| self.unusable(error))
+    }
+
+    /// Parses all revocation lists in the file.
+    pub(super) fn lists(&self) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
+        let pem = normalize_pem(&self.bytes);
+        let lists: Result<_, _> = CertificateRevocationListDer::pem_slice_iter(pem.as_bytes()).collect();
+        lists.map_err(|source| self.missing_item("revocation list", source))
+    }
+
     fn revoked(&self) -> Result<Revoked, TlsError> {
         let mut revoked = Revoked::default();
-        for list in CertificateRevocationListDer::pem_slice_iter(normalize_pem(&self.bytes).as_bytes()) {
-            let list = list.map_err(|source| self.missing_item("revocation list", source))?;
+        for list in self.lists()? {
             revoked.add(&list).map_err(|error| self.unusable(error))?;
         }
         Ok(revoked)

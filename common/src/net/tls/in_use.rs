@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once, Weak};
 use std::time::Duration;
 
@@ -61,8 +62,20 @@ impl<T: Send + Sync + 'static> TlsFiles<T> {
         make: impl Fn(&[File]) -> Result<Settings<T>, TlsError> + Send + Sync + 'static,
     ) -> Result<Self, TlsError> {
         let (paths, kinds): (Vec<_>, Vec<_>) = files.into_iter().unzip();
+        let was_loaded = AtomicBool::new(false);
         let parse = move |files: &[File]| {
-            Ok(Arc::new(Loaded { settings: make(files)?, validities: validities_of(files, &kinds)? }))
+            let loaded = Loaded { settings: make(files)?, validities: validities_of(files, &kinds)? };
+            let is_reload = was_loaded.swap(true, Ordering::Relaxed);
+            match check_lists(files, &kinds) {
+                // The previous contents would still trust what the new ones revoke or leave out.
+                Err(error) if is_reload => tracing::error!(
+                    %error,
+                    "a revocation list matches no authority; the new file and all its lists apply, but this process \
+                     will not start again until the file is corrected"
+                ),
+                checked => checked?,
+            }
+            Ok(Arc::new(loaded))
         };
         let loaded = Arc::new(Reloadable::load(paths, parse)?);
         let mut in_use = IN_USE.lock();
@@ -136,6 +149,11 @@ pub(crate) fn certificates_in_use() -> Validities {
         }
     }
     all
+}
+
+fn check_lists(files: &[File], kinds: &[FileKind]) -> Result<(), TlsError> {
+    let mut authorities = files.iter().zip(kinds).filter(|(_, kind)| **kind == FileKind::Authorities);
+    authorities.try_for_each(|(file, _)| file.check_lists())
 }
 
 fn validities_of(files: &[File], kinds: &[FileKind]) -> Result<Validities, TlsError> {

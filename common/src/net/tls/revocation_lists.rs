@@ -3,14 +3,20 @@
 //! Whoever writes that file decides whom to trust, so a list needs no signature, date or scope to count. The lists of
 //! rustls would refuse all certificates of an authority that has changed its key, and would not apply to the file's own
 //! intermediate authorities.
+//!
+//! The issuer's name and the serial number identify a certificate (RFC 5280, section 4.1.2.2). The key that has signed a
+//! list does not matter, because an authority may sign with its new key for the certificates of its old one.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use x509_cert::der::asn1::AnyRef;
-use x509_cert::der::oid::{AssociatedOid, ObjectIdentifier};
-use x509_cert::der::{self, Decode, Reader, SliceReader, Tag, Tagged};
+use x509_cert::der::oid::ObjectIdentifier;
+use x509_cert::der::{self, Decode, Tag, Tagged};
 use x509_cert::ext::Extension;
-use x509_cert::ext::pkix::AuthorityKeyIdentifier;
+use x509_cert::name::Name;
+
+use super::names::{NormalName, items_of};
+use super::subject;
 
 /// The extension with which an entry names another issuer than that of its list.
 const CERTIFICATE_ISSUER: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.29");
@@ -23,30 +29,30 @@ pub(super) enum ListError {
     Incomplete,
     #[error("a revocation list has the certificates of another issuer; use that issuer's own list")]
     Indirect,
+    #[error(
+        "the revocation list of \"{0}\" matches no authority in this file; add that authority's certificate to the file, \
+         even if it is an intermediate one, or remove the list"
+    )]
+    Unmatched(String),
 }
 
-/// The id of the key that has signed a list or a certificate, if it names one.
-type KeyId = Option<Vec<u8>>;
-
-/// The revoked serial numbers of each issuer's name. An authority may reuse its name and its numbers with a new key.
+/// The lists of a file, by the name of their issuer.
 #[derive(Debug, Default)]
-pub(super) struct Revoked(HashMap<Vec<u8>, HashMap<Vec<u8>, Vec<KeyId>>>);
+pub(super) struct Revoked(HashMap<NormalName, Lists>);
 
-/// The fields of a certificate that revocation depends on, as they are encoded.
+/// The contents of all lists of one issuer.
+#[derive(Debug)]
+struct Lists {
+    /// The issuer's name as an error shows it.
+    issuer: String,
+    serials: HashSet<Vec<u8>>,
+}
+
+/// The fields of a certificate that revocation depends on.
 struct Fields<'a> {
     serial: &'a [u8],
-    issuer: &'a [u8],
-    subject: &'a [u8],
-    signer: KeyId,
-}
-
-fn items_of(parent: AnyRef<'_>) -> der::Result<Vec<AnyRef<'_>>> {
-    let mut reader = SliceReader::new(parent.value())?;
-    let mut items = Vec::new();
-    while !reader.is_finished() {
-        items.push(AnyRef::decode(&mut reader)?);
-    }
-    Ok(items)
+    issuer: NormalName,
+    subject: NormalName,
 }
 
 /// Returns the signed fields of a list or a certificate. The typed decoders refuse lists of version 1.
@@ -55,18 +61,10 @@ fn signed_fields(encoded: &[u8]) -> Result<Vec<AnyRef<'_>>, ListError> {
     Ok(items_of(*parts.first().ok_or(ListError::Incomplete)?)?)
 }
 
-/// Finds the signer's key among the extensions, which are the last field if there are any.
-fn signer_in(fields: &[AnyRef<'_>]) -> der::Result<KeyId> {
-    let is_extensions =
-        |field: &&AnyRef<'_>| field.tag().is_context_specific() && field.tag().is_constructed();
-    let Some(extensions) = fields.last().filter(is_extensions) else { return Ok(None) };
-    for extension in Vec::<Extension>::from_der(extensions.value())? {
-        if extension.extn_id == AuthorityKeyIdentifier::OID {
-            let signer = AuthorityKeyIdentifier::from_der(extension.extn_value.as_bytes())?;
-            return Ok(signer.key_identifier.map(|id| id.as_bytes().to_vec()));
-        }
-    }
-    Ok(None)
+/// Returns a serial number without its leading zeros, which some tools leave out although the number then is negative.
+fn serial_of(number: AnyRef<'_>) -> &[u8] {
+    let bytes = number.value();
+    &bytes[bytes.iter().take_while(|byte| **byte == 0).count()..]
 }
 
 impl<'a> Fields<'a> {
@@ -76,20 +74,27 @@ impl<'a> Fields<'a> {
         let [serial, _algorithm, issuer, _validity, subject, ..] = fields[usize::from(has_version)..] else {
             return None;
         };
-        let signer = signer_in(&fields).unwrap_or_default();
-        Some(Fields { serial: serial.value(), issuer: issuer.value(), subject: subject.value(), signer })
+        Some(Fields {
+            serial: serial_of(serial),
+            issuer: NormalName::of(issuer).ok()?,
+            subject: NormalName::of(subject).ok()?,
+        })
     }
 }
 
 impl Revoked {
     pub(super) fn add(&mut self, list: &[u8]) -> Result<(), ListError> {
         let fields = signed_fields(list)?;
-        let signer = signer_in(&fields)?;
         let mut sequences = fields.iter().filter(|field| field.tag() == Tag::Sequence);
         // The first sequence is the signature's algorithm.
-        let issuer = sequences.nth(1).ok_or(ListError::Incomplete)?;
+        let issuer = *sequences.nth(1).ok_or(ListError::Incomplete)?;
+        let lists = self.0.entry(NormalName::of(issuer)?).or_insert_with(|| {
+            let name = issuer.decode_as::<Name>();
+            let issuer =
+                name.map_or_else(|_| "an unreadable name".to_owned(), |name| subject::text_of(&name));
+            Lists { issuer, serials: HashSet::new() }
+        });
         let Some(entries) = sequences.next() else { return Ok(()) };
-        let serials = self.0.entry(issuer.value().to_vec()).or_default();
         for entry in items_of(*entries)? {
             let [serial, _date, ref extensions @ ..] = items_of(entry)?[..] else {
                 return Err(ListError::Incomplete);
@@ -100,19 +105,28 @@ impl Revoked {
                     return Err(ListError::Indirect);
                 }
             }
-            serials.entry(serial.value().to_vec()).or_default().push(signer.clone());
+            lists.serials.insert(serial_of(serial).to_vec());
         }
         Ok(())
     }
 
+    /// Checks that each list comes from one of these authorities, or from the issuer of one, which can revoke it.
+    pub(super) fn check_issuers<T: AsRef<[u8]>>(&self, authorities: &[T]) -> Result<(), ListError> {
+        let is_known = |name: &NormalName| {
+            let mut all = authorities.iter().filter_map(|one| Fields::of(one.as_ref()));
+            all.any(|one| one.subject == *name || one.issuer == *name)
+        };
+        let unmatched = self.0.iter().filter(|(name, _)| !is_known(name)).map(|(_, lists)| &lists.issuer);
+        unmatched.min().map_or(Ok(()), |issuer| Err(ListError::Unmatched(issuer.clone())))
+    }
+
     /// Returns whether a certificate is revoked. One that cannot be read might be.
     pub(super) fn contains(&self, certificate: &[u8]) -> bool {
-        if self.0.is_empty() {
+        if self.0.values().all(|lists| lists.serials.is_empty()) {
             return false;
         }
-        let Some(Fields { serial, issuer, signer, .. }) = Fields::of(certificate) else { return true };
-        let mut listed_by = self.0.get(issuer).and_then(|serials| serials.get(serial)).into_iter().flatten();
-        listed_by.any(|key| key.is_none() || signer.is_none() || *key == signer)
+        let Some(Fields { serial, issuer, .. }) = Fields::of(certificate) else { return true };
+        self.0.get(&issuer).is_some_and(|lists| lists.serials.contains(serial))
     }
 
     /// Removes the revoked authorities, and those whose issuers in the same file are all removed.
@@ -134,8 +148,8 @@ impl Revoked {
 #[cfg(test)]
 mod tests {
     use rcgen::{
-        BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, IsCa, Issuer,
-        KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
+        BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName, DnType,
+        DnValue, IsCa, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
     };
 
     use super::*;
@@ -145,9 +159,16 @@ mod tests {
         issuer: Issuer<'static, KeyPair>,
     }
 
-    fn made(name: &str, serial: u64, by: Option<&Made>) -> Made {
+    fn made(name: impl Into<DnValue>, serial: u64, by: Option<&Made>) -> Made {
+        made_with([(DnType::CommonName, name.into())], serial, by)
+    }
+
+    fn made_with(name: impl IntoIterator<Item = (DnType, DnValue)>, serial: u64, by: Option<&Made>) -> Made {
         let mut params = CertificateParams::default();
-        params.distinguished_name.push(DnType::CommonName, name);
+        params.distinguished_name = DistinguishedName::new();
+        for (kind, value) in name {
+            params.distinguished_name.push(kind, value);
+        }
         params.serial_number = Some(serial.into());
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.use_authority_key_identifier_extension = true;
@@ -176,16 +197,67 @@ mod tests {
     }
 
     #[test]
-    fn every_list_revokes_only_certificates_of_its_own_issuer_and_key() {
+    fn every_list_revokes_the_certificates_of_its_issuer_whichever_key_has_signed_them() {
         let [old, renewed, other] = ["root", "root", "other"].map(|name| made(name, 1, None));
         let mut revoked = Revoked::default();
         for serials in [&[7][..], &[], &[200]] {
             revoked.add(&list(&old, serials)).unwrap();
         }
         for (serial, by, expected) in
-            [(7, &old, true), (200, &old, true), (8, &old, false), (7, &renewed, false), (7, &other, false)]
+            [(7, &old, true), (200, &old, true), (8, &old, false), (7, &renewed, true), (7, &other, false)]
         {
             assert_eq!(revoked.contains(&made("ann", serial, Some(by)).der), expected, "{serial}");
+        }
+    }
+
+    #[test]
+    fn a_list_applies_however_it_encodes_its_issuers_name() {
+        let name = "Acme Root";
+        let certificate = made("ann", 7, Some(&made(name, 1, None)));
+        for spelling in [
+            DnValue::PrintableString(name.try_into().unwrap()),
+            DnValue::Ia5String(name.try_into().unwrap()),
+            DnValue::TeletexString(name.try_into().unwrap()),
+            DnValue::BmpString(name.try_into().unwrap()),
+            DnValue::UniversalString(name.try_into().unwrap()),
+            " ACME  root".into(),
+        ] {
+            let mut revoked = Revoked::default();
+            revoked.add(&list(&made(spelling.clone(), 1, None), &[7])).unwrap();
+            assert!(revoked.contains(&certificate.der), "{spelling:?}");
+        }
+    }
+
+    #[test]
+    fn the_kinds_of_a_names_attributes_matter_and_their_order_does_not() {
+        let authority =
+            |name: [(DnType, &str); 2]| made_with(name.map(|(kind, value)| (kind, value.into())), 1, None);
+        let mut revoked = Revoked::default();
+        revoked
+            .add(&list(&authority([(DnType::CommonName, "a"), (DnType::OrganizationName, "b")]), &[7]))
+            .unwrap();
+        let reordered = authority([(DnType::OrganizationName, "b"), (DnType::CommonName, "a")]);
+        let other = authority([(DnType::OrganizationName, "a"), (DnType::CommonName, "b")]);
+        assert_eq!(
+            [reordered, other].map(|by| revoked.contains(&made("ann", 7, Some(&by)).der)),
+            [true, false]
+        );
+    }
+
+    #[test]
+    fn a_list_must_come_from_an_authority_in_the_file_or_from_the_issuer_of_one() {
+        let root = made("root", 1, None);
+        let middle = made("middle", 2, Some(&root));
+        let check = |by: &Made, serials: &[u64], file: &Made| {
+            let mut revoked = Revoked::default();
+            revoked.add(&list(by, serials)).unwrap();
+            revoked.check_issuers(&[&file.der])
+        };
+        for serials in [&[][..], &[7]] {
+            check(&root, serials, &root).unwrap();
+            check(&root, serials, &middle).unwrap();
+            let error = check(&middle, serials, &root).unwrap_err().to_string();
+            assert!(error.contains("\"CN=middle\" matches no authority"), "{error}");
         }
     }
 

@@ -35,10 +35,9 @@ impl Api {
             .http_status_as_error(false)
             .max_redirects(0)
             .proxy(None)
-            .timeout_global(Some(REQUEST_TIMEOUT))
-            .tls_config(tls.for_https()?);
+            .timeout_global(Some(REQUEST_TIMEOUT));
         Ok(Self {
-            agent: config.build().into(),
+            agent: tls.https_agent(config.build())?,
             url: url.trim_end_matches('/').to_owned(),
             namespace,
             token_file: account_dir.join("token"),
