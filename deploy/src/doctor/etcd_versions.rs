@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use futures::future::join_all;
 use magnetar_common::clock::SystemClock;
 use magnetar_common::metadata::{EtcdConfig, EtcdStore};
+use magnetar_common::net::tls::TlsClientConfig;
+use serde_json::Value;
 
 use super::Finding;
 use crate::metadata::Settings;
@@ -20,14 +22,33 @@ const UPGRADE: &str = "upgrade etcd to 3.5.7 or later, or to 3.4.23 or later wit
 /// reports.
 pub(crate) async fn check(settings: &Settings) -> Vec<Finding> {
     let Ok(config) = settings.config("check of etcd") else { return Vec::new() };
-    let check_member = async |member: &String| finding(member, version_of(member, &config).await);
+    let Ok(tls) = settings.tls_files() else { return Vec::new() };
+    let check_member =
+        async |member: &String| finding(member, version_of(member, &config, tls.clone()).await);
     join_all(config.endpoints.iter().map(check_member)).await
 }
 
-async fn version_of(member: &str, cluster: &EtcdConfig) -> Result<String> {
+/// Asks over HTTP first, which needs no permission and which a learner answers too. The status call is for a member that
+/// serves HTTP on another port.
+async fn version_of(member: &str, cluster: &EtcdConfig, tls: Option<TlsClientConfig>) -> Result<String> {
+    let url = format!("{member}/version");
+    if let Ok(version) = tokio::task::spawn_blocking(move || version_over_http(&url, tls)).await? {
+        return Ok(version);
+    }
     let config = EtcdConfig { endpoints: vec![member.to_owned()], limit: TIMEOUT, ..cluster.clone() };
     let store = EtcdStore::connect(&config, Arc::new(SystemClock::default())).await?;
     Ok(store.member_version().await?)
+}
+
+fn version_over_http(url: &str, tls: Option<TlsClientConfig>) -> Result<String> {
+    let http =
+        ureq::Agent::config_builder().max_redirects(0).proxy(None).timeout_global(Some(TIMEOUT)).build();
+    let agent = match tls {
+        Some(tls) => tls.https_agent(http)?,
+        None => http.into(),
+    };
+    let versions: Value = agent.get(url).call()?.into_body().read_json()?;
+    Ok(versions["etcdserver"].as_str().context("the response has no version")?.to_owned())
 }
 
 fn finding(member: &str, version: Result<String>) -> Finding {

@@ -1,4 +1,4 @@
-//! Tests clusters whose servers have their own network namespaces: brokers that are cut off, and credentials.
+//! Tests servers that cannot use something, and secured clusters. Each host has its own network namespace.
 
 use anyhow::Result;
 use magnetar_tests::etcd;
@@ -17,6 +17,16 @@ fn run_in_own_network(suite: &str) -> Result<()> {
 #[test]
 fn a_broker_that_is_cut_off_steps_aside_and_is_named() -> Result<()> {
     run_in_own_network("network/stepping_aside")
+}
+
+#[test]
+fn servers_and_commands_avoid_a_learner_of_etcd() -> Result<()> {
+    run("network/etcd_learner", etcd::program().map(drop))
+}
+
+#[test]
+fn etcds_user_needs_no_root_role() -> Result<()> {
+    run("network/etcd_user", etcd::program().map(drop))
 }
 
 #[test]

@@ -18,7 +18,7 @@ impl Retry {
     /// Returns whether the request should be retried after this error.
     pub(super) fn after(self, error: &Error) -> bool {
         match self {
-            Retry::Always => not_applied(error) || transient(error),
+            Retry::Always => transient(error),
             Retry::IfNotApplied => not_applied(error),
         }
     }
@@ -33,8 +33,15 @@ pub(super) const FULL: &str = "etcd's database is full (alarm NOSPACE) and rejec
 pub(super) const WRONG_PASSWORD: &str = "etcd rejected the user name or password; write the correct password to the file given by \
      --metadata-password-file, which is read again at the next attempt";
 
-/// The error messages with which an etcd member rejects a request before proposing it to the cluster.
-const REJECTED_BEFORE_PROPOSAL: [&str; 2] = ["etcdserver: no leader", "etcdserver: too many requests"];
+/// The error messages with which an etcd member rejects a request before proposing it to the cluster. Another member may
+/// accept it. The codes of these errors differ between versions of etcd, and their messages do not.
+const REJECTED_BEFORE_PROPOSAL: [&str; 5] = [
+    "etcdserver: no leader",
+    "etcdserver: not capable",
+    "etcdserver: not leader",
+    "etcdserver: rpc not supported for learner",
+    "etcdserver: too many requests",
+];
 
 /// The error messages for an auth token that is missing, has expired, or is a JWT issued before the last
 /// change to any user. Such a request was not applied.
@@ -87,12 +94,35 @@ fn never_connected(status: &Status) -> bool {
 pub(super) fn transient(error: &Error) -> bool {
     match error {
         Error::TransportError(_) | Error::IoError(_) => true,
-        Error::GRpcStatus(status) => matches!(
-            status.code(),
-            Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown | Code::Internal
-        ),
+        Error::GRpcStatus(status) => {
+            not_applied(error)
+                || matches!(
+                    status.code(),
+                    Code::Unavailable
+                        | Code::DeadlineExceeded
+                        | Code::Cancelled
+                        | Code::Unknown
+                        | Code::Internal
+                )
+        }
         _ => false,
     }
+}
+
+/// Returns whether later requests should go to another member. They should unless the error is known to be about the
+/// request or the whole cluster, so that an error of a later version of etcd cannot trap a process at one member.
+pub(super) fn may_be_members_fault(error: &Error) -> bool {
+    let Error::GRpcStatus(status) = error else { return transient(error) };
+    let is_about_request = matches!(
+        status.code(),
+        Code::InvalidArgument | Code::NotFound | Code::OutOfRange | Code::PermissionDenied
+    );
+    !is_about_request && !logged_out(error) && !is_full(status)
+}
+
+/// Returns whether etcd's user lacks the permission for a request.
+pub(super) fn denied(error: &Error) -> bool {
+    matches!(error, Error::GRpcStatus(status) if status.code() == Code::PermissionDenied)
 }
 
 /// Converts an etcd client error into the error that the caller gets.
@@ -115,6 +145,7 @@ fn from_status(status: &Status) -> MetadataError {
     }
     let text = format!("etcd: {}", message(status));
     match status.code() {
+        _ if REJECTED_BEFORE_PROPOSAL.contains(&status.message()) => MetadataError::Unavailable(text),
         Code::NotFound if status.message().contains("lease not found") => MetadataError::LeaseLost,
         Code::PermissionDenied
         | Code::Unauthenticated
@@ -170,6 +201,38 @@ mod tests {
         let unreachable = tonic::ConnectError(std::io::Error::other("refused").into());
         assert!(Retry::IfNotApplied.after(&Error::GRpcStatus(Status::from_error(unreachable.into()))));
         assert!(!Retry::Always.after(&status(Code::PermissionDenied, "etcdserver: permission denied")));
+    }
+
+    #[test]
+    fn a_request_that_one_member_cannot_serve_is_sent_to_another() {
+        for (code, message) in [
+            // A learner's code has changed with etcd 3.6.
+            (Code::Unavailable, "etcdserver: rpc not supported for learner"),
+            (Code::FailedPrecondition, "etcdserver: rpc not supported for learner"),
+            (Code::FailedPrecondition, "etcdserver: not capable"),
+            (Code::ResourceExhausted, "etcdserver: too many requests"),
+        ] {
+            let error = status(code, message);
+            assert!(may_be_members_fault(&error), "{message}");
+            assert!(Retry::Always.after(&error) && Retry::IfNotApplied.after(&error), "{message}");
+            assert!(matches!(describe(error), MetadataError::Unavailable(_)), "{message}");
+        }
+    }
+
+    #[test]
+    fn only_an_error_about_the_request_or_the_cluster_keeps_the_member() {
+        for (code, message) in [
+            (Code::InvalidArgument, "etcdserver: request is too large"),
+            (Code::PermissionDenied, "etcdserver: permission denied"),
+            (Code::Unknown, "auth: revision in header is old"),
+            (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded"),
+        ] {
+            assert!(!may_be_members_fault(&status(code, message)), "{message}");
+        }
+        for code in [Code::FailedPrecondition, Code::Unimplemented, Code::DataLoss] {
+            let unknown = status(code, "a message of a later version");
+            assert!(may_be_members_fault(&unknown) && !Retry::IfNotApplied.after(&unknown), "{code}");
+        }
     }
 
     #[test]

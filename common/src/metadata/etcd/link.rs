@@ -120,8 +120,12 @@ impl Link {
 
     /// Reads and returns the cluster's current revision.
     pub(super) async fn learn_revision(&self) -> Result<i64> {
-        let response = self.send(Retry::Always, read_newest).await?;
-        response.header().map(ResponseHeader::revision).ok_or_else(no_header)
+        Ok(self.newest_header().await?.revision())
+    }
+
+    /// Returns the header of a linearizable read.
+    pub(super) async fn newest_header(&self) -> Result<ResponseHeader> {
+        self.send(Retry::Always, read_newest).await?.take_header().ok_or_else(no_header)
     }
 
     /// Makes one attempt at a linearizable read, which succeeds only once the member has caught up.
@@ -190,7 +194,7 @@ impl Link {
             Ok(error)
         };
         let (Ok(last) | Err(last)) = &outcome;
-        if failure::transient(last) && !failure::logged_out(last) {
+        if failure::may_be_members_fault(last) {
             self.members.fail_over(context.member);
         }
         outcome

@@ -104,7 +104,8 @@ impl EtcdStore {
             async move { kv.txn(request).await }
         };
         // Some versions of etcd do not apply their size quota to the parts of a transaction.
-        let part = || if self.link.space().is_full() { None } else { Part::write(plan.ops(), &request) };
+        let was_full = self.link.space().is_full();
+        let part = || if was_full { None } else { Part::write(plan.ops(), &request) };
         let (response, revision) = match self.writes.send(part).await? {
             Sending::Alone { _permit } => {
                 let response: TxnResponse = self.link.send(Retry::IfNotApplied, send).await?;
@@ -117,6 +118,9 @@ impl EtcdStore {
             },
         };
         if response.succeeded() {
+            if was_full && plan.ops().iter().any(|op| matches!(op, Op::Put { .. })) {
+                self.link.space().accepted_put();
+            }
             let missing = || MetadataError::Corrupt("etcd: a transaction response has no revision".into());
             Ok(plan.versions(revision.ok_or_else(missing)?))
         } else {

@@ -3,7 +3,7 @@
 
 use super::failure::{self, FULL};
 use super::link::{Link, with_timeout};
-use etcd_client::Error;
+use etcd_client::{AlarmAction, AlarmType, Error};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -27,6 +27,12 @@ impl SpaceAlarm {
         }
     }
 
+    /// Records that etcd has accepted a put that was sent alone during the alarm. In etcd 3.6.9, only `root` can learn in
+    /// another way that the alarm has ended.
+    pub(super) fn accepted_put(&self) {
+        self.set_full(false);
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.full.load(Ordering::Relaxed)
     }
@@ -44,10 +50,23 @@ impl SpaceAlarm {
 pub(super) async fn watch(link: Link) {
     loop {
         link.clock().sleep(CHECK_INTERVAL).await;
-        let mut maintenance = link.client().maintenance_client();
         // Errors are ignored here, because the regular requests that fail report them.
-        if let Some(Ok(status)) = with_timeout(&**link.clock(), REQUEST_TIMEOUT, maintenance.status()).await {
-            link.space().set_full(status.errors().iter().any(|error| error.contains("NOSPACE")));
+        if let Some(Ok(is_full)) = with_timeout(&**link.clock(), REQUEST_TIMEOUT, read_alarm(&link)).await {
+            link.space().set_full(is_full);
         }
+    }
+}
+
+/// Returns whether the alarm is raised. The status comes first, because listing the alarms writes to etcd's log.
+async fn read_alarm(link: &Link) -> Result<bool, Error> {
+    let mut maintenance = link.client().maintenance_client();
+    match maintenance.status().await {
+        Ok(status) => Ok(status.errors().iter().any(|error| error.contains("NOSPACE"))),
+        // In etcd 3.6.0 to 3.6.11, only `root` may read the status.
+        Err(error) if failure::denied(&error) => {
+            let listed = maintenance.alarm(AlarmAction::Get, AlarmType::Nospace, None).await?;
+            Ok(!listed.alarms().is_empty())
+        }
+        Err(error) => Err(error),
     }
 }

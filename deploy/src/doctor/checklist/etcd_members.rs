@@ -1,12 +1,13 @@
 //! Counts the members of etcd by their ids, because several addresses can lead to one member.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use etcd_client::{Certificate, Client, ConnectOptions, Identity, TlsOptions};
 use futures::future::join_all;
-use magnetar_common::metadata::EtcdConfig;
+use magnetar_common::clock::SystemClock;
+use magnetar_common::metadata::{EtcdConfig, EtcdStore};
 
 use crate::metadata::Settings;
 
@@ -25,29 +26,12 @@ pub(super) async fn count(settings: &Settings) -> Result<usize, String> {
     if answers.iter().all(Result::is_err) {
         return Err("no member responds; the check of etcd above says why".to_owned());
     }
-    let mut voters = BTreeSet::new();
-    for answer in answers {
-        if let Ok(Some(id)) = answer {
-            voters.insert(id);
-        }
-    }
-    Ok(voters.len())
+    Ok(BTreeSet::from_iter(answers.into_iter().flatten()).len())
 }
 
-/// Returns the id of the member at this address, unless it is a learner.
-async fn voter_at(endpoint: &str, config: &EtcdConfig) -> Result<Option<u64>> {
-    let mut options = ConnectOptions::new();
-    if let Some(user) = &config.user {
-        options = options.with_user(&user.name, &user.password);
-    }
-    if let Some(files) = &config.tls {
-        let mut tls = TlsOptions::new().ca_certificate(Certificate::from_pem(&files.authority));
-        if let Some((certificate, key)) = &files.identity {
-            tls = tls.identity(Identity::from_pem(certificate, key));
-        }
-        options = options.with_tls(tls);
-    }
-    let status = Client::connect([endpoint], Some(options)).await?.status().await?;
-    let id = status.header().context("the response has no header")?.member_id();
-    Ok((!status.is_learner()).then_some(id))
+/// Returns the id of the member at this address. Fails for a learner, which serves no linearizable read.
+async fn voter_at(endpoint: &str, cluster: &EtcdConfig) -> Result<u64> {
+    let config = EtcdConfig { endpoints: vec![endpoint.to_owned()], ..cluster.clone() };
+    let store = EtcdStore::connect(&config, Arc::new(SystemClock::default())).await?;
+    Ok(store.member_id().await?)
 }
