@@ -8,7 +8,10 @@ use axum::http::Method;
 use axum::response::NoContent;
 use magnetar_broker_core::access::users::{short_name, tenant_role};
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_topic::policies::{Action, GRANTS};
+use magnetar_broker_topic::policies::{
+    Action, GRANTS, NAMESPACE_GRANTS, SUBSCRIPTION_GRANTS, TOPIC_GRANTS, restricted_to,
+    revoke_from_subscription, subscription_restrictions,
+};
 use magnetar_common::topic_name::{Form, NamespaceName, TopicName};
 use serde_json::{Map, Value, json};
 
@@ -21,9 +24,6 @@ use super::routes::Requirement::TenantAdmin;
 use super::routes::{delete, get, post, undescribed};
 use super::{Routes, Service};
 
-pub(super) const NAMESPACE_GRANTS: &str = "namespace_auth";
-pub(super) const TOPIC_GRANTS: &str = "destination_auth";
-pub(super) const SUBSCRIPTION_GRANTS: &str = "subscription_auth_roles";
 /// A fixed path segment that is also a valid name of a role or a subscription.
 const KEYWORD: &str = "subscription";
 
@@ -35,15 +35,17 @@ pub(super) fn namespace_routes() -> Routes {
         .route(path, get(TenantAdmin, read_namespace))
         .route(&format!("{path}/subscription"), get(TenantAdmin, read_subscriptions))
         .route(&format!("{path}/subscription/{{subscription}}"), post(TenantAdmin, grant_subscription))
+        // Pulsar does not have this path, because it opens a subscription when the last role is revoked.
+        .route(
+            &format!("{path}/subscription/{{subscription}}/restriction"),
+            delete(TenantAdmin, open_subscription).planned(plan_opening),
+        )
         .route(
             &format!("{path}/{{role}}"),
             post(TenantAdmin, grant_namespace).delete(TenantAdmin, revoke_namespace),
         )
         // Pulsar's tools omit the `subscription/` segment from this path.
-        .route(
-            &format!("{path}/{{subscription}}/{{role}}"),
-            delete(TenantAdmin, revoke_subscription).planned(plan_revocation),
-        )
+        .route(&format!("{path}/{{subscription}}/{{role}}"), delete(TenantAdmin, revoke_subscription))
         // The router prefers the fixed segment `subscription`, also if a role or a subscription has that name.
         .route(&format!("{path}/subscription"), undescribed(&[Method::POST], TenantAdmin, grant_keyword_role))
         .route(
@@ -144,7 +146,7 @@ async fn read_subscriptions(
     service: Service,
     Namespace(name): Namespace,
 ) -> AdminResult<JsonOf<BTreeMap<String, BTreeSet<String>>>> {
-    Ok(JsonOf::new(or_empty(&auth(&service, &name).await?[SUBSCRIPTION_GRANTS])))
+    Ok(JsonOf::new(subscription_restrictions(&auth(&service, &name).await?)))
 }
 
 async fn grant_subscription(
@@ -154,9 +156,9 @@ async fn grant_subscription(
     body: JsonBody<BTreeSet<String>>,
 ) -> AdminResult<NoContent> {
     super::extract::check_new_subscription(&subscription)?;
-    let roles = body.json()?;
+    let roles = restricted_to(body.json()?.into_iter().map(Value::from));
     edit(&service, &name, |auth| {
-        object_at(auth, SUBSCRIPTION_GRANTS).insert(subscription.clone(), json!(roles));
+        object_at(auth, SUBSCRIPTION_GRANTS).insert(subscription.clone(), roles.clone());
     })
     .await
 }
@@ -169,29 +171,34 @@ async fn revoke_subscription(
 ) -> AdminResult<NoContent> {
     let names = names_of(&name, &role);
     edit(&service, &name, |auth| {
-        let subscription_grants = object_at(auth, SUBSCRIPTION_GRANTS);
-        if let Some(Value::Array(roles)) = subscription_grants.get_mut(&subscription) {
-            roles.retain(|known| !names.iter().any(|name| known == name));
+        if let Some(listed) = object_at(auth, SUBSCRIPTION_GRANTS).get_mut(&subscription) {
+            revoke_from_subscription(listed, |known| names.iter().any(|name| known == name));
         }
-        subscription_grants.retain(|_, roles| roles.as_array().is_some_and(|roles| !roles.is_empty()));
     })
     .await
 }
 
-/// Warns if a subscription would lose its last role, and with it its restriction.
-async fn plan_revocation(
+/// Lets every role that may consume use a subscription.
+async fn open_subscription(
     service: Service,
     Namespace(name): Namespace,
     Subscription(subscription): Subscription,
-    Last(role): Last<String>,
+) -> AdminResult<NoContent> {
+    edit(&service, &name, |auth| {
+        object_at(auth, SUBSCRIPTION_GRANTS).remove(&subscription);
+    })
+    .await
+}
+
+async fn plan_opening(
+    service: Service,
+    Namespace(name): Namespace,
+    Subscription(subscription): Subscription,
 ) -> Planned {
-    let names = names_of(&name, &role);
-    let auth = auth(&service, &name).await?;
-    let roles = auth[SUBSCRIPTION_GRANTS][&subscription].as_array().filter(|roles| !roles.is_empty());
     let mut plan = Plan::default();
-    if roles.is_some_and(|roles| roles.iter().all(|known| names.iter().any(|name| known == name))) {
+    if subscription_restrictions(&auth(&service, &name).await?).contains_key(&subscription) {
         plan.warnings.push(format!(
-            "The subscription {subscription:?} loses its last role, so every consumer may then use it."
+            "The subscription {subscription:?} loses its restriction, so every consumer may then use it."
         ));
     }
     Ok(Json(plan))

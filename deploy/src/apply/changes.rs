@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail, ensure};
+use magnetar_broker_topic::policies::restricted_to;
 use magnetar_common::topic_name::decode;
 use serde_json::{Map, Value, json};
 
@@ -27,7 +28,7 @@ pub(super) fn between(file: &Objects, cluster: &Cluster, prunes: bool) -> Result
             match setting.place {
                 Place::Declaration => {}
                 Place::Permissions | Place::SubscriptionPermissions | Place::SubscriptionDeadLetters => {
-                    object.compare_entries(setting, &mut steps)?
+                    object.compare_entries(setting, &mut steps)
                 }
                 Place::Rules | Place::Subscriptions | Place::Bindings => {
                     object.compare_items(setting, &mut steps)
@@ -281,8 +282,8 @@ impl Object<'_> {
     }
 
     /// Adds the requests for a table whose entries are set one by one.
-    fn compare_entries(&self, setting: &Setting, steps: &mut Vec<Step>) -> Result<()> {
-        let Shape::Map(shape) = setting.field.shape else { return Ok(()) };
+    fn compare_entries(&self, setting: &Setting, steps: &mut Vec<Step>) {
+        let Shape::Map(shape) = setting.field.shape else { return };
         let current = self.current(setting).unwrap_or_default();
         let wanted = self.wanted(setting).unwrap_or_default();
         let base = self.name.path();
@@ -294,13 +295,6 @@ impl Object<'_> {
             if before == after || (is_removal && !self.prunes) {
                 continue;
             }
-            ensure!(
-                setting.place != Place::SubscriptionPermissions
-                    || wanted[entry].as_array().is_none_or(|roles| !roles.is_empty()),
-                "the {} lists no role for the subscription {entry:?}, which would open it to every consumer; name a role, \
-                 or remove the entry with --prune",
-                self.name
-            );
             let change = format!("from {} to {}", describe(before), describe(after));
             let effect =
                 format!("The {} changes its {} for {entry:?} {change}", self.name, setting.field.key);
@@ -320,25 +314,25 @@ impl Object<'_> {
                     format!("{base}/subscription/{segment}/deadLetterPolicy"),
                 ),
             };
-            if !is_removal {
-                steps.push(Step::post(stage, effect, path, wanted[entry].clone()));
-            } else if setting.place == Place::SubscriptionPermissions {
-                // The API removes one role at a time, and the last one takes the restriction with it.
-                for role in current[entry].as_array().into_iter().flatten().filter_map(Value::as_str) {
-                    let path = format!("{base}/permissions/{segment}/{}", encode(role));
-                    steps.push(Step::delete(removal_stage, format!("{effect} (role {role:?})"), path));
+            steps.push(match (setting.place, is_removal) {
+                (Place::SubscriptionPermissions, false) => {
+                    let roles = wanted[entry].as_array().into_iter().flatten().cloned();
+                    Step::post(stage, effect, path, restricted_to(roles))
                 }
-                if let Some(last) = steps.last_mut() {
-                    last.warning = Some(format!(
+                (Place::SubscriptionPermissions, true) => {
+                    let warning = format!(
                         "Every consumer may then use the subscription {entry:?} of the {}.",
                         self.name
-                    ));
+                    );
+                    Step {
+                        warning: Some(warning),
+                        ..Step::delete(removal_stage, effect, format!("{path}/restriction"))
+                    }
                 }
-            } else {
-                steps.push(Step::delete(removal_stage, effect, path));
-            }
+                (_, false) => Step::post(stage, effect, path, wanted[entry].clone()),
+                (_, true) => Step::delete(removal_stage, effect, path),
+            });
         }
-        Ok(())
     }
 
     /// Adds the requests for a list whose items are added and removed one by one.

@@ -11,7 +11,9 @@ use magnetar_broker_core::records::{ROUTING, topic_routing_key};
 use magnetar_broker_core::storage_quotas::{QUOTA_FIELD, namespace_quota_key};
 use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
 use magnetar_broker_topic::policies::offload::{DELETION_LAG, THRESHOLD_BYTES, THRESHOLD_SECONDS};
-use magnetar_broker_topic::policies::{GRANTS, LENT_RETENTION, POLICIES, REPLICATOR_PREFIX};
+use magnetar_broker_topic::policies::{
+    GRANTS, LENT_RETENTION, POLICIES, REPLICATOR_PREFIX, subscription_restrictions,
+};
 use magnetar_common::layout;
 use magnetar_common::topic_name::{Domain, Form, NamespaceName, TopicName, decode};
 use serde::Deserialize;
@@ -144,7 +146,7 @@ impl Cluster {
         let others = [
             ("storage-quota", export.record(&namespace_quota_key(namespace))[QUOTA_FIELD].clone()),
             ("permissions", grants["namespace_auth"].clone()),
-            ("subscription-permissions", grants["subscription_auth_roles"].clone()),
+            ("subscription-permissions", subscription_restrictions(grants).into()),
             ("rules", rest.get(&format!("{}/rules", name.path()))?),
         ];
         self.add(name, &record, others);

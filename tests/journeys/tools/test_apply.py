@@ -101,7 +101,6 @@ class Changes(Applying):
             "[queues.new]\nbindings = [{ exchange = 'none' }]": "the exchange public/default/none does not exist",
             f"[topics.plain]\n{five}": "needs 5 bookies",
             f"[namespaces.'first/new']\n{five}": "needs 5 bookies",
-            "[namespaces.'public/default']\nsubscription-permissions = { billing = [] }": "would open it to every consumer",
             "[namespaces.'first/new']\nclusters = ['standalone', 'east']": "east is not registered",
         }.items():
             done = self.apply(f"[tenants.first]\n{text}")

@@ -173,12 +173,11 @@ class Plans(unittest.TestCase):
         on.send("late", ["held"] * 3)
         self.assertEqual([self.loses(f"topics set-retention late --time {time} --size -1") for time in ("1m", "1d")], [20, 0])
 
-    def test_the_revocation_that_opens_a_subscription_is_harmful(self):
-        line = "namespaces revoke-subscription-permission public/default --subscription audit --role"
-        self.on.admin("namespaces grant-subscription-permission public/default --subscription audit --roles ann,bob")
-        self.assertEqual(self.plan(f"{line} ann")["warnings"], [])
-        self.on.admin(f"{line} ann")
-        self.assertIn("every consumer may then use it", self.plan(f"{line} bob")["warnings"][0])
+    def test_opening_a_subscription_is_harmful_unlike_revoking_its_last_role(self):
+        target = "public/default --subscription audit"
+        self.on.admin(f"namespaces grant-subscription-permission {target} --roles ann")
+        self.assertEqual(self.plan(f"namespaces revoke-subscription-permission {target} --role ann")["warnings"], [])
+        self.assertIn("every consumer may then use it", self.plan(f"namespaces open-subscription {target}")["warnings"][0])
 
 
 class Permissions(unittest.TestCase):

@@ -7,7 +7,7 @@ use magnetar_broker_core::access::{Caller, Object, Permission, Refusal, Scope, S
 use magnetar_broker_core::calls::Gathered;
 use magnetar_broker_core::namespace::SYSTEM_TENANT;
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_topic::policies::GRANTS;
+use magnetar_broker_topic::policies::{GRANTS, NAMESPACE_GRANTS, SUBSCRIPTION_GRANTS, TOPIC_GRANTS};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
@@ -17,7 +17,6 @@ use serde_json::{Value, json};
 use crate::between_brokers::REFUSALS;
 use crate::error::{AdminError, AdminResult};
 use crate::extract::{Namespace, Params};
-use crate::permissions::{NAMESPACE_GRANTS, SUBSCRIPTION_GRANTS, TOPIC_GRANTS};
 use crate::responses::Collected;
 use crate::routes::Requirement::{AnyAdmin, TenantAdmin};
 use crate::routes::get;

@@ -20,7 +20,7 @@ const HARMLESS: &str = "
     offload::start partitions::create partitions::create_missed permissions::grant_keyword_role
     permissions::grant_namespace permissions::grant_subscription permissions::grant_topic
     permissions::revoke_keyword_role permissions::revoke_keyword_subscription permissions::revoke_namespace
-    permissions::revoke_topic policies::remove_property policies::set_property
+    permissions::revoke_subscription permissions::revoke_topic policies::remove_property policies::set_property
     publishing::to_partition publishing::to_topic readers::changing::pause readers::changing::resume replay::replay
     replicas::resume resource_groups::join resource_groups::leave resource_groups::remove resource_quotas::remove
     resource_quotas::write resource_quotas::write_default scalable::create scalable::merge

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use magnetar_broker_topic::policies::Grants;
+use magnetar_broker_topic::policies::{Grants, NOBODY};
 use magnetar_common::Environment;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::format_version::{self, FormatVersion};
@@ -245,6 +245,7 @@ impl Access {
         self.wait_for_copies().await?;
         let mut names = Vec::from_iter(party.roles().map(String::as_str));
         names.extend(short_name(&party.role, tenant));
+        names.retain(|name| *name != NOBODY);
         let is_administrator = |listed: &[String]| {
             listed.iter().any(|role| names.contains(&role.as_str()))
                 || self.users.is_administrator(tenant, &party.role)

@@ -23,7 +23,10 @@ mod values;
 pub use auto_scale::{AUTO_SCALE, AutoScale, Traffic};
 pub use ceilings::Ceilings;
 pub use dead_letter::{DEAD_LETTER_POLICIES, DEAD_LETTER_POLICY, DeadLetterPolicies, DeadLetterPolicy};
-pub use grants::{Action, GRANTS, Grants, has_any_grant};
+pub use grants::{
+    Action, GRANTS, Grants, NAMESPACE_GRANTS, NOBODY, SUBSCRIPTION_GRANTS, TOPIC_GRANTS, has_any_grant,
+    restricted_to, revoke_everywhere, revoke_from_subscription, subscription_restrictions,
+};
 pub use kind::Kind;
 pub use rate::Rate;
 pub use read::{UNREAD_MEGABYTES_DEFAULT, pulsar_retention};

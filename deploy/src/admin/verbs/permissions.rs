@@ -65,7 +65,13 @@ pub(super) const NAMESPACE_VERBS: &[Verb] = &[
         "revoke-subscription-permission",
         "/namespaces/{namespace}/permissions/{subscription}/{role}",
         &[NAMESPACE, SUBSCRIPTION, ROLE],
-        "Revoke a role's access to a subscription; when no role is left, any consumer may use it",
+        "Revoke a role's access to a subscription; when no role is left, it stays closed",
+    ),
+    delete(
+        "open-subscription",
+        "/namespaces/{namespace}/permissions/subscription/{subscription}/restriction",
+        &[NAMESPACE, SUBSCRIPTION],
+        "Remove a subscription's restriction, so that every role that may consume can use it",
     ),
     get(
         "get-subscription-auth-mode",

@@ -113,7 +113,7 @@ pub(super) const PAGES: &[Page] = &[
             group(
                 "Permissions",
                 "permissions grant-permission revoke-permission subscription-permission grant-subscription-permission \
-                 revoke-subscription-permission get-subscription-auth-mode set-subscription-auth-mode",
+                 revoke-subscription-permission open-subscription get-subscription-auth-mode set-subscription-auth-mode",
             ),
             group("Backlog quotas", "set-backlog-quota get-backlog-quotas remove-backlog-quota"),
             policies(
