@@ -19,6 +19,7 @@ mod credentials;
 mod doctor;
 mod embedded;
 mod env_vars;
+mod file_modes;
 mod local;
 mod login;
 mod metadata;

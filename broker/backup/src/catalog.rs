@@ -17,6 +17,7 @@ use serde_json::Value;
 use super::definitions::Definitions;
 use super::error::BackupError;
 use super::job::{CONCURRENCY, Job};
+use super::secrets::Secret;
 use super::surroundings::Surroundings;
 
 pub(super) const MANIFESTS: &str = "backups/manifests/";
@@ -93,6 +94,9 @@ pub(super) struct Contents {
     pub(super) topics: BTreeMap<usize, String>,
     #[serde(default)]
     pub(super) surroundings: Surroundings,
+    /// The secrets that the backup lacks, because they could not be encrypted.
+    #[serde(default)]
+    pub(super) omitted_secrets: Vec<Secret>,
 }
 
 impl Contents {

@@ -11,7 +11,8 @@ use super::error::BackupError;
 use super::job::{CONCURRENCY, Job, log_env};
 use super::moment::{Copying, Results};
 use super::surroundings::Surroundings;
-use super::{hold, schedule};
+use super::{hold, schedule, secrets};
+use magnetar_broker_core::secrets::key_in_use;
 
 const OLD_BROKERS: &str = "some brokers run an earlier release, so each topic was copied at a moment of its own, and transactions may be torn";
 
@@ -62,7 +63,9 @@ async fn create_locked(job: &Job, only: Option<&NamespaceName>) -> Result<Manife
         ledger_ids_below: next_id.0,
     };
     let topics = results.images.into_iter().map(|(topic, image)| (image.number, topic.to_string())).collect();
-    let contents = Contents { definitions, groups, topics, surroundings };
+    let mut contents = Contents { definitions, groups, topics, surroundings, omitted_secrets: Vec::new() };
+    let key = job.retrying(|| async { Ok(key_in_use(service).await?) }).await?;
+    secrets::protect(&mut contents, &service.config.secret_keys, key)?;
     let names = (contents_name(&id), format!("{MANIFESTS}{id}"));
     job.retrying(|| job.write_json(&names.0, &contents)).await?;
     job.retrying(|| job.write_json(&names.1, &manifest)).await?;
@@ -70,6 +73,7 @@ async fn create_locked(job: &Job, only: Option<&NamespaceName>) -> Result<Manife
         job.retrying(|| schedule::note_good_backup(service, started_ms)).await?;
     }
     manifest.warnings.extend(contents.definitions.warning_of_damage());
+    manifest.warnings.extend(secrets::warnings_of_backup(&contents));
     if !is_consistent {
         manifest.warnings.push(OLD_BROKERS.into());
     }

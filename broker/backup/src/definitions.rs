@@ -235,7 +235,10 @@ fn insert(key: String, bytes: &[u8], records: &mut BTreeMap<String, Value>) -> R
             BASE64_STANDARD.encode(bytes).into()
         })
     } else {
-        serde_json::from_slice(bytes).map_err(|error| BackupError::Refused(error.to_string()).about(&key))?
+        let mut record = serde_json::from_slice(bytes)
+            .map_err(|error| BackupError::Refused(error.to_string()).about(&key))?;
+        super::secrets::remove_apache_credentials(&key, &mut record);
+        record
     };
     if value["deleted"] != true {
         records.insert(key, value);

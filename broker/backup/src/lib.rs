@@ -25,6 +25,7 @@ mod prune;
 mod registries;
 mod restore;
 mod schedule;
+mod secrets;
 mod selection;
 mod surroundings;
 

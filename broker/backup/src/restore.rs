@@ -141,6 +141,7 @@ async fn restore_locked(job: &Job, id: &str, selection: &Selection) -> Result<Ma
         .warnings
         .extend(contents.surroundings.write(service, selection, &contents.definitions.cluster).await?);
     manifest.warnings.extend(contents.definitions.warning_of_damage());
+    manifest.warnings.extend(super::secrets::warnings_of_restore(service, &contents, selection));
     manifest.warnings.extend(unmet_policies(service, &contents.definitions).await?);
     manifest.warnings.extend(expired_topics(service, &topics, manifest.started_ms).await?);
     let backup = &manifest;

@@ -137,6 +137,9 @@ async fn back_up(service: &Arc<BrokerService>, schedule: &Schedule) -> Result<()
     let job = Job::new(service, Some(&schedule.store))?;
     let manifest = super::create(&job, None).await?;
     tracing::info!(id = manifest.id, topics = manifest.topics, "created a scheduled backup");
+    for warning in &manifest.warnings {
+        tracing::warn!(id = manifest.id, "{warning}");
+    }
     if let Some(newest) = schedule.keep {
         let keep = Keep { all_but: None, newest, within: Duration::ZERO, restored: true, is_dry_run: false };
         super::prune(&job, keep).await?;

@@ -20,7 +20,7 @@ use magnetar_broker_core::service::BrokerService;
 #[serde(default)]
 pub(super) struct Surroundings {
     /// The records of the other clusters, by their names.
-    clusters: BTreeMap<String, Value>,
+    pub(super) clusters: BTreeMap<String, Value>,
     racks: Option<Value>,
     /// The bookie groups by the name of their namespace.
     affinity: BTreeMap<String, BookieAffinityGroup>,

@@ -71,6 +71,14 @@ fn secrets_in(record: &mut ClusterData) -> impl Iterator<Item = (&str, &mut Stri
     })
 }
 
+/// Removes the unencrypted secrets from a cluster's record, and returns the names of their properties.
+pub fn remove_plain_from_cluster(record: &mut ClusterData) -> Vec<String> {
+    let plain = secrets_in(record).filter(|(_, text)| !is_sealed(text));
+    let names = Vec::from_iter(plain.map(|(name, _)| name.to_owned()));
+    record.others.retain(|name, _| !names.contains(name));
+    names
+}
+
 /// Decrypts the secrets of a cluster's record. After an error, those that cannot be decrypted are unchanged.
 pub fn open_cluster(keys: &SecretKeys, record: &mut ClusterData) -> Result<(), Undecryptable> {
     let mut outcome = Ok(());

@@ -118,6 +118,7 @@ pub(crate) fn export(rest: &Rest, scope: Option<&str>) -> Result<()> {
             "there is no tenant or namespace {scope:?}; `magnetar admin tenants list` shows the tenants"
         );
     }
+    crate::file_modes::close_redirected_output();
     output::print(&export::text(&cluster))?;
     for (what, (count, example)) in &cluster.left_out {
         let others = if *count > 1 { format!(" and {} more", count - 1) } else { String::new() };

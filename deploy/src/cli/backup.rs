@@ -221,6 +221,7 @@ fn perform(rest: &Rest, args: Args) -> Result<(String, bool)> {
             )
         }
         Verb::Export { namespace } => {
+            crate::file_modes::close_redirected_output();
             (rest.get(&path(DEFINITIONS, &[("namespace", namespace)]))?, |all| format!("{all:#}"))
         }
         Verb::Import { file } => (import(rest, &file)?, |counts| {

@@ -5,6 +5,7 @@
 //! secret.
 
 use std::fs::File;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
@@ -83,7 +84,11 @@ pub(super) async fn run(args: Args) -> Result<()> {
     files.push(("doctor.txt".into(), findings.split(' ').map(without_login).collect::<Vec<_>>().join(" ")));
     status.clear();
     let name = args.file.display();
-    File::create_new(&args.file)
+    File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o640)
+        .open(&args.file)
         .and_then(|file| write(file, &files))
         .with_context(|| format!("cannot write {name} (the path must be writable and must not exist yet)"))?;
     output::print(&format!(

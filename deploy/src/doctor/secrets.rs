@@ -25,7 +25,9 @@ fn finding(status: &SecretsStatus) -> Finding {
         .fail("add the key that encrypted them to --secrets-key, or set them again");
     }
     if keys.is_empty() {
-        let text = format!("there is no key, and etcd and backups hold {unencrypted} secrets unencrypted");
+        let text = format!(
+            "there is no key, so etcd holds {unencrypted} secrets unencrypted, and backups lack them"
+        );
         return Finding::new("secrets", text)
             .warn_if(*unencrypted > 0, "give every broker a key with --secrets-key");
     }

@@ -15,7 +15,7 @@ use tokio_rustls::rustls::crypto::ring;
 
 use super::adapter::Adapter;
 use super::bucket::Bucket;
-use super::directory::Directory;
+use super::directory::{self, Directory};
 use super::location::{Cloud, Credentials, Encryption, Location, Place, Provider};
 use super::secrets::Secrets;
 
@@ -30,7 +30,7 @@ pub(super) fn connect(location: Location, directories: &mut Vec<Arc<Directory>>)
     let cloud = match place {
         Place::Cloud(cloud) => cloud,
         Place::Directory(path) => {
-            std::fs::create_dir_all(&path).with_context(|| format!("cannot create {}", path.display()))?;
+            directory::create_closed(&path).with_context(|| format!("cannot create {}", path.display()))?;
             let files = LocalFileSystem::new_with_prefix(&path)?.with_fsync(true);
             let info = StoreInfo { driver: "directory", bucket: info.name.clone(), ..info };
             let directory = Arc::new(Directory::new(info.name.clone(), path));

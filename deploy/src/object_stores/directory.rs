@@ -1,23 +1,42 @@
-//! Tells a directory store from the empty mount point that is left while its file system is not mounted.
+//! Creates a directory store, and tells it from the empty mount point that is left while its file system is not mounted.
 //!
 //! The first broker writes a marker file and records that in the metadata store. From then on, a directory without the file
 //! is an unavailable store.
 
 use std::fs::File;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use magnetar_broker_log::offload::ObjectError;
 use magnetar_common::metadata::{Expect, MetadataError, SharedMetadata};
+use rustix::fs::Mode;
+use rustix::process::umask;
+
+use crate::file_modes::close_to_others;
 
 const MARKER: &str = "magnetar-store";
 
 /// The parent key of the names of the stores that have a marker.
 const MARKED: &str = "/magnetar/directory-stores";
 const RECORD: &[u8] = br#"{"version":1}"#;
+
+/// The folder of a store that holds all backups.
+const BACKUPS: &str = "backups";
+
+/// Creates a store's directory if it is missing, and keeps other users from reading what the process writes from now on.
+pub(super) fn create_closed(path: &Path) -> io::Result<()> {
+    // The `object_store` crate takes the modes of its files and folders from the umask alone. The group keeps what the
+    // operator's umask allows, because brokers with different users may share the store.
+    umask(umask(Mode::RWXG | Mode::RWXO) | Mode::RWXO);
+    std::fs::create_dir_all(path)?;
+    // New backups share their ledgers with those of earlier releases, which everyone could read. The call fails for a
+    // store that this process may only read.
+    _ = File::open(path.join(BACKUPS)).and_then(close_to_others);
+    Ok(())
+}
 
 pub(super) struct Directory {
     name: String,

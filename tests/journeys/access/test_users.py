@@ -414,7 +414,9 @@ class Users(unittest.TestCase):
         self.assertEqual(partial.returncode, 3)
 
     def test_a_backup_has_the_users_and_the_rules_and_nothing_else_shows_a_secret(self):
-        store = f"--object-store {self.enterContext(Stage()).folder}"
+        shared = self.enterContext(Stage()).folder
+        (shared / "secrets.key").write_text("k" * 32)
+        store = f"--object-store {shared}/store --secrets-key {shared}/secrets.key"
         old = self.enterContext(Stage())
         old.variables["RUST_LOG"] = "debug"
         old.with_users(f"{store} {PORTS}")
