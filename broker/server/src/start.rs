@@ -9,7 +9,7 @@ use magnetar_broker_amqp::AmqpProtocol;
 use magnetar_broker_controller as controller;
 use magnetar_broker_core::balance::{BrokerRecord, Listener};
 use magnetar_broker_core::config::{BrokerConfig, Membership};
-use magnetar_broker_core::deletion::{ResumeDeletions, delete_unused};
+use magnetar_broker_core::deletion::{ResumeDeletions, ResumeUserDeletions, delete_unused};
 use magnetar_broker_core::jobs;
 use magnetar_broker_core::loading::Loader;
 use magnetar_broker_core::lookup::Owner;
@@ -275,6 +275,7 @@ impl Broker {
             jobs::spawn(&service, stop, idle::UnloadIdleTopics::after(idle));
         }
         jobs::spawn(&service, stop, ResumeDeletions::default());
+        jobs::spawn(&service, stop, ResumeUserDeletions::default());
         if service.tier.is_some() {
             jobs::spawn(&service, stop, object_sweep::SweepObjects);
             jobs::spawn(&service, stop, magnetar_broker_backup::ScheduledBackups::default());

@@ -16,6 +16,11 @@ fn users_and_rules_are_managed_from_the_command_line() -> Result<()> {
 }
 
 #[test]
+fn access_ends_with_a_roles_last_user_and_opens_nothing() -> Result<()> {
+    run("access/ended_access", etcd::program().map(drop))
+}
+
+#[test]
 fn rules_and_revocations_apply_to_client_certificates() -> Result<()> {
     run("access/certificates", Ok(()))
 }

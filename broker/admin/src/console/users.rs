@@ -60,7 +60,7 @@ fn row(visit: &PageRequest, user: &UserView) -> Markup {
         )
     };
     let delete = Action::new(format!("Delete: {name}"), "DELETE", url.clone(), "The user was deleted.")
-        .destructive(format!("Delete the user {name}? Its clients are disconnected."));
+        .destructive(format!("Delete the user {name}? Its clients are disconnected, and its role loses its permissions unless another user has it."));
     html! {
         details name="user" {
             summary {

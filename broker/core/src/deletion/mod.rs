@@ -9,7 +9,7 @@
 //! 4. Remove the mark together with the target's own record.
 //!
 //! The broker that received the request runs all four steps. If it fails or crashes, the leader resumes at
-//! step 2 (`resume.rs`). Several brokers may work on the same deletion at once.
+//! step 2 (`resume.rs`). Several brokers may work on the same deletion at once. `users.rs` deletes a user in the same way.
 
 mod belongings;
 mod inactive;
@@ -19,11 +19,13 @@ mod resume;
 #[cfg(test)]
 mod tests;
 mod topics;
+mod users;
 
 use std::sync::Arc;
 
 pub use inactive::delete_unused;
 pub use resume::ResumeDeletions;
+pub use users::ResumeUserDeletions;
 
 use crate::calls::CallError;
 use crate::namespace::{Mark, Mode, StoreError, Target};
@@ -76,7 +78,7 @@ impl BrokerService {
         let finished = async {
             if let Target::Namespace(home) = &mark.target {
                 // This needs the users, which are among the belongings.
-                self.access.remove_pattern_grants_of_home(home, &mark.fence()).await?;
+                self.end_roles(&self.access.roles_at_home(home).await?, &mark.fence()).await?;
             }
             self.remove_belongings(&mark.target, mark.mode, &mark.fence()).await?;
             self.remove_mark(mark).await

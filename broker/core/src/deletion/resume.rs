@@ -15,7 +15,7 @@ use crate::service::BrokerService;
 
 /// Interval between reads of the deletion marks. A deletion is resumed when two consecutive reads find its
 /// mark.
-const INTERVAL: Duration = Duration::from_secs(3);
+pub(super) const INTERVAL: Duration = Duration::from_secs(3);
 
 /// Maximum number of deletions that are resumed concurrently.
 const CONCURRENCY: usize = 16;

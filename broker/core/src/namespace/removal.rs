@@ -1,15 +1,18 @@
 //! Removes metadata records during a deletion. Each transaction includes the caller's fence, which checks
 //! that the deletion is still in progress. Operations fail with `Contended` once that check fails.
 
-use magnetar_broker_topic::policies::GRANTS;
+use magnetar_broker_topic::policies::{GRANTS, TOPIC_GRANTS, revoke_everywhere};
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, Op};
 use magnetar_common::topic_name::TopicName;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::areas::Area;
 use super::error::StoreError;
-use super::policies::Policies;
+use super::policies::{Policies, TenantInfo};
 use super::store::NamespaceStore;
+use crate::access::users::EndedRoles;
 
 /// Number of records that are read and deleted per transaction. It is small because a schema can take a
 /// megabyte.
@@ -72,7 +75,7 @@ impl NamespaceStore {
         let is_covered =
             |name: &str| name.parse().is_ok_and(|name: TopicName| name == *topic || name.whole() == *topic);
         let revoke = |policies: &mut Policies| {
-            let grants = policies.others.get_mut(GRANTS)?.get_mut("destination_auth")?.as_object_mut()?;
+            let grants = policies.others.get_mut(GRANTS)?.get_mut(TOPIC_GRANTS)?.as_object_mut()?;
             let count = grants.len();
             grants.retain(|name, _| !is_covered(name));
             (grants.len() < count).then_some(())
@@ -88,6 +91,72 @@ impl NamespaceStore {
         let what = format!("namespace {namespace}");
         let fence = std::slice::from_ref(fence);
         self.records.update_with(&layout::namespace(namespace), &what, fence, change).await.map(drop)
+    }
+
+    /// Removes roles from the administrators of all tenants and from the grants of all namespaces. Returns whether any
+    /// record listed them. Goes on after a damaged record that may list them, and then fails.
+    #[magnetar_common::boxed]
+    pub(crate) async fn remove_grants_of(&self, roles: &EndedRoles, fence: &Op) -> Result<bool, StoreError> {
+        let prefix = format!("{}/", layout::POLICIES);
+        let mut was_listed = false;
+        let mut damage = None;
+        let mut last = None;
+        loop {
+            let page = self.records.metadata.scan(&prefix, last.as_deref(), PAGE_SIZE).await?;
+            if page.is_empty() {
+                return damage.map_or(Ok(was_listed), Err);
+            }
+            for (key, value) in page {
+                let revoked = match Vec::from_iter(key[prefix.len()..].split('/'))[..] {
+                    [tenant] => {
+                        let revoke = |record: &mut TenantInfo| {
+                            record.admin_roles.retain(|name| !roles.includes_administrator(tenant, name));
+                        };
+                        self.edit_if_needed(&key, &value.bytes, fence, revoke).await
+                    }
+                    [tenant, _] => {
+                        let revoke = |record: &mut Policies| {
+                            if let Some(grants) = record.others.get_mut(GRANTS) {
+                                revoke_everywhere(grants, |name| roles.includes_grantee(tenant, name));
+                            }
+                        };
+                        self.edit_if_needed(&key, &value.bytes, fence, revoke).await
+                    }
+                    _ => Ok(false),
+                };
+                match revoked {
+                    Ok(is_changed) => was_listed |= is_changed,
+                    Err(StoreError::NotFound(_)) => {}
+                    Err(StoreError::Corrupt { .. }) if !roles.may_be_named_in(&value.bytes) => {}
+                    Err(error @ StoreError::Corrupt { .. }) => damage = Some(error),
+                    Err(error) => return Err(error),
+                }
+                last = Some(key);
+            }
+        }
+    }
+
+    /// Edits a record, unless the edit would not change the content that was just read. Returns whether it would.
+    async fn edit_if_needed<T: Serialize + DeserializeOwned + Clone + PartialEq>(
+        &self,
+        key: &str,
+        content: &[u8],
+        fence: &Op,
+        edit: impl Fn(&mut T),
+    ) -> Result<bool, StoreError> {
+        let before: T = serde_json::from_slice(content)
+            .map_err(|error| StoreError::Corrupt { key: key.to_owned(), reason: error.to_string() })?;
+        let mut after = before.clone();
+        edit(&mut after);
+        if after == before {
+            return Ok(false);
+        }
+        let change = |record: &mut T| {
+            edit(record);
+            Ok(())
+        };
+        self.records.update_with(key, &format!("record {key}"), std::slice::from_ref(fence), change).await?;
+        Ok(true)
     }
 }
 

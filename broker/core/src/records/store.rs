@@ -57,6 +57,13 @@ pub struct Stored<T> {
     size: Size,
 }
 
+impl<T> Stored<T> {
+    /// Returns a transaction check that passes only while the record is unchanged.
+    pub(crate) fn fence(&self) -> Op {
+        Op::Check { key: self.key.clone(), expect: Expect::Version(self.version) }
+    }
+}
+
 #[derive(Clone, Copy, Default)]
 struct Size {
     records: u64,

@@ -26,12 +26,6 @@ impl BrokerService {
         Ok(is_created)
     }
 
-    #[magnetar_common::boxed]
-    pub async fn delete_user(&self, caller: &Caller, name: &str) -> Result<(), UserError> {
-        self.access.delete_user(caller, name).await?;
-        Ok(self.confirm_records().await?)
-    }
-
     /// Stores a rule. Returns false if it exists.
     #[magnetar_common::boxed]
     pub async fn add_rule(&self, namespace: &NamespaceName, rule: &Rule) -> Result<bool, StoreError> {

@@ -68,7 +68,12 @@ pub(super) const VERBS: &[Verb] = &[
         "change a user, which disconnects its clients",
     )
     .body(changes),
-    delete("delete", "/users/{name}", &[NAME], "delete a user, which disconnects its clients"),
+    delete(
+        "delete",
+        "/users/{name}",
+        &[NAME],
+        "delete a user; a role loses its permissions with its last user",
+    ),
     put(
         "set-access-key",
         "/users/{name}/access-keys/{key}",

@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use magnetar_broker_topic::accounts::Limit;
+use magnetar_broker_topic::policies::NOBODY;
 use magnetar_common::identity::check_role;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -183,6 +184,15 @@ impl Rule {
         ))
     }
 
+    /// Returns whether the rule gives transactional ids to its role, so that grants no longer allow them.
+    pub(in crate::access) fn reserves_transactional_ids(&self) -> bool {
+        let is_for_all = self.matching == Match::Literal && self.name == WILDCARD;
+        self.resource == Resource::TransactionalId
+            && self.effect == Effect::Allow
+            && self.operation.covers(self.effect, Operation::Write)
+            && !is_for_all
+    }
+
     fn names_partition(&self) -> bool {
         self.name.rsplit_once("-partition-").is_some_and(|(_, number)| number.parse::<u32>().is_ok())
     }
@@ -202,7 +212,7 @@ impl Record for Rule {
     const LIMIT: Option<Limit> = None;
 
     fn can_withdraw_access(&self, _is_new: bool) -> bool {
-        self.effect == Effect::Deny
+        self.effect == Effect::Deny || self.principal == NOBODY
     }
 
     fn memory_bytes(&self) -> usize {

@@ -11,7 +11,7 @@ use parking_lot::RwLock;
 use ring::hmac;
 
 use super::hashing::{Hashing, Turn};
-use super::record::{PASSWORD_BYTES_MAX, Password, Secrets, User, short_name};
+use super::record::{PASSWORD_BYTES_MAX, Password, Secrets, User, is_tenant_role, tenant_role};
 use crate::access::scram::{DEFAULT_ITERATIONS, Hash, Verifier, new_salt};
 use crate::namespace::PolicyChanges;
 use crate::records::{RecordType, Update, key_of};
@@ -89,6 +89,8 @@ struct Index {
     by_access_key: HashMap<String, Vec<String>>,
     /// The names of the users that count and are administrators, by their roles.
     administrators: HashMap<String, Vec<String>>,
+    /// Number of users that count, for each role that belongs to a tenant. No number is zero.
+    tenant_roles: HashMap<String, usize>,
 }
 
 fn link(names_by_key: &mut HashMap<String, Vec<String>>, key: &str, name: &str, is_linked: bool) {
@@ -107,7 +109,7 @@ impl Index {
         self.by_name.get(name)?.first()
     }
 
-    /// Adds the access keys and the tag of the user that counts to their indexes, or removes them.
+    /// Adds the access keys, the tag and the role of the user that counts to their indexes, or removes them.
     fn link(&mut self, name: &str, is_linked: bool) {
         let Some(known) = self.get(name).cloned() else { return };
         for access_key in known.user.credentials.access_keys.keys() {
@@ -115,6 +117,13 @@ impl Index {
         }
         if known.user.is_administrator() {
             link(&mut self.administrators, &known.user.role, name, is_linked);
+        }
+        if is_tenant_role(&known.user.role) {
+            let before = self.tenant_roles.remove(&known.user.role).unwrap_or(0);
+            let count = if is_linked { before + 1 } else { before - 1 };
+            if count > 0 {
+                self.tenant_roles.insert(known.user.role.clone(), count);
+            }
         }
     }
 
@@ -191,9 +200,10 @@ impl Directory {
         names.iter().filter_map(|name| index.get(name)).any(|known| known.home.tenant() == tenant)
     }
 
-    /// Returns whether a user has this name, and the role that the tenant knows by it.
+    /// Returns whether a user has the role that the tenant knows by this name.
     pub(in crate::access) fn is_name_in_tenant(&self, tenant: &str, name: &str) -> bool {
-        self.index.read().get(name).is_some_and(|known| short_name(&known.user.role, tenant) == Some(name))
+        let index = self.index.read();
+        !index.tenant_roles.is_empty() && index.tenant_roles.contains_key(&tenant_role(tenant, name))
     }
 
     /// Returns whether another namespace than `home` has a user of this name.

@@ -1,20 +1,18 @@
-//! Lists, creates, changes and deletes users, with a caller's permissions.
+//! Lists, creates and changes users, with a caller's permissions.
 //!
 //! The administrators of a tenant control the roles that [`tenant_role`] returns. Any other role may have permissions in
 //! other tenants, so only a superuser may give it to a user, or change a user that has it.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 
-use magnetar_common::metadata::Op;
 use magnetar_common::topic_name::NamespaceName;
 
 use super::directory::KnownUser;
 use super::record::{PASSWORD_BYTES_MAX, Password, User, check_name, short_name, tenant_role};
-use crate::access::rules::PatternGrant;
 use crate::access::{Access, Caller, Denied, LOADING_TIMEOUT, Permission, user_of};
 use crate::cancellation::within;
-use crate::namespace::{Mode, StoreError, Target};
+use crate::namespace::StoreError;
 use crate::records::key_of;
 
 #[derive(Debug, thiserror::Error)]
@@ -55,7 +53,7 @@ impl Administered<'_> {
     }
 }
 
-fn not_found(name: &str) -> StoreError {
+pub(super) fn not_found(name: &str) -> StoreError {
     StoreError::NotFound(format!("user {name:?}"))
 }
 
@@ -93,89 +91,6 @@ impl Access {
             return Err(not_found(name));
         }
         Ok(known)
-    }
-
-    /// Fails with `Invalid` if a namespace is the home of a user, which its deletion would delete too.
-    pub async fn check_has_no_users(&self, namespace: &NamespaceName) -> Result<(), StoreError> {
-        self.wait_for_copies().await?;
-        match self.users.all().iter().find(|known| known.home == *namespace) {
-            Some(known) => Err(StoreError::Invalid(format!(
-                "namespace {namespace} is the home of users such as {:?}; delete them first",
-                known.user.name
-            ))),
-            None => Ok(()),
-        }
-    }
-
-    /// Fails if a deletion would take a user with it that the caller may not delete, or that is a superuser.
-    pub async fn check_may_delete_homes(&self, caller: &Caller, target: &Target) -> Result<(), UserError> {
-        self.wait_for_copies().await?;
-        let is_superuser = self.administered_by(caller).includes(None).await?;
-        for known in self.users.all() {
-            let is_deleted = match target {
-                Target::Tenant(tenant) => known.home.tenant() == tenant,
-                Target::Namespace(namespace) => known.home == *namespace,
-                _ => false,
-            };
-            if !is_deleted {
-                continue;
-            }
-            check_controlled(&known.user, known.home.tenant(), is_superuser)?;
-            if self.is_superuser_role(&known.user.role) {
-                return Err(UserError::Store(StoreError::Invalid(format!(
-                    "namespace {} is the home of the superuser {:?}; create another one elsewhere, and delete this one first",
-                    known.home, known.user.name
-                ))));
-            }
-        }
-        Ok(())
-    }
-
-    /// Removes RabbitMQ's permissions, in all namespaces, of the users whose home is marked for deletion. A role keeps
-    /// them if a user that stays has it too.
-    #[magnetar_common::boxed]
-    pub(crate) async fn remove_pattern_grants_of_home(
-        &self,
-        home: &NamespaceName,
-        fence: &Op,
-    ) -> Result<(), StoreError> {
-        self.wait_for_copies().await?;
-        let users = self.users.all();
-        let mut roles = BTreeSet::new();
-        for known in &users {
-            if known.home == *home {
-                roles.insert(known.user.role.as_str());
-            }
-        }
-        for other in &users {
-            let role = other.user.role.as_str();
-            if other.home != *home
-                && roles.contains(role)
-                && self.policies.store().mark_of(&Target::Namespace(other.home.clone())).await?.is_none()
-            {
-                roles.remove(role);
-            }
-        }
-        if roles.is_empty() {
-            return Ok(());
-        }
-        for namespace in self.namespaces_with_rules() {
-            let tenant = namespace.tenant();
-            for grant in self.pattern_grants(&namespace).await? {
-                let name = grant.principal.as_str();
-                let role = if self.is_user_name_in(tenant, name) {
-                    tenant_role(tenant, name)
-                } else {
-                    name.to_owned()
-                };
-                if roles.contains(role.as_str()) {
-                    let key = key_of::<PatternGrant>(&namespace, name);
-                    self.policies.store().remove(&key, fence).await?;
-                    self.records.refresh(&key).await?;
-                }
-            }
-        }
-        Ok(())
     }
 
     /// Returns the verifiers of a user's password. The same password keeps its verifiers, so that a tool that applies its
@@ -242,6 +157,10 @@ impl Access {
             }
             let user = stored.get_or_insert_with(|| self.new_user(name, &role));
             check_controlled(user, tenant, is_superuser)?;
+            if user.is_being_deleted {
+                let reason = format!("user {name:?} is being deleted; retry when the deletion has finished");
+                return Err(StoreError::Unplaced(reason).into());
+            }
             let is_own_superuser = user_of(caller) == Some(name) && self.is_superuser_role(&user.role);
             edit(user, is_new)?;
             if is_own_superuser && !self.is_superuser_role(&user.role) {
@@ -292,6 +211,7 @@ impl Access {
             name: name.into(),
             role: role.into(),
             created_ms,
+            is_being_deleted: false,
             tags: Default::default(),
             credentials: Default::default(),
         }
@@ -337,43 +257,9 @@ impl Access {
         }
         Ok(true)
     }
-
-    /// Deletes a user. As in RabbitMQ, its permissions of that kind go with it, unless another user has the same role.
-    #[magnetar_common::boxed]
-    pub(crate) async fn delete_user(&self, caller: &Caller, name: &str) -> Result<(), UserError> {
-        let known = self.user_for(caller, name).await?;
-        let mut administered = self.administered_by(caller);
-        let is_superuser = administered.includes(None).await?;
-        check_controlled(&known.user, known.home.tenant(), is_superuser)?;
-        let role = &known.user.role;
-        if !self.users.all().iter().any(|other| other.user.role == *role && other.user.name != name) {
-            for namespace in self.namespaces_with_rules() {
-                if administered.includes(Some(namespace.tenant())).await?
-                    && let Err(error) = self.remove_pattern_grant(&namespace, role).await
-                {
-                    // A namespace that is being deleted refuses changes, and takes its permissions with it.
-                    let mark = self.policies.store().mark_of(&Target::Namespace(namespace.clone())).await?;
-                    if mark.is_none_or(|mark| mark.mode != Mode::Forced) {
-                        return Err(error.into());
-                    }
-                }
-            }
-        }
-        let delete = |stored: &mut Option<User>| {
-            let user = stored.take().ok_or_else(|| not_found(name))?;
-            check_controlled(&user, known.home.tenant(), is_superuser)
-        };
-        let deleted = self.records.change(&known.home, &known.key(), None, delete).await;
-        if matches!(deleted, Err(UserError::Store(StoreError::Corrupt { .. }))) {
-            // The brokers still accept the last readable version of the user.
-            self.remove_access_record::<User>(&known.home, name).await?;
-            return Ok(());
-        }
-        deleted.map(drop)
-    }
 }
 
-fn check_controlled(user: &User, tenant: &str, is_superuser: bool) -> Result<(), UserError> {
+pub(super) fn check_controlled(user: &User, tenant: &str, is_superuser: bool) -> Result<(), UserError> {
     if is_superuser || short_name(&user.role, tenant).is_some() {
         return Ok(());
     }
@@ -386,7 +272,7 @@ fn check_controlled(user: &User, tenant: &str, is_superuser: bool) -> Result<(),
 }
 
 impl Access {
-    fn is_superuser_role(&self, name: &str) -> bool {
+    pub(super) fn is_superuser_role(&self, name: &str) -> bool {
         let roles = self.authenticator.as_ref().map(|authenticator| authenticator.roles());
         roles.is_some_and(|roles| roles.superusers.iter().any(|role| role == name))
     }

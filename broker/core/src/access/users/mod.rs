@@ -4,12 +4,15 @@
 //! SCRAM credentials and RabbitMQ's management API change users. This module must never store or return a password.
 
 mod directory;
+mod ended_roles;
 mod hashing;
 mod manage;
 mod record;
+mod removal;
 
 pub(super) use self::directory::Directory;
 pub use self::directory::KnownUser;
+pub(crate) use self::ended_roles::EndedRoles;
 pub use self::manage::{Administered, UserError};
 pub use self::record::{
     ADMINISTRATOR, ImportedHash, KeySecret, Password, Secrets, User, check_name, short_name, tenant_role,

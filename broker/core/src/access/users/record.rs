@@ -36,6 +36,9 @@ pub struct User {
     pub role: String,
     /// The time of the creation. If two namespaces have a user of the same name, only the older one counts.
     pub(super) created_ms: u64,
+    /// Whether the user's deletion has begun. It then has no credentials, so a release that ignores this admits nobody.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_being_deleted: bool,
     #[serde(default)]
     pub tags: Vec<String>,
     #[serde(default)]
@@ -244,4 +247,9 @@ pub fn short_name<'a>(role: &'a str, tenant: &str) -> Option<&'a str> {
         .strip_prefix(tenant)?
         .strip_prefix('/')
         .filter(|name| !name.is_empty())
+}
+
+/// Returns the short name of a role that belongs to any tenant, and otherwise the role itself.
+pub(super) fn local_name(role: &str) -> &str {
+    role.strip_prefix(TENANT_ROLE_PREFIX).and_then(|rest| rest.split_once('/')).map_or(role, |(_, name)| name)
 }
