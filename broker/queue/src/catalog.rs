@@ -86,6 +86,17 @@ pub fn permission_to(operation: Operation, topic: &TopicName) -> Permission {
     Object::Topic(topic.clone()).needs(operation, Otherwise::granted(grant))
 }
 
+impl Queue {
+    /// Returns the permission that a caller needs to delete the queue. The grant to consume is enough only if the caller's role
+    /// has created the queue, or if the queue ends with its connection or its consumers anyway.
+    pub fn permission_to_delete(&self, caller: &Caller) -> Permission {
+        if self.owner.is_some() || self.is_auto_deleted || caller.is_role(self.creator.as_deref()) {
+            return permission_to(Operation::Delete, &self.topic);
+        }
+        Object::Topic(self.topic.clone()).needs(Operation::Delete, Otherwise::Refuse)
+    }
+}
+
 /// Returns the topic of a queue, or `None` if the name is empty or too long. Characters that have a meaning in a topic's name are
 /// percent-encoded, so different queues have different topics.
 pub fn topic_of(namespace: &NamespaceName, queue: &str) -> Option<TopicName> {

@@ -24,6 +24,8 @@ pub struct Queue {
     pub owner: Option<u64>,
     /// Whether the queue is deleted when its last consumer leaves.
     pub is_auto_deleted: bool,
+    /// The role that has declared the queue, if it is known.
+    pub creator: Option<String>,
     pub settings: Settings,
     /// Names the queue in errors, in the words of its protocol.
     pub description: fn(&Queue) -> String,

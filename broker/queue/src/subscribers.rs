@@ -63,6 +63,7 @@ impl Queue {
             topic,
             home: Home::AdoptedTopic,
             owner: None,
+            creator: None,
             role,
             settings,
             description: |queue| match queue.subscriber() {

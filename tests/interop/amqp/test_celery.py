@@ -8,13 +8,18 @@ import unittest
 
 import celery
 import tasks
-from site_of_amqp import SOON, STANDALONE, Stage, url_of, wait_for
+from site_of_amqp import SOON, STANDALONE, Stage, password_of, url_of, wait_for
 
 
 class Celery(unittest.TestCase):
     def test_tasks_survive_a_killed_worker_and_the_next_one_obeys_remote_control(self):
-        on = self.enterContext(Stage()).broker(STANDALONE)
-        url = os.environ["CELERY_BROKER_URL"] = url_of(on.process, "/")
+        # The sender and the workers have only grants, and use queues and exchanges that the other role has created.
+        on = self.enterContext(Stage()).with_users("--amqp-port 0")
+        for user in ("web", "worker"):
+            on.add_user(user)
+            on.admin(f"namespaces grant-permission shop/eu --role {user} --actions produce,consume")
+        os.environ["CELERY_BROKER_URL"] = url_of(on.process, "/", f"web:{password_of('web')}")
+        url = url_of(on.process, "/", f"worker:{password_of('worker')}")
 
         def worker():
             line = "-B -m celery --quiet --app tasks worker --pool solo --task-events --without-mingle"
@@ -26,8 +31,12 @@ class Celery(unittest.TestCase):
         results = [interrupted, tasks.succeed_at_third_attempt.delay(), tasks.add.apply_async((2, 3), countdown=0.2)]
         self.assertEqual([result.get(SOON) for result in results], ["survived", 2, 5])
         wait_for(lambda: tasks.app.control.ping(limit=1))
+        for command in (tasks.app.control.add_consumer, tasks.app.control.cancel_consumer):
+            self.assertIn("'ok'", str(command("further", reply=True, limit=1, timeout=SOON)))
+        self.assertEqual(tasks.app.control.purge(), 0)
         tasks.app.control.shutdown()
         self.assertEqual(second.wait(SOON), 0)
+        self.assertEqual(on.admin("access refusals")["items"], [])
 
     def test_a_sender_notices_a_restart_before_its_next_task(self):
         on = self.enterContext(Stage())

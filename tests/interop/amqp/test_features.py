@@ -270,7 +270,8 @@ class Features(Case):
             ("reader both", lambda ch: ch.queue_purge(queue)),
             ("reader both", lambda ch: ch.queue_bind(queue, "amq.direct", self.name())),
             ("reader both", lambda ch: ch.queue_unbind(queue, "amq.direct", "k")),
-            ("reader both", lambda ch: ch.queue_delete(self.queue(connections["both"].channel()))),
+            ("reader both", lambda ch: ch.queue_delete(self.queue(ch))),
+            ("both", lambda ch: ch.queue_delete(self.queue(connections["both"].channel()))),
             ("both", lambda ch: self.queue(ch, dead_letter_exchange="x")),
             ("both", lambda ch: ch.exchange_delete("x")),
         ):

@@ -1,9 +1,11 @@
 """A client gains nothing by way of a virtual host, a declaration or its arguments."""
 
 import json
+import urllib.error
+import urllib.request
 
 import pika
-from site_of_amqp import Case, Inbox, Stage, url_of, wait_for
+from site_of_amqp import SOON, Case, Inbox, Stage, url_of, wait_for
 
 
 class Isolation(Case):
@@ -62,6 +64,60 @@ class Isolation(Case):
             self.queue(self.channel(writer))
         self.queue(self.channel(writer), durable=False)
         self.queue(self.channel(owner))
+
+    def delete_by_http(self, role, path):
+        headers = {"authorization": f"Bearer {self.on.token_of(role)}"}
+        request = urllib.request.Request(f"{self.on.http}/api/{path}", headers=headers, method="DELETE")
+        try:
+            return self.enterContext(urllib.request.urlopen(request, timeout=SOON)).status
+        except urllib.error.HTTPError as refusal:
+            return self.enterContext(refusal).status
+
+    def test_grants_remove_no_queue_exchange_or_binding_of_another_role(self):
+        owner = self.channel(self.url_for("billing", "produce,consume"))
+        worker = self.url_for("worker", "produce,consume")
+        for exchange in ("orders", "inner"):
+            owner.exchange_declare(exchange, durable=True)
+        owner.queue_declare("jobs", durable=True)
+        owner.exchange_bind("inner", "orders", "k")
+        owner.queue_bind("jobs", "inner", "k")
+        self.send(owner, "k", ["before"], "orders")
+
+        # Declaring what exists already does not make a role its creator.
+        channel = self.channel(worker)
+        channel.exchange_declare("orders", durable=True)
+        channel.queue_declare("jobs", durable=True)
+        channel.queue_bind("jobs", "inner", "k")
+        for removal in (
+            lambda channel: channel.queue_delete("jobs"),
+            lambda channel: channel.queue_unbind("jobs", "inner", "k"),
+            lambda channel: channel.exchange_unbind("inner", "orders", "k"),
+            lambda channel: channel.exchange_delete("orders"),
+        ):
+            with self.refused(403, "needs an administrator or a rule"):
+                removal(self.channel(worker))
+        for path in ("queues/{}/jobs", "exchanges/{}/inner", "bindings/{}/e/inner/q/jobs/k"):
+            self.assertEqual(self.delete_by_http("worker", path.format(self.host)), 403, path)
+        self.send(owner, "k", ["after"], "orders")
+        self.assertEqual(self.drain(channel, "jobs"), ["before", "after"])
+
+        channel.queue_bind("jobs", "orders", "of the worker")
+        channel.queue_unbind("jobs", "orders", "of the worker")
+        channel.queue_bind("jobs", "orders", "of the worker")
+        owner.queue_unbind("jobs", "orders", "of the worker")
+        owner.exchange_delete("orders")
+        owner.queue_delete("jobs")
+
+    def test_another_roles_queue_is_deleted_if_it_is_auto_delete_or_with_a_rule_or_by_an_administrator(self):
+        owner = self.channel(self.url_for("billing", "produce"))
+        worker = self.channel(self.url_for("worker", "consume"))
+        owner.queue_declare("passing", durable=True, auto_delete=True)
+        worker.queue_delete("passing")
+        self.on.admin(f"rules add {self.namespace} --role worker --operation delete --resource topic --name named")
+        owner.queue_declare("named", durable=True)
+        worker.queue_delete("named")
+        self.assertEqual(self.delete_by_http("shop", f"queues/{self.host}/{self.queue(owner)}"), 204)
+        self.assertEqual(json.loads(self.on.text(f"/api/queues/{self.host}")), [])
 
     def test_a_queue_has_no_more_consumers_than_the_policies_allow(self):
         url = self.url_for("shop")

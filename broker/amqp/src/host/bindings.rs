@@ -69,7 +69,10 @@ impl Host {
         }
         let binding =
             Binding { source: source.into(), source_id: exchange.record.id, key: key.into(), arguments };
-        let record = BindingRecord::new(destination.clone(), destination_id, binding);
+        let record = BindingRecord {
+            creator: self.creator(),
+            ..BindingRecord::new(destination.clone(), destination_id, binding)
+        };
         if self.amqp.state.topology.read(&self.namespace, |host| host.has_binding(&record)) {
             return Ok(());
         }
@@ -105,6 +108,7 @@ impl Host {
             let is_bound = self.amqp.state.topology.read(&self.namespace, |host| host.has_binding(&record));
             return if is_bound || error.code != Code::ResourceLocked { Err(error) } else { Ok(false) };
         }
+        self.check_unbinder(&record).await?;
         let existed = self.amqp.remove_binding(&self.namespace, &record).await?;
         if existed {
             self.audit_binding("unbind", &record);

@@ -1,7 +1,7 @@
 //! Declares and deletes exchanges.
 
 use magnetar_broker_core::access::rules::Operation;
-use magnetar_broker_core::access::{Permission, Subscriptions};
+use magnetar_broker_core::access::{Otherwise, Permission, Subscriptions};
 
 use super::{Host, check_equivalent, check_not_default, check_not_reserved, if_found};
 use crate::exception::{Code, Exception};
@@ -14,7 +14,8 @@ const EFFECTIVE_ARGUMENTS: [&str; 2] = ["alternate-exchange", "x-delayed-type"];
 impl Host {
     /// Creates the exchange, or checks that the existing one is equivalent. Returns whether it was created.
     pub(crate) async fn declare_exchange(&self, wanted: ExchangeRecord) -> Result<bool, Exception> {
-        let wanted = Exchange::new(ExchangeRecord { id: self.amqp.new_id(), ..wanted })?;
+        let wanted =
+            Exchange::new(ExchangeRecord { id: self.amqp.new_id(), creator: self.creator(), ..wanted })?;
         let received = &wanted.record;
         check_not_default(&received.name)?;
         self.check(self.exchange_object(&received.name).permission(Operation::Create)).await?;
@@ -75,6 +76,10 @@ impl Host {
             self.check_exchange(name, Operation::Delete, grant).await?;
         }
         let Some(exchange) = if_found(self.exchange(name).await)? else { return Ok(false) };
+        // The queues behind the exchange would miss their messages, so grants delete only the role's own exchanges.
+        if !self.caller.is_role(exchange.record.creator.as_deref()) {
+            self.check(self.exchange_object(name).needs(Operation::Delete, Otherwise::Refuse)).await?;
+        }
         let topology = &self.amqp.state.topology;
         if only_if_unused && topology.read(&self.namespace, |host| host.is_used(&exchange)) {
             return Err(Code::PreconditionFailed.because(format_args!("{described} in use")));

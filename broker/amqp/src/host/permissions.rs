@@ -11,7 +11,7 @@ use magnetar_common::topic_name::TopicName;
 use super::Host;
 use crate::exception::Exception;
 use crate::names;
-use crate::topology::Queue;
+use crate::topology::{BindingRecord, Destination, Queue};
 
 /// The name under which permissions know the default exchange.
 const DEFAULT_EXCHANGE: &str = "amq.default";
@@ -34,10 +34,6 @@ pub(crate) fn may_produce(queue: &Queue, publisher: Publisher) -> Permission {
 
 pub(crate) fn may_consume(queue: &Queue) -> Permission {
     permission_to(Operation::Read, &queue.topic)
-}
-
-pub(super) fn may_delete(queue: &Queue) -> Permission {
-    permission_to(Operation::Delete, &queue.topic)
 }
 
 impl Host {
@@ -66,6 +62,40 @@ impl Host {
         grant: Permission,
     ) -> Result<(), Exception> {
         self.check(self.exchange_object(name).needs(operation, Otherwise::granted(grant))).await
+    }
+
+    /// Returns the caller's role for the record of something that it creates.
+    pub(super) fn creator(&self) -> Option<String> {
+        self.caller.principal().map(str::to_owned)
+    }
+
+    /// Checks that the caller may remove a binding, without which its destination would miss messages. Grants allow that only for
+    /// the bindings that the caller's role has added, and for those of a destination that it may delete anyway.
+    pub(super) async fn check_unbinder(&self, wanted: &BindingRecord) -> Result<(), Exception> {
+        let topology = &self.amqp.state.topology;
+        let access = &self.amqp.service.access;
+        let is_own_destination = match &wanted.destination {
+            Destination::Queue(name) => match topology.queue(&self.namespace, name) {
+                Some(queue) => access.allows(&self.caller, &queue.permission_to_delete(&self.caller)).await?,
+                None => false,
+            },
+            Destination::Exchange(name) => topology
+                .exchange(&self.namespace, name)
+                .is_some_and(|exchange| self.caller.is_role(exchange.record.creator.as_deref())),
+        };
+        let outright = self.exchange_object(&wanted.binding.source).needs(Operation::Read, Otherwise::Refuse);
+        if is_own_destination || access.allows(&self.caller, &outright).await? {
+            return Ok(());
+        }
+        // This broker's copies may lack a binding that another role has just added.
+        for key in [wanted.destination.key(&self.namespace), wanted.key(&self.namespace)] {
+            self.amqp.service.records.refresh(&key).await?;
+        }
+        let stored = topology.read(&self.namespace, |host| host.stored_binding(wanted));
+        if stored.is_none_or(|stored| self.caller.is_role(stored.creator.as_deref())) {
+            return Ok(());
+        }
+        self.check(outright).await
     }
 
     /// Checks that the caller may have a queue or an exchange pass its messages on to this exchange.

@@ -11,7 +11,7 @@ use magnetar_broker_core::readers;
 use magnetar_broker_queue::{JMS_DEAD_LETTER_QUEUE, Request, lend_retention};
 use magnetar_common::topic_name::NamespaceName;
 
-use super::permissions::{may_consume, may_delete};
+use super::permissions::may_consume;
 use super::{Host, check_equivalent, check_not_reserved, locked};
 use crate::Amqp;
 use crate::exception::{Code, Exception};
@@ -67,6 +67,7 @@ impl Host {
             check_not_reserved("queue", &wanted.name)?;
         }
         wanted.id = self.amqp.new_id();
+        wanted.creator = self.creator();
         if !wanted.durable || wanted.exclusive_to.is_some() {
             wanted.home = Home::Memory(self.amqp.service.advertised.http_url.clone());
         }
@@ -208,7 +209,10 @@ impl Host {
 
     /// Checks that the caller may delete a queue, which discards its messages.
     pub(crate) async fn check_deleter(&self, queue: &Queue) -> Result<(), Exception> {
-        if queue.record.exclusive_to.is_some() { Ok(()) } else { self.check(may_delete(queue)).await }
+        if queue.record.exclusive_to.is_some() {
+            return Ok(());
+        }
+        self.check(queue.permission_to_delete(&self.caller)).await
     }
 
     /// Fails if the namespace stores a topic that no queue has created, because RabbitMQ's tools do not show such a topic.

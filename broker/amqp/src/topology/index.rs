@@ -303,8 +303,13 @@ impl VirtualHost {
     }
 
     pub(crate) fn has_binding(&self, record: &BindingRecord) -> bool {
+        self.stored_binding(record).is_some()
+    }
+
+    /// Returns the stored form of a binding, which also has its creator.
+    pub(crate) fn stored_binding(&self, record: &BindingRecord) -> Option<Arc<BindingRecord>> {
         let (source, place) = place_of(record);
-        self.sources.get(&source).is_some_and(|source| source.0.contains_key(&*place))
+        Some(Arc::clone(&self.sources.get(&source)?.0.get(&*place)?.record))
     }
 
     pub(super) fn has_destination(&self, record: &BindingRecord) -> bool {

@@ -52,6 +52,9 @@ pub(crate) struct ExchangeRecord {
     pub(crate) durable: bool,
     pub(crate) auto_delete: bool,
     pub(crate) internal: bool,
+    /// The role that has declared the exchange. It is unknown if authentication was off, or if a release before 0.4.0 has written the record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) creator: Option<String>,
     pub(crate) arguments: Arguments,
     /// The embedded bindings that lead to this exchange.
     pub(crate) bindings: Vec<Binding>,
@@ -71,6 +74,9 @@ pub(crate) struct QueueRecord {
     /// Whether a client of JMS has created the queue. It then has JMS's defaults, which are not among its arguments.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_jms: bool,
+    /// The role that has declared the queue. It is unknown if authentication was off, or if a release before 0.4.0 has written the record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) creator: Option<String>,
     pub(crate) arguments: Arguments,
     /// The embedded bindings that lead to this queue.
     pub(crate) bindings: Vec<Binding>,
@@ -97,11 +103,14 @@ pub(crate) enum Destination {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct BindingRecord {
-    /// A hash of the other fields, so that equal bindings have the same key.
+    /// A hash of the destination and the binding, so that equal bindings have the same key.
     pub(crate) id: String,
     pub(crate) destination: Destination,
     /// The id of the destination. The binding ends with it, even if its record stays.
     pub(crate) destination_id: u64,
+    /// The role that has added the binding. It is unknown if authentication was off, or if a release before 0.4.0 has written the record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) creator: Option<String>,
     #[serde(flatten)]
     pub(crate) binding: Binding,
 }
@@ -154,7 +163,7 @@ impl BindingRecord {
         let hash =
             ring::digest::digest(&ring::digest::SHA256, &fields.expect("a binding has only string keys"));
         let id = BASE64_URL_SAFE_NO_PAD.encode(&hash.as_ref()[..16]);
-        BindingRecord { id, destination, destination_id, binding }
+        BindingRecord { id, destination, destination_id, creator: None, binding }
     }
 
     pub(crate) fn key(&self, namespace: &NamespaceName) -> String {
@@ -168,6 +177,11 @@ fn contents_bytes(name: &str, arguments: &Arguments, bindings: &[Binding]) -> us
     2 * (3 * name.len() + json_memory_bytes(arguments) + bindings)
 }
 
+/// Returns the memory of a creator's role, of which the record store and the index have up to three copies.
+fn creator_bytes(creator: Option<&str>) -> usize {
+    3 * creator.map_or(0, str::len)
+}
+
 impl Record for ExchangeRecord {
     const KIND: &str = "amqp-exchanges";
     const FORMAT: &str = "amqp-exchange-1";
@@ -175,7 +189,9 @@ impl Record for ExchangeRecord {
     const LIMIT: Option<Limit> = Some(Limit::Exchanges);
 
     fn memory_bytes(&self) -> usize {
-        EXCHANGE_BYTES + contents_bytes(&self.name, &self.arguments, &self.bindings)
+        EXCHANGE_BYTES
+            + creator_bytes(self.creator.as_deref())
+            + contents_bytes(&self.name, &self.arguments, &self.bindings)
     }
 
     fn embeds_parts(&self) -> bool {
@@ -191,7 +207,10 @@ impl Record for QueueRecord {
 
     fn memory_bytes(&self) -> usize {
         let task_bytes = if matches!(self.home, Home::Memory(_)) { RUNNING_QUEUE_BYTES } else { 0 };
-        QUEUE_BYTES + task_bytes + contents_bytes(&self.name, &self.arguments, &self.bindings)
+        QUEUE_BYTES
+            + task_bytes
+            + creator_bytes(self.creator.as_deref())
+            + contents_bytes(&self.name, &self.arguments, &self.bindings)
     }
 
     fn embeds_parts(&self) -> bool {
@@ -207,6 +226,7 @@ impl Record for BindingRecord {
 
     fn memory_bytes(&self) -> usize {
         self.binding.memory_bytes(self.destination.kind_and_name().1)
+            + self.creator.as_ref().map_or(0, String::len)
     }
 }
 
@@ -382,6 +402,7 @@ impl Queue {
             role: Role::Declared,
             owner: record.exclusive_to,
             is_auto_deleted: record.auto_delete,
+            creator: record.creator.clone(),
             settings,
             description: |queue| names::describe("queue", queue.name(), queue.namespace()),
         });

@@ -77,6 +77,11 @@ impl Caller {
         Some(self.party().role.as_str()).filter(|role| !role.is_empty())
     }
 
+    /// Returns whether a role is known, and is the one that the request is made for. A token's groups do not count.
+    pub fn is_role(&self, role: Option<&str>) -> bool {
+        role.is_some() && role == self.principal()
+    }
+
     /// Returns the role of the proxy or broker that forwarded the request, if it was forwarded.
     pub fn proxy(&self) -> Option<&str> {
         self.original.as_ref().map(|_| self.direct.role.as_str())

@@ -316,7 +316,7 @@ impl Judge<'_> {
             Otherwise::Refuse => Verdict::Undecided,
             Otherwise::Allow => Verdict::Allowed(Reason::NotDenied),
             Otherwise::Like(permission) => self.by(Sources::RulesAndGrants, permission),
-            // The grant to consume lets a role delete a queue, but not one that it must not read.
+            // The grant to consume lets a role delete its own queue, but not one that it must not read.
             Otherwise::Granted(permission)
                 if resource == Resource::Topic && operation == Operation::Delete =>
             {

@@ -260,6 +260,18 @@ impl fmt::Display for Permission {
             Self::Metrics => "add the role to --metrics-roles",
             Self::Administer(_) => "a superuser can add the role to the tenant's admin roles",
             Self::Forward(_) => "a rule denies it writing to one of them",
+            Self::Operate {
+                object: Object::Topic(_) | Object::Exchange(..),
+                operation: Operation::Delete,
+                otherwise: Otherwise::Refuse,
+            } => {
+                "that needs an administrator or a rule, because grants delete only a role's own queues and exchanges"
+            }
+            Self::Operate {
+                object: Object::Exchange(..),
+                operation: Operation::Read,
+                otherwise: Otherwise::Refuse,
+            } => "removing another role's binding needs an administrator or a rule",
             _ => "an administrator of the tenant can grant this permission, unless a rule denies it",
         };
         write!(f, "{}; {advice}", self.action())

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_core::access::Caller;
-use magnetar_broker_core::access::rules::Operation;
-use magnetar_broker_queue::{Declaration, ErrorCode, Queue, Request, permission_to};
+use magnetar_broker_queue::{Declaration, ErrorCode, Queue, Request};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_openwire::commands::DestinationInfo;
 
@@ -189,11 +188,8 @@ impl Connection<'_> {
 
     async fn delete_queue(&mut self, name: &str) -> Handled {
         let Some(queue) = self.broker.layer.find(&self.client.namespace, name) else { return Ok(()) };
-        self.client
-            .session
-            .check(&permission_to(Operation::Delete, &queue.topic))
-            .await
-            .map_err(Exception::from)?;
+        let session = &self.client.session;
+        session.check(&queue.permission_to_delete(session.caller())).await.map_err(Exception::from)?;
         if queue.owner.is_some() {
             return Err(Code::Refused
                 .because(format_args!("{} belongs to another connection", queue.describe()))
