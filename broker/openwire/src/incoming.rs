@@ -12,7 +12,7 @@ use flate2::read::ZlibDecoder;
 use magnetar_broker_queue::neutral::{
     JMS_DEFAULT_PRIORITY, JMS_DELIVERY_MODE, JMS_EXPIRATION, JMS_PRIORITY, NON_PERSISTENT,
 };
-use magnetar_broker_queue::schedules::{LISTING, OCCURRENCE, Timing};
+use magnetar_broker_queue::schedules::{LISTING, OCCURRENCE, PARKED, SENDER, Timing};
 use magnetar_broker_topic::dead_letter_notes;
 use magnetar_proto_openwire::message::{MessageFields, text_of_content};
 use magnetar_proto_openwire::{Map, Message, MessageKind, Value};
@@ -42,8 +42,16 @@ pub(crate) const HEADER_BYTES_MAX: usize = 70 << 10;
 /// Returns whether a property of an entry has a meaning of its own, and so is none of the application's.
 pub(crate) fn is_reserved(name: &str) -> bool {
     let own = [ENCODED_MESSAGE, MESSAGE_ID, CORRELATION_ID, JMS_TYPE, GROUP_SEQUENCE, BODY_TYPE];
-    let of_queues =
-        [JMS_PRIORITY, JMS_EXPIRATION, JMS_DELIVERY_MODE, dead_letter_notes::REASON, OCCURRENCE, LISTING];
+    let of_queues = [
+        JMS_PRIORITY,
+        JMS_EXPIRATION,
+        JMS_DELIVERY_MODE,
+        dead_letter_notes::REASON,
+        OCCURRENCE,
+        LISTING,
+        SENDER,
+        PARKED,
+    ];
     own.contains(&name)
         || of_queues.contains(&name)
         || name.starts_with(AMQP_PREFIX)

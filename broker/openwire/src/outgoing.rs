@@ -9,7 +9,7 @@ use magnetar_broker_queue::Delivery;
 use magnetar_broker_queue::neutral::{
     Headers, JMS_DEFAULT_PRIORITY, JMS_DELIVERY_MODE, JMS_EXPIRATION, JMS_PRIORITY, NON_PERSISTENT,
 };
-use magnetar_broker_queue::schedules::{LISTING, OCCURRENCE};
+use magnetar_broker_queue::schedules::{LISTING, OCCURRENCE, PARKED, SENDER};
 use magnetar_broker_topic::dead_letter_notes;
 use magnetar_proto_openwire::ids::{Destination, MessageId, ProducerId};
 use magnetar_proto_openwire::message::{MessageFields, content_of_text};
@@ -25,6 +25,8 @@ use crate::scheduling::OF_TIMING;
 
 /// The property that marks a body that is not the whole, readable message. Its value is the reason.
 const UNDECODED: &str = "MagnetarUndecoded";
+/// The properties that describe a scheduled message in a listing, each with the stored property that has its value.
+const OF_LISTING: [(&str, &str); 2] = [("MagnetarSender", SENDER), ("MagnetarParked", PARKED)];
 
 /// Returns the message of a delivery from the queue with this id, for a consumer of `destination`.
 pub(crate) fn to_message(
@@ -91,11 +93,16 @@ fn adapt_to_schedule(fields: &mut MessageFields, stored: &[KeyValue]) -> Option<
             fields.timestamp_ms.saturating_add(expiration_ms.saturating_sub(fields.expiration_ms));
     }
     fields.expiration_ms = expiration_ms;
+    let mut properties = Map::decode(fields.properties.clone()?).ok()?;
     if occurrence.is_some() {
-        let mut properties = Map::decode(fields.properties.clone()?).ok()?;
         properties.0.retain(|(name, _)| !OF_TIMING.contains(&name.as_str()));
-        fields.properties = Some(properties.encode());
+    } else {
+        for (name, source) in OF_LISTING {
+            properties.0.retain(|(other, _)| other != name);
+            properties.0.extend(find(stored, source).map(|text| (name.to_owned(), Value::Text(text.into()))));
+        }
     }
+    fields.properties = Some(properties.encode());
     // A failover client would reject a second message with the same id.
     if occurrence != Some("0") {
         let id = fields.id.as_mut()?;

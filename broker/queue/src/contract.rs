@@ -227,7 +227,7 @@ pub enum Request {
     Delete { only_if_unused: bool, only_if_empty: bool },
     /// Hands delivered messages to a transaction. They are delivered again if it aborts. Replies with [`Reply::Done`].
     AcknowledgeIn { messages: Vec<u64>, claim: Box<Claim> },
-    /// Lists or cancels the messages of a schedule log. Replies with [`Reply::Done`] when that is complete.
+    /// Lists, cancels or resumes the messages of a schedule log. Replies with [`Reply::Done`] when that is complete.
     Schedules(Box<ScheduleOrder>),
 }
 

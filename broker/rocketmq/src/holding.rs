@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use magnetar_broker_backup::is_restoring;
+use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::access::origins::UNDECIDED_TOPIC;
 use magnetar_broker_core::jobs::Job;
 use magnetar_broker_core::loading::Purpose;
@@ -111,13 +112,14 @@ impl Rocket {
         &self,
         log: Log,
         target: &TopicName,
+        sender: Option<&Caller>,
         (mut metadata, body): (MessageMetadata, Bytes),
         due_ms: u64,
     ) -> Outcome<Held> {
         // With the incarnation of a topic that was just replaced, the message would be dropped at its release.
         let incarnation = self.describe_anew(&target.without_partition()).await?.incarnation;
         metadata.deliver_at_time = Some(due_ms.cast_signed());
-        let position = scheduler::hold(self, log, target, incarnation, metadata, &body).await?;
+        let position = scheduler::hold(self, log, target, incarnation, sender, metadata, &body).await?;
         Ok((position.ledger_id.0, position.entry_id.0))
     }
 

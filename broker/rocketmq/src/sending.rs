@@ -142,7 +142,10 @@ impl Client {
         };
         let (metadata, body) = entries::parts(message, compression, now_ms);
         self.check_entry_size(&metadata, &body)?;
-        let (ledger, entry) = Box::pin(rocket.hold(log, partition, (metadata, body), due_ms)).await?;
+        // A half message is checked at its commit. A retry belongs to its group, whichever member has sent it back.
+        let needs_check = log == Log::Delayed && names::group_of_retries(partition).is_none();
+        let sender = needs_check.then_some(&self.caller);
+        let (ledger, entry) = Box::pin(rocket.hold(log, partition, sender, (metadata, body), due_ms)).await?;
         // The Java client reads the broker's name from the handle.
         let handle = || {
             BASE64_URL_SAFE.encode(format!(
@@ -240,6 +243,7 @@ impl Client {
             .hold(
                 Log::Delayed,
                 &retries,
+                None,
                 entries::parts(message, None, now_ms),
                 now_ms + delay.as_millis() as u64,
             )

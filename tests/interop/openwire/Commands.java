@@ -7,7 +7,9 @@ import java.util.HashMap;
 import java.util.Map;
 import java.util.TreeMap;
 import javax.transaction.xa.XAResource;
+import org.apache.activemq.ActiveMQConnection;
 import org.apache.activemq.ActiveMQConnectionFactory;
+import org.apache.activemq.ActiveMQSession;
 import org.apache.activemq.ActiveMQXAConnectionFactory;
 import org.apache.activemq.command.ActiveMQDestination;
 
@@ -52,10 +54,15 @@ public class Commands {
             case "send" -> {
                 Message message = session.createTextMessage(words[3].matches("\\d+M") ? "x".repeat(Integer.parseInt(words[3].replace("M", "")) << 20) : words[3]);
                 for (int at = 4; at < words.length; at += 2) {
+                    if (words[at].equals("JMSReplyTo")) {
+                        message.setJMSReplyTo(destination(words[at + 1]));
+                        continue;
+                    }
                     message.setObjectProperty(words[at], words[at + 1].matches("\\d+") ? (Object) Integer.valueOf(words[at + 1]) : words[at + 1]);
                 }
                 session.createProducer(null).send(destination(words[2]), message);
             }
+            case "delete" -> ((ActiveMQConnection) ((ActiveMQSession) session).getConnection()).destroyDestination((ActiveMQDestination) destination(words[2]));
             case "fill" -> {
                 MessageProducer producer = session.createProducer(destination(words[2]));
                 producer.setDeliveryMode(DeliveryMode.NON_PERSISTENT);

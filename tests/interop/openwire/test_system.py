@@ -1,8 +1,11 @@
 """OpenWire shares its queues, topics, users and limits with the other protocols."""
 
+import re
 import unittest
 
 import pika
+from jwcrypto import jwk, jwt
+from jwcrypto.common import base64url_encode
 from site_of_openwire import (
     STANDALONE,
     Program,
@@ -12,6 +15,8 @@ from site_of_openwire import (
     url_of,
     wait_for,
 )
+
+SCHEDULER = "topic://ActiveMQ.Scheduler.Management"
 
 
 class OtherProtocols(unittest.TestCase):
@@ -67,21 +72,109 @@ class OtherProtocols(unittest.TestCase):
 
 
 class Users(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.on = cls.enterClassContext(Stage())
+        cls.on.run("token keys . --algorithm HS256")
+        cls.on.with_users("--openwire-port 0 --auth-token-secret secret.key --auth-token-groups-claim groups")
+        cls.jms = Program(cls.on)
+
+    def setUp(self):
+        self.jms.do(self.connect("owner", password_of("owner")))
+        self.addCleanup(self.jms.do, f"send owner {SCHEDULER} x AMQ_SCHEDULER_ACTION REMOVEALL")
+
+    def connect(self, session, password, user=None):
+        return f"connect {session} {url_of(self.on.process)}?jms.userName={user or session}&jms.password={password}"
+
+    def log_in_new_user(self, name, actions="produce"):
+        self.on.add_user(name)
+        self.on.admin(f"namespaces grant-permission shop/eu --role {name} --actions {actions}")
+        self.jms.do(self.connect(name, password_of(name)))
+
+    def repeat(self, session, queue):
+        """Has a session send its own name every 50 ms."""
+        self.jms.do(f"send {session} {queue} {session} AMQ_SCHEDULED_PERIOD 50 AMQ_SCHEDULED_REPEAT 100000")
+
+    def received_before(self, session, queue):
+        """Sends a marker to the queue that the session consumes, and returns the messages before it."""
+        self.jms.do(f"send {session} {queue} marker")
+        return list(iter(lambda: self.jms.ask(f"receive {session}"), "text marker {}"))
+
+    def listing(self, session):
+        """Returns the scheduled messages that the session sees, by their texts."""
+        replies = self.jms.ask(f"temporary {session}")
+        self.jms.do(f"send {session} {SCHEDULER} x AMQ_SCHEDULER_ACTION BROWSE JMSReplyTo {replies}")
+        return {message.split()[1]: message for message in self.received_before(session, replies)}
+
+    def senders_to(self, queue):
+        """Returns the sessions whose repeating messages arrive while the owner's own one arrives five times."""
+        self.received_before("reader", queue)
+        senders = []
+        while senders.count("owner") < 5:
+            senders.append(self.jms.ask("receive reader").split()[1])
+        return set(senders)
+
+    def start_reading(self, queue):
+        self.jms.do(self.connect("reader", password_of("owner"), "owner"), f"consume reader {queue}")
+        self.repeat("owner", queue)
+
+    def test_a_deleted_users_scheduled_messages_are_parked_for_an_administrator_and_not_for_a_namesake(self):
+        self.start_reading("ticks")
+        self.log_in_new_user("leaver")
+        self.repeat("leaver", "ticks")
+        self.jms.do("send leaver ticks later AMQ_SCHEDULED_DELAY 600000")
+        wait_for(lambda: "leaver" in self.senders_to("ticks"))
+        self.on.admin("users delete leaver")
+        self.log_in_new_user("leaver", "produce,consume")
+        self.assertEqual(self.senders_to("ticks"), {"owner"})
+        self.assertEqual(self.listing("leaver"), {})
+        self.jms.do(f"send leaver {SCHEDULER} x AMQ_SCHEDULER_ACTION REMOVEALL")
+        self.assertIn("JMSSecurityException", self.jms.ask(f"send leaver {SCHEDULER} x AMQ_SCHEDULER_ACTION RESUMEALL"))
+
+        listed = self.listing("owner")
+        self.assertNotIn("MagnetarParked", listed["owner"])
+        for text in ("leaver", "later"):
+            self.assertIn('MagnetarParked=the user "leaver" was deleted, MagnetarSender=leaver', listed[text])
+        job = re.search(r"scheduledJobId=([^,}]+)", listed["leaver"])[1]
+        self.jms.do(f"send owner {SCHEDULER} x AMQ_SCHEDULER_ACTION RESUME scheduledJobId {job}")
+        wait_for(lambda: "leaver" in self.senders_to("ticks"))
+        listed = self.listing("owner")
+        self.assertIn("MagnetarSender=owner", listed["leaver"])
+        self.assertIn("MagnetarParked", listed["later"])
+
+    def test_a_token_schedules_with_its_groups_until_their_grant_is_revoked(self):
+        token = jwt.JWT({"alg": "HS256"}, {"sub": "member", "groups": ["team"]})
+        token.make_signed_token(jwk.JWK(kty="oct", k=base64url_encode((self.on.folder / "secret.key").read_bytes())))
+        grant = "namespaces grant-permission shop/eu --role team --actions produce"
+        self.on.admin(grant)
+        self.start_reading("tocks")
+        self.jms.do(self.connect("member", f"token:{token.serialize()}", "shop/eu"))
+        self.repeat("member", "tocks")
+        wait_for(lambda: "member" in self.senders_to("tocks"))
+        self.on.admin("namespaces revoke-permission shop/eu --role team")
+        wait_for(lambda: self.senders_to("tocks") == {"owner"})
+        self.on.admin(grant)
+        self.assertEqual(self.senders_to("tocks"), {"owner"})
+        self.jms.do(f"send owner {SCHEDULER} x AMQ_SCHEDULER_ACTION RESUMEALL")
+        wait_for(lambda: "member" in self.senders_to("tocks"))
+        self.assertIn("MagnetarSender=member", self.listing("owner")["member"])
+
+    def test_the_grant_to_consume_deletes_only_the_roles_own_queues(self):
+        self.log_in_new_user("cleaner", "produce,consume")
+        self.jms.do("send owner theirs x", "send cleaner mine x", "delete cleaner mine")
+        self.assertIn("JMSSecurityException", self.jms.ask("delete cleaner theirs"))
+        self.assertEqual(self.on.backlog("shop/eu/theirs", "amqp"), 1)
+
     def test_a_user_works_in_its_home_and_only_as_its_rules_allow(self):
-        on = self.enterContext(Stage()).with_users("--openwire-port 0")
+        on, jms, connect = self.on, self.jms, self.connect
         on.add_user("clerk")
         on.run("admin namespaces grant-permission shop/eu --role clerk --actions produce")
-        jms = Program(on)
-
-        def connect(user, password):
-            return f"connect {user} {url_of(on.process)}?jms.userName={user}&jms.password={password}"
-
         self.assertIn("JMSSecurityException", jms.ask(connect("clerk", "wrong")))
         jms.do(connect("clerk", password_of("clerk")), "send clerk orders bicycle", "send clerk topic://events hello")
         for destination in ("orders", "topic://events", "Consumer.a.VirtualTopic.b"):
             self.assertIn("JMSSecurityException", jms.ask(f"consume clerk {destination}"))
         self.assertEqual(on.backlog("shop/eu/orders", "amqp"), 1)
-        jms.do(connect("owner", password_of("owner")), "consume owner orders")
+        jms.do("consume owner orders")
         self.assertEqual(jms.ask("receive owner"), "text bicycle {}")
 
         # The clerk cancels only its own scheduled message.

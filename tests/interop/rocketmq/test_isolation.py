@@ -120,6 +120,30 @@ class Isolation(unittest.TestCase):
         on.admin("namespaces delete public/default")
 
 
+class Parking(unittest.TestCase):
+    def test_a_deleted_users_delayed_message_is_kept_for_an_administrator_and_holds_up_no_other(self):
+        on = self.enterContext(Stage()).with_users("--rocketmq-port 0")
+        parked = "shop/eu/%DLQ%PARKED_MESSAGES"
+
+        def log_in(user):
+            return self.enterContext(Client(on.process, AccessKey=user, SecurityToken=password_of(user)))
+
+        owner = log_in("owner")
+        owner.create("t")
+        on.add_user("leaver")
+        on.admin("namespaces grant-permission shop/eu --role leaver --actions produce")
+        leaver = log_in("leaver")
+        leaver.send("t", "of the leaver", TIMER_DELAY_SEC=3, REAL_TOPIC="persistent://shop/eu/forged")
+        self.assertEqual(on.call("admin", "DELETE", "/admin/v2/users/leaver")[0], 204)
+        owner.send("t", "of the owner", TIMER_DELAY_SEC=3)
+        self.assertEqual(wait_for(lambda: owner.bodies("t")), ["of the owner"])
+        (letter,) = wait_for(lambda: owner.messages("%DLQ%PARKED_MESSAGES"))
+        self.assertEqual(letter.properties["DEAD_LETTER_REASON"], 'the user "leaver" was deleted')
+        self.assertNotIn("rocketmq.sender", str(on.browse(parked) + on.browse("shop/eu/t")))
+        on.admin(f"topics replay-dead-letters {parked} -s dead-letters")
+        self.assertEqual(owner.bodies("t"), ["of the owner", "of the leaver"])
+
+
 class Retries(unittest.TestCase):
     def test_the_permission_for_a_group_covers_only_the_retries_of_topics_that_the_role_may_read(self):
         on, retries = self.enterContext(Stage()).with_users("--rocketmq-port 0 --rocketmq-delay-levels 1,1,1"), "%RETRY%g"

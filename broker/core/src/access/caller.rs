@@ -31,8 +31,16 @@ pub(super) struct Party {
     /// The spellings of the subject of the certificate with which it has logged in. Rules may name each of them.
     pub(super) subjects: Vec<String>,
     pub(super) host: Option<IpAddr>,
-    /// The name and the home namespace of the stored user that has logged in.
-    pub(super) user: Option<(String, NamespaceName)>,
+    /// The stored user that has logged in.
+    pub(super) user: Option<UserId>,
+}
+
+/// Distinguishes a stored user from all others, including earlier and later ones of the same name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct UserId {
+    pub(super) name: String,
+    pub(super) home: NamespaceName,
+    pub(super) created_ms: u64,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -104,7 +112,7 @@ impl Caller {
 
 /// Returns the name of the stored user that has logged in, if one has.
 pub fn user_of(caller: &Caller) -> Option<&str> {
-    caller.party().user.as_ref().map(|(name, _)| name.as_str())
+    caller.party().user.as_ref().map(|user| user.name.as_str())
 }
 
 /// Returns the subject of the certificate with which the caller has logged in, if it has.
@@ -114,7 +122,7 @@ pub fn subject_of(caller: &Caller) -> Option<&str> {
 
 /// Returns the home namespace of the stored user that has logged in, if one has.
 pub fn home_of(caller: &Caller) -> Option<&NamespaceName> {
-    caller.party().user.as_ref().map(|(_, home)| home)
+    caller.party().user.as_ref().map(|user| &user.home)
 }
 
 /// Returns the value of the header [`ORIGINAL_DETAILS`] for a request that is made for the caller.

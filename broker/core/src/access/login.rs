@@ -10,7 +10,7 @@ use magnetar_common::shutdown::Signal;
 use serde_json::Value;
 
 use super::Access;
-use super::caller::{Caller, Party, host_of};
+use super::caller::{Caller, Party, UserId, host_of};
 use super::users::{KnownUser, PASSWORD_BYTES_MAX};
 
 /// The error for both an unknown user and a wrong password, so that user names cannot be probed.
@@ -59,7 +59,11 @@ impl Verified {
     }
 
     fn of_user(known: &KnownUser, link: &Link) -> Self {
-        let user = Some((known.user.name.clone(), known.home.clone()));
+        let user = Some(UserId {
+            name: known.user.name.clone(),
+            home: known.home.clone(),
+            created_ms: known.user.created_ms(),
+        });
         let party = Party { user, ..Party::new(known.user.role.clone(), link) };
         Verified { changed: Some(known.changed.clone()), ..Verified::new(party, None) }
     }

@@ -12,6 +12,7 @@ mod permission;
 mod refusals;
 pub mod rules;
 pub mod scram;
+mod stored_caller;
 mod throttle;
 pub mod users;
 
@@ -39,6 +40,7 @@ pub use self::login::{Attempt, Login};
 pub use self::permission::{Object, Otherwise, Permission, REPLICATION, Scope, Subscriptions};
 pub use self::refusals::Refusal;
 use self::rules::{Operation, RuleIndex};
+pub use self::stored_caller::{LostAccess, StoredCaller};
 use self::users::{Directory, is_tenant_role, short_name};
 use crate::cancellation::within;
 use crate::config::BrokerConfig;

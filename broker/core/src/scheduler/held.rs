@@ -5,12 +5,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use magnetar_broker_message::contents;
 use magnetar_broker_message::selector::properties::find;
+use magnetar_broker_topic::dead_letter_notes as notes;
 use magnetar_common::topic_name::{Domain, TopicName};
 use magnetar_proto_base::ids::Position;
-use magnetar_proto_pulsar::api::MessageMetadata;
+use magnetar_proto_pulsar::api::{KeyValue, MessageMetadata};
 use magnetar_proto_pulsar::entry;
 
 use super::Log;
+use crate::access::{LostAccess, Permission, Scope, StoredCaller};
 use crate::client::ClientError;
 use crate::service::BrokerService;
 
@@ -18,6 +20,10 @@ use crate::service::BrokerService;
 pub(super) const TARGET: &str = "rocketmq.target";
 pub(super) const INCARNATION: &str = "rocketmq.incarnation";
 pub(super) const ID: &str = "rocketmq.release";
+pub(super) const SENDER: &str = "rocketmq.sender";
+
+/// The dead-letter topic of each namespace that gets the delayed messages whose senders have lost their access.
+pub const PARKED_TOPIC: &str = "%DLQ%PARKED_MESSAGES";
 
 /// Maximum age of a topic's description that confirms a message's incarnation.
 const DESCRIPTION_AGE_MAX: Duration = Duration::from_secs(5);
@@ -84,13 +90,43 @@ impl HeldMessage {
     pub(super) fn released(&self, now_ms: u64) -> Bytes {
         let mut metadata =
             MessageMetadata { deliver_at_time: None, publish_time: now_ms, ..self.metadata.clone() };
-        metadata.properties.retain(|property| ![TARGET, INCARNATION].contains(&&*property.key));
+        metadata.properties.retain(|property| ![TARGET, INCARNATION, SENDER].contains(&&*property.key));
         entry::build(&metadata, &self.payload)
     }
 
     /// Returns an entry for the log of delayed messages, which retries the release until the target takes it.
     pub(super) fn overdue(&self) -> Bytes {
         entry::build(&MessageMetadata { deliver_at_time: None, ..self.metadata.clone() }, &self.payload)
+    }
+
+    /// Returns the reason why the message's sender must not send it now. Retries and half messages have no sender, because a
+    /// broker or a commit sends them.
+    pub(super) async fn lost_access(
+        &self,
+        service: &BrokerService,
+    ) -> Result<Option<LostAccess>, ClientError> {
+        let Some(sender) = self.property(SENDER) else { return Ok(None) };
+        // A sender that cannot be read has no known permission, so its message is kept for an administrator.
+        let sender = serde_json::from_str(sender).unwrap_or_else(|_| StoredCaller::of_role(None, 0));
+        let permission = Permission::Produce(Scope::Topic(self.target.without_partition()));
+        Ok(service.access.lost_access(&sender, &permission).await?)
+    }
+
+    /// Returns the message as a dead letter for [`PARKED_TOPIC`], with the notes by which an administrator can replay it.
+    pub(super) fn parked(&self, reason: &LostAccess) -> HeldMessage {
+        let target = TopicName::new(Domain::Persistent, self.target.namespace().clone(), PARKED_TOPIC);
+        let mut message = self.redirected(target.expect("the name is a constant"));
+        let properties = &mut message.metadata.properties;
+        // The sender must not choose the topic of an administrator's replay.
+        properties
+            .retain(|property| ![TARGET, SENDER].iter().chain(&notes::ALL).any(|name| property.key == *name));
+        let added = [
+            (TARGET, PARKED_TOPIC.to_owned()),
+            (notes::REAL_TOPIC, self.target.without_partition().to_string()),
+            (notes::REASON, reason.to_string()),
+        ];
+        properties.extend(added.map(|(key, value)| KeyValue { key: key.into(), value }));
+        message
     }
 
     /// Returns false if the message's target was deleted since the message was sent.

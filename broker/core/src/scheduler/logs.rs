@@ -13,7 +13,8 @@ use magnetar_proto_pulsar::entry;
 use serde_json::{Map, Value, json};
 
 use super::Host;
-use super::held::{ID, INCARNATION, TARGET};
+use super::held::{ID, INCARNATION, SENDER, TARGET};
+use crate::access::{Caller, StoredCaller};
 use crate::cache::Cache;
 use crate::client::ClientError;
 use crate::keyed_locks::KeyedLocks;
@@ -167,12 +168,14 @@ fn never_inactive() -> (String, Value) {
 }
 
 /// Durably stores a message for `target` in a holding log, and returns its position there. The metadata has the time at which
-/// the message is due. The message is dropped if the target no longer has this `incarnation` by then.
+/// the message is due. The message is dropped if the target no longer has this `incarnation` by then, and parked if
+/// its `sender` has lost the permission.
 pub async fn hold<H: Host>(
     host: &H,
     log: Log,
     target: &TopicName,
     incarnation: Option<u64>,
+    sender: Option<&Caller>,
     mut metadata: MessageMetadata,
     payload: &[u8],
 ) -> Result<Position, H::Error> {
@@ -182,6 +185,9 @@ pub async fn hold<H: Host>(
     add(ID, service.random.next_u64().to_string());
     if let Some(incarnation) = incarnation {
         add(INCARNATION, incarnation.to_string());
+    }
+    if let Some(sender) = sender.filter(|sender| sender.principal().is_some()) {
+        add(SENDER, serde_json::to_string(&StoredCaller::of(sender)).expect("a caller has only string keys"));
     }
     let entry = entry::build(&metadata, payload);
     let known = host.known_logs();

@@ -6,6 +6,8 @@
 //!
 //! A release appends the message and then acknowledges the held entry, so nothing can lose it. The target's owner
 //! recognises a repeated release by the id (`arrivals`). This module must never know a protocol, which is its [`Host`].
+//!
+//! A delayed message whose sender has lost the permission goes to [`PARKED_TOPIC`] instead of its target.
 
 mod arrivals;
 mod checking;
@@ -20,17 +22,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::try_join_all;
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_topic::dispatch::MessageId;
 use magnetar_broker_topic::{
-    Acks, Handle, InitialPosition, StartPosition, SubscriptionType, TopicError, is_internal_cursor,
+    Acks, Handle, InitialPosition, StartPosition, SubscriptionType, TopicError, dead_letter_notes,
+    is_internal_cursor,
 };
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::ids::Position;
 use parking_lot::Mutex;
 
 pub use self::arrivals::{Arrivals, Release};
-pub use self::held::HeldMessage;
+pub use self::held::{HeldMessage, PARKED_TOPIC};
 pub use self::logs::{HOLDING_LOGS, KnownLogs, Log, announce, hold, logs_of_this_broker, policies};
 use self::state::State;
 use crate::client::{ClientError, Consumer, ConsumerOptions};
@@ -213,6 +217,19 @@ impl Schedule {
             tracing::debug!(topic = %first.target, "dropping held messages, because their topic was deleted");
             return Ok(messages.len());
         }
+        let mut permitted_count = 0;
+        let mut parked = Vec::new();
+        for message in messages {
+            match message.lost_access(host.service()).await? {
+                None if parked.is_empty() => permitted_count += 1,
+                Some(lost) if permitted_count == 0 => parked.push(message.parked(&lost)),
+                _ => break,
+            }
+        }
+        if !parked.is_empty() {
+            return self.park(host, &parked).await;
+        }
+        let messages = &messages[..permitted_count];
         let now_ms = host.service().clock.unix_ms();
         let earliest_ms =
             messages.iter().map(|message| message.earliest_release_ms(self.log)).min().unwrap_or(0);
@@ -228,6 +245,18 @@ impl Schedule {
             self.note_doubt(host);
         }
         stored
+    }
+
+    /// Holds messages again for their new target, so that a failure there delays no message of the old one. Returns their number.
+    async fn park<H: Host>(&self, host: &H, parked: &[HeldMessage]) -> Result<usize, H::Error> {
+        let mut appends = Vec::new();
+        for message in parked {
+            appends.push(logs::append(host, Log::Delayed, &message.target, None, message.overdue()));
+        }
+        try_join_all(appends).await?;
+        let reason = parked[0].property(dead_letter_notes::REASON);
+        tracing::warn!(topic = %parked[0].target, count = parked.len(), reason, "parked delayed messages; an administrator can replay or skip them");
+        Ok(parked.len())
     }
 
     /// Ends a message, and returns when that is durable together with its outcome.

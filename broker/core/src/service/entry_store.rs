@@ -28,7 +28,7 @@ use crate::transactions;
 
 /// The subscription that retains the entries of a dead-letter topic. Without a subscription they would
 /// expire.
-const DEAD_LETTER_SUBSCRIPTION: &str = "dead-letters";
+pub const DEAD_LETTER_SUBSCRIPTION: &str = "dead-letters";
 
 const STOPPING: &str = "the broker is stopping";
 

@@ -48,7 +48,7 @@ use parking_lot::Mutex;
 
 pub use census::Census;
 pub use connections::{Closer, Connection, Connections};
-pub use entry_store::EntryStore;
+pub use entry_store::{DEAD_LETTER_SUBSCRIPTION, EntryStore};
 pub use lookups::Lookup;
 pub use searches::{Searches, TooManySearches};
 

@@ -1,6 +1,6 @@
-//! Lists and cancels scheduled messages, as a message to the scheduler's topic asks.
+//! Lists, cancels and resumes scheduled messages, as a message to the scheduler's topic asks.
 
-use magnetar_broker_core::access::{Denied, Permission};
+use magnetar_broker_core::access::{Denied, Permission, StoredCaller, audit};
 use magnetar_broker_queue::Request;
 use magnetar_broker_queue::schedules::{self, ScheduleAction, ScheduleOrder, Target};
 use magnetar_proto_openwire::Map;
@@ -27,10 +27,19 @@ impl Connection<'_> {
             from_ms: time("ACTION_START_TIME")?.unwrap_or(0),
             until_ms: time("ACTION_END_TIME")?.unwrap_or(u64::MAX),
         };
-        match text(&properties, ACTION)? {
-            Some("REMOVEALL") => {}
-            Some("REMOVE") => {
-                order.id = Some(text(&properties, JOB_ID)?.ok_or_else(|| missing(JOB_ID))?.to_owned())
+        let action = text(&properties, ACTION)?;
+        if matches!(action, Some("REMOVE" | "RESUME")) {
+            order.id = Some(text(&properties, JOB_ID)?.ok_or_else(|| missing(JOB_ID))?.to_owned());
+        }
+        match action {
+            Some("REMOVE" | "REMOVEALL") => {}
+            Some("RESUME" | "RESUMEALL") => {
+                let session = &self.client.session;
+                session.check(&self.administration()).await.map_err(Exception::from)?;
+                order.action = ScheduleAction::Resume(StoredCaller::of(session.caller()));
+                let id = order.id.as_deref().unwrap_or("all");
+                let call = format!("OpenWire resume scheduled messages ({id}) in {}", self.client.namespace);
+                audit::log(session.caller(), &self.client.peer, &call, "requested", &[]);
             }
             Some("BROWSE") => {
                 let mut queues = Vec::new();
@@ -43,7 +52,7 @@ impl Connection<'_> {
             }
             _ => {
                 return Err(Code::MessageFormat
-                    .because(format_args!("{ACTION} must be BROWSE, REMOVE or REMOVEALL"))
+                    .because(format_args!("{ACTION} must be BROWSE, REMOVE, REMOVEALL, RESUME or RESUMEALL"))
                     .into());
             }
         }
@@ -51,10 +60,14 @@ impl Connection<'_> {
         Ok(self.ask(&log, Request::Schedules(Box::new(order))).await?.map(drop).map_err(Exception::from)?)
     }
 
+    fn administration(&self) -> Permission {
+        Permission::Administer(self.client.namespace.tenant().to_owned())
+    }
+
     /// Returns the client's role, unless it may manage the scheduled messages of all roles.
     async fn only_sender(&mut self) -> Result<Option<String>, Exception> {
         let session = &self.client.session;
-        match session.check(&Permission::Administer(self.client.namespace.tenant().to_owned())).await {
+        match session.check(&self.administration()).await {
             Ok(()) => Ok(None),
             Err(Denied::Forbidden { .. }) => {
                 Ok(Some(session.caller().principal().unwrap_or_default().to_owned()))

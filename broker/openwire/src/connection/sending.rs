@@ -275,7 +275,7 @@ impl Connection<'_> {
         if entry.len() * queues.len() > bytes_max {
             return Err(self.note_oversized(entry.len() * queues.len()).into());
         }
-        let sender = self.client.session.caller().principal();
+        let sender = self.client.session.caller();
         let scheduling =
             Scheduling { id: &id.to_string(), sender, timing, passing_properties: &OF_TIMING, now_ms };
         let log = schedules::log_of(&self.client.namespace);

@@ -3,14 +3,17 @@
 //! An entry is the message, with its next time as the delivery time and a [`Schedule`] in one property.
 
 use bytes::Bytes;
+use magnetar_broker_core::access::{Caller, StoredCaller};
 use magnetar_broker_message::contents;
 use magnetar_broker_message::selector::properties::find;
+use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 use magnetar_proto_base::ids::Position;
 use magnetar_proto_pulsar::api::{KeyValue, MessageMetadata};
 use magnetar_proto_pulsar::entry;
 use serde::{Deserialize, Serialize};
 
 use super::timing::{Occurrence, Timing};
+use crate::catalog::topic_of;
 use crate::definition::Queue;
 use crate::error::{ErrorCode, QueueError};
 use crate::neutral::JMS_EXPIRATION;
@@ -21,6 +24,12 @@ const SCHEDULE: &str = "magnetar.schedule";
 pub const OCCURRENCE: &str = "magnetar.occurrence";
 /// The property that marks a copy in a listing. Its value is a random number of that listing.
 pub const LISTING: &str = "magnetar.listing";
+/// The properties of a copy in a listing that have the sender's role, and the reason why the message is not released.
+pub const SENDER: &str = "magnetar.sender";
+pub const PARKED: &str = "magnetar.parked";
+
+/// The due time of a parked message. No other message waits for one that is not due.
+const NEVER_MS: u64 = u64::MAX;
 
 /// Time after which an entry is written again. The log keeps everything behind its oldest entry.
 const ENTRY_AGE_MS_MAX: u64 = 3_600_000;
@@ -41,14 +50,21 @@ impl Target {
             Target::Topic(queue.topic.local().to_owned())
         }
     }
+
+    /// Returns the topic that has the target's messages and permissions, unless the name is not valid.
+    pub(super) fn topic(&self, namespace: &NamespaceName) -> Option<TopicName> {
+        match self {
+            Target::Queue(name) => topic_of(namespace, name),
+            Target::Topic(local) => TopicName::new(Domain::Persistent, namespace.clone(), local).ok(),
+        }
+    }
 }
 
 /// A client's request to send a message later.
 pub struct Scheduling<'a> {
     /// The name by which the message can be cancelled.
     pub id: &'a str,
-    /// The client's role, unless authentication is off.
-    pub sender: Option<&'a str>,
+    pub sender: &'a Caller,
     pub timing: &'a Timing,
     /// The properties that the message loses when it is released.
     pub passing_properties: &'a [&'a str],
@@ -59,7 +75,11 @@ pub struct Scheduling<'a> {
 #[serde(rename_all = "camelCase")]
 pub(super) struct Schedule {
     pub(super) id: String,
+    /// The sender's role, unless authentication was off.
     pub(super) sender: Option<String>,
+    /// The sender's login. Release 0.3.0 stores only the role.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    login: Option<StoredCaller>,
     pub(super) target: Target,
     sent_ms: u64,
     passing_properties: Vec<String>,
@@ -68,6 +88,32 @@ pub(super) struct Schedule {
     /// The ledger and the entry that first held this occurrence, if it has been written again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     first_position: Option<(u64, u64)>,
+    /// The details of a parked message. Only its due time says that it is parked, because release 0.3.0 drops this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    parking: Option<Parking>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Parking {
+    /// The time at which the refused occurrence was due.
+    due_ms: u64,
+    reason: String,
+}
+
+impl Schedule {
+    /// Returns the time of the next occurrence, which has passed if the message is parked.
+    pub(super) fn due_ms(&self) -> u64 {
+        match &self.parking {
+            Some(parking) => parking.due_ms,
+            None if self.next.due_ms == NEVER_MS => self.sent_ms,
+            None => self.next.due_ms,
+        }
+    }
+
+    pub(super) fn login(&self) -> StoredCaller {
+        self.login.clone().unwrap_or_else(|| StoredCaller::of_role(self.sender.as_deref(), self.sent_ms))
+    }
 }
 
 /// The place of an occurrence in the order of its target's messages. It stays the same when its entry is written again.
@@ -95,7 +141,8 @@ impl Scheduling<'_> {
         let is_there = |name: &&&str| find(&metadata.properties, name).is_some();
         let schedule = Schedule {
             id: self.id.to_owned(),
-            sender: self.sender.map(str::to_owned),
+            sender: self.sender.principal().map(str::to_owned),
+            login: self.sender.principal().map(|_| StoredCaller::of(self.sender)),
             target: Target::of(queue),
             sent_ms: self.now_ms,
             timing: self.timing.clone(),
@@ -107,13 +154,16 @@ impl Scheduling<'_> {
                 .collect(),
             next: self.timing.first(self.now_ms)?,
             first_position: None,
+            parking: None,
         };
         Ok(build(without_own_properties(metadata), &payload, &schedule, 0, self.now_ms))
     }
 }
 
 fn without_own_properties(mut metadata: MessageMetadata) -> MessageMetadata {
-    metadata.properties.retain(|property| ![SCHEDULE, OCCURRENCE, LISTING].contains(&&*property.key));
+    metadata
+        .properties
+        .retain(|property| ![SCHEDULE, OCCURRENCE, LISTING, SENDER, PARKED].contains(&&*property.key));
     MessageMetadata { deliver_at_time: None, ..metadata }
 }
 
@@ -156,12 +206,45 @@ impl Held {
         self.deliver_at_ms > self.schedule.next.due_ms
     }
 
+    pub(super) fn is_parked(&self) -> bool {
+        self.schedule.next.due_ms == NEVER_MS
+    }
+
+    /// Returns the reason for which the message was parked, if it was.
+    pub(super) fn parking_reason(&self) -> Option<&str> {
+        let reason = self.schedule.parking.as_ref().map(|parking| parking.reason.as_str());
+        self.is_parked().then(|| reason.unwrap_or("its sender lacked the permission"))
+    }
+
     /// Returns the entry that replaces this one, and that the runner does not get before `earliest_ms`.
     pub(super) fn successor(&self, next: Occurrence, earliest_ms: u64, now_ms: u64) -> Bytes {
+        self.replacement(Schedule { next, ..self.schedule.clone() }, earliest_ms, now_ms)
+    }
+
+    /// Returns the entry that keeps the message and its next occurrence until it is resumed.
+    pub(super) fn parked(&self, reason: String, now_ms: u64) -> Bytes {
+        let mut schedule = self.schedule.clone();
+        schedule.parking = Some(Parking { due_ms: schedule.next.due_ms, reason });
+        schedule.next.due_ms = NEVER_MS;
+        self.replacement(schedule, 0, now_ms)
+    }
+
+    /// Returns the entry that lets the message go on, with the permissions of `new_sender` if there is one.
+    pub(super) fn resumed(&self, new_sender: Option<&StoredCaller>, now_ms: u64) -> Bytes {
+        let mut schedule = self.schedule.clone();
+        schedule.next.due_ms = schedule.due_ms();
+        schedule.parking = None;
+        if let Some(login) = new_sender {
+            schedule.sender = login.role().map(str::to_owned);
+            schedule.login = Some(login.clone());
+        }
+        self.replacement(schedule, 0, now_ms)
+    }
+
+    fn replacement(&self, schedule: Schedule, earliest_ms: u64, now_ms: u64) -> Bytes {
         let metadata = MessageMetadata { publish_time: now_ms, ..self.metadata.clone() };
-        let first_position = (next == self.schedule.next).then(|| self.rank().first_position);
-        let schedule = Schedule { next, first_position, ..self.schedule.clone() };
-        build(metadata, &self.payload, &schedule, earliest_ms, now_ms)
+        let first_position = (schedule.next == self.schedule.next).then(|| self.rank().first_position);
+        build(metadata, &self.payload, &Schedule { first_position, ..schedule }, earliest_ms, now_ms)
     }
 
     /// Returns the entry for the target. Its time to live begins now.
@@ -181,10 +264,13 @@ impl Held {
     }
 
     /// Returns the copy for a listing, which does not expire.
-    pub(super) fn listed(&self, listing: u32, now_ms: u64) -> Bytes {
+    pub(super) fn listed(&self, listing: u32, parking_reason: Option<&str>, now_ms: u64) -> Bytes {
         let mut metadata = MessageMetadata { publish_time: now_ms, ..self.metadata.clone() };
         metadata.properties.retain(|property| property.key != JMS_EXPIRATION);
         metadata.properties.push(KeyValue { key: LISTING.into(), value: listing.to_string() });
+        for (key, value) in [(SENDER, self.schedule.sender.as_deref()), (PARKED, parking_reason)] {
+            metadata.properties.extend(value.map(|value| KeyValue { key: key.into(), value: value.into() }));
+        }
         entry::build(&metadata, &self.payload)
     }
 }

@@ -3,12 +3,16 @@
 //! They wait as delayed entries in their namespace's schedule log, to which clients publish as to any topic. One runner on the
 //! log's broker consumes the due entries. In one transaction, it sends each message to its target, appends the entry for its next
 //! time, and acknowledges the old entry. A crash therefore neither loses nor repeats an occurrence.
+//!
+//! Each release needs the permission of the message's sender. Without it, the message is parked: it stays in the log, and is
+//! never due until an administrator resumes it.
 
 mod held;
 mod lanes;
 mod orders;
 mod postponed;
 mod releasing;
+mod resuming;
 mod runner;
 #[cfg(test)]
 mod tests;
@@ -17,6 +21,7 @@ mod timing;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use magnetar_broker_core::access::StoredCaller;
 use magnetar_broker_core::client::ClientError;
 use magnetar_broker_core::namespace::internal_topics::SCHEDULED_MESSAGES;
 use magnetar_broker_core::namespace::{LoadError, StoreError};
@@ -28,7 +33,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
 use self::held::Schedule;
-pub use self::held::{LISTING, OCCURRENCE, Scheduling, Target};
+pub use self::held::{LISTING, OCCURRENCE, PARKED, SENDER, Scheduling, Target};
 pub use self::timing::Timing;
 use crate::QueueLayer;
 use crate::definition::Queue;
@@ -44,24 +49,27 @@ const LOG_KIND: &str = "schedules";
 pub struct ScheduleOrder {
     pub action: ScheduleAction,
     pub id: Option<String>,
+    /// The sender's role. The messages of a deleted user then do not match, because a namesake must not get them.
     pub sender: Option<String>,
     /// The range of the next due time, in ms since 1970.
     pub from_ms: u64,
     pub until_ms: u64,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ScheduleAction {
     /// Sends a copy of each message to these targets.
     List(Vec<Target>),
     Cancel,
+    /// Resumes parked messages. This administrator becomes the sender of those whose own sender lacks the permission.
+    Resume(StoredCaller),
 }
 
 impl ScheduleOrder {
     fn covers(&self, schedule: &Schedule) -> bool {
         self.id.as_ref().is_none_or(|id| *id == schedule.id)
             && (self.sender.is_none() || self.sender == schedule.sender)
-            && (self.from_ms..=self.until_ms).contains(&schedule.next.due_ms)
+            && (self.from_ms..=self.until_ms).contains(&schedule.due_ms())
     }
 }
 

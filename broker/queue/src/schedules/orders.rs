@@ -1,6 +1,9 @@
-//! Lists and cancels the messages of a schedule log.
+//! Lists, cancels and resumes the messages of a schedule log.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
+
+use magnetar_broker_core::access::LostAccess;
 
 use super::held::{Held, Target};
 use super::releasing::{Log, acks_of, unavailable};
@@ -11,8 +14,19 @@ use crate::error::{ErrorCode, QueueError};
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Log {
-    /// Carries the orders out in one pass over the log.
-    pub(super) async fn answer(&self, waiting: Vec<Waiting>) {
+    /// Carries the orders out. They share a pass over the log, but one that resumes messages has its own, because it moves them.
+    pub(super) async fn answer(&self, mut waiting: Vec<Waiting>) {
+        let resumptions =
+            waiting.extract_if(.., |(order, _)| matches!(order.action, ScheduleAction::Resume(_)));
+        for resumption in Vec::from_iter(resumptions) {
+            self.answer_in_one_pass(vec![resumption]).await;
+        }
+        if !waiting.is_empty() {
+            self.answer_in_one_pass(waiting).await;
+        }
+    }
+
+    async fn answer_in_one_pass(&self, waiting: Vec<Waiting>) {
         let (orders, replies): (Vec<_>, Vec<_>) = waiting.into_iter().unzip();
         let mut refusals = vec![None; orders.len()];
         let passed = self.pass(&orders, &mut refusals).await;
@@ -32,6 +46,10 @@ impl Log {
     ) -> Result<(), QueueError> {
         // The releases go on during the first wait, which may be long.
         self.await_open_transactions().await?;
+        if orders.iter().any(|order| matches!(order.action, ScheduleAction::Resume(_))) {
+            // The runner needs the turn before it attaches its consumer.
+            self.consumer_key().await?;
+        }
         let _turn = self.turn.write().await;
         self.await_open_transactions().await?;
         let listing = self.layer.service.random.next_u64() as u32;
@@ -51,11 +69,16 @@ impl Log {
             for (order, refusal) in
                 orders.iter().zip(refusals.iter_mut()).filter(|(_, refusal)| refusal.is_none())
             {
-                if let ScheduleAction::List(targets) = &order.action {
-                    let covered = Vec::from_iter(messages.iter().filter(|held| order.covers(&held.schedule)));
-                    *refusal = self.list(&covered, targets, listing).await.err();
-                } else {
-                    cancelled.extend(messages.extract_if(.., |held| order.covers(&held.schedule)));
+                let covered = self.covered_by(order, &messages).await?;
+                match &order.action {
+                    ScheduleAction::List(targets) => {
+                        *refusal = self.list(&covered, targets, listing).await.err()
+                    }
+                    ScheduleAction::Resume(administrator) => self.resume(&covered, administrator).await?,
+                    ScheduleAction::Cancel => {
+                        let positions = BTreeSet::from_iter(covered.iter().map(|held| held.position));
+                        cancelled.extend(messages.extract_if(.., |held| positions.contains(&held.position)));
+                    }
                 }
             }
             if !cancelled.is_empty() {
@@ -68,15 +91,39 @@ impl Log {
         }
     }
 
+    async fn covered_by<'a>(
+        &self,
+        order: &ScheduleOrder,
+        messages: &'a [Held],
+    ) -> Result<Vec<&'a Held>, QueueError> {
+        let mut covered = Vec::new();
+        for held in messages.iter().filter(|held| order.covers(&held.schedule)) {
+            if order.sender.is_none()
+                || !matches!(self.lost_access(held).await?, Some(LostAccess::UserDeleted { .. }))
+            {
+                covered.push(held);
+            }
+        }
+        Ok(covered)
+    }
+
     async fn list(&self, messages: &[&Held], targets: &[Target], listing: u32) -> Result<(), QueueError> {
         let now_ms = self.layer.service.clock.unix_ms();
+        let mut copies = Vec::new();
+        for held in messages {
+            // A message that will be parked when it is due is marked too, so that an administrator can act before that.
+            let reason = match held.parking_reason() {
+                Some(reason) => Some(reason.to_owned()),
+                None => self.lost_access(held).await?.map(|lost| lost.to_string()),
+            };
+            copies.push(held.listed(listing, reason.as_deref(), now_ms));
+        }
         for target in targets.iter().filter(|_| !messages.is_empty()) {
             let queue = self
                 .find(target)
                 .await?
                 .ok_or_else(|| ErrorCode::NotFound.because("the reply queue does not exist"))?;
-            self.publish(&queue, messages.iter().map(|held| held.listed(listing, now_ms)).collect(), None)
-                .await?;
+            self.publish(&queue, copies.clone(), None).await?;
         }
         Ok(())
     }

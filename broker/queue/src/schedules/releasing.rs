@@ -1,25 +1,25 @@
 //! Releases messages to one target, and replaces their entries in the schedule log, in one transaction.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use magnetar_broker_core::access::{LostAccess, Permission, Scope};
 use magnetar_broker_core::records::topic_routing_key;
 use magnetar_broker_topic::dispatch::MessageId;
 use magnetar_broker_topic::transactions::Claim;
 use magnetar_broker_topic::{Acks, ConsumerKey, Handle};
-use magnetar_common::topic_name::{Domain, TopicName};
+use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::ids::Position;
 use parking_lot::Mutex;
-use tokio::sync::RwLock;
+use tokio::sync::{RwLock, watch};
 
 use super::held::{Held, Target};
 use super::lanes::PAUSE_MS_MAX;
 use super::postponed::Postponed;
 use super::{SUBSCRIPTION, log_of};
 use crate::QueueLayer;
-use crate::catalog::topic_of;
 use crate::commits::Commit;
 use crate::contract::Outcome;
 use crate::definition::Queue;
@@ -39,6 +39,8 @@ pub(super) struct Log {
     pub(super) turn: RwLock<()>,
     /// Only a holder of `turn` adds to these, so a cancelled message is not added again.
     pub(super) postponed: Mutex<Postponed>,
+    /// The runner's consumer while it has one. An acknowledgement in a transaction needs it.
+    pub(super) consumer: watch::Sender<Option<ConsumerKey>>,
 }
 
 /// The reason why a target has not taken its messages.
@@ -55,7 +57,7 @@ pub(super) fn acks_of(positions: impl IntoIterator<Item = Position>) -> Acks {
 
 impl Log {
     /// Releases the messages that are due, unless they are postponed, and writes the others again. A message that is too large
-    /// for its target is kept until it fits, and later ones do not wait for it.
+    /// for its target is kept until it fits, and one whose sender has lost its access is parked. Later ones wait for neither.
     pub(super) async fn release(
         &self,
         key: ConsumerKey,
@@ -68,7 +70,7 @@ impl Log {
         while !messages.is_empty() {
             let now_ms = service.clock.unix_ms();
             let is_due = |held: &Held| postponed_to.is_none() && held.schedule.next.due_ms <= now_ms;
-            let due = Vec::from_iter(messages.iter().copied().filter(|held| is_due(held)));
+            let mut due = Vec::from_iter(messages.iter().copied().filter(|held| is_due(held)));
             let mut queue = None;
             if !due.is_empty() {
                 queue = match self.find(target).await {
@@ -76,6 +78,14 @@ impl Log {
                     Err(error) => return Ok(Err(Refused(error))),
                 };
             }
+            let mut parked = BTreeMap::new();
+            for held in due.iter().filter(|_| queue.is_some()) {
+                match self.lost_access(held).await {
+                    Ok(lost) => parked.extend(lost.map(|lost| (held.position, lost.to_string()))),
+                    Err(unknown) => return Ok(Err(Refused(unknown))),
+                }
+            }
+            due.retain(|held| !parked.contains_key(&held.position));
             let (mut copies, oversized) = self.copies_for(queue.as_deref(), &due, now_ms).await;
             let commit = Commit::begin(Arc::clone(service), None, service.random.next_u64())
                 .await
@@ -97,6 +107,10 @@ impl Log {
             let mut successors = Vec::new();
             for held in &messages {
                 let schedule = &held.schedule;
+                if let Some(reason) = parked.get(&held.position) {
+                    successors.push(held.parked(reason.clone(), now_ms));
+                    continue;
+                }
                 if oversized.contains(&held.position) {
                     successors.push(held.successor(schedule.next, now_ms + PAUSE_MS_MAX, now_ms));
                     continue;
@@ -120,6 +134,9 @@ impl Log {
                 }
             }
             drop(turn);
+            if let Some(reason) = parked.values().next() {
+                tracing::warn!(topic = %self.name, ?target, count = parked.len(), reason, "parked scheduled messages; an administrator can resume or remove them");
+            }
             // A queue in memory cannot join a transaction, and may lose its messages anyway.
             if let Some(queue) = &queue
                 && let Err(error) = self.publish(queue, copies, None).await
@@ -129,6 +146,24 @@ impl Log {
             break;
         }
         Ok(Ok(()))
+    }
+
+    /// Returns the reason why a message's sender must not send it now, if there is one.
+    pub(super) async fn lost_access(&self, held: &Held) -> Result<Option<LostAccess>, QueueError> {
+        let permission = Permission::Produce(Scope::Topic(self.topic_of(&held.schedule.target)?.whole()));
+        self.layer.service.access.lost_access(&held.schedule.login(), &permission).await.map_err(unavailable)
+    }
+
+    /// Waits until the runner has a consumer, and returns its key.
+    pub(super) async fn consumer_key(&self) -> Result<ConsumerKey, QueueError> {
+        let mut keys = self.consumer.subscribe();
+        let attached = async { keys.wait_for(Option::is_some).await.ok().and_then(|key| *key) };
+        let key = self.layer.within(PUBLISH_TIMEOUT, attached).await.flatten();
+        key.ok_or_else(|| unavailable("the scheduler has not started yet"))
+    }
+
+    fn topic_of(&self, target: &Target) -> Result<TopicName, QueueError> {
+        target.topic(self.name.namespace()).ok_or_else(|| unavailable("the name is not valid"))
     }
 
     /// Returns the copies that a queue gets, and the positions of the messages that are too large for it.
@@ -176,20 +211,13 @@ impl Log {
     /// Returns a target's queue, or `None` if the metadata store confirms that it was deleted.
     pub(super) async fn find(&self, target: &Target) -> Result<Option<Arc<Queue>>, QueueError> {
         let namespace = self.name.namespace();
-        let name = match target {
-            Target::Queue(name) => name,
-            Target::Topic(local) => {
-                let topic =
-                    TopicName::new(Domain::Persistent, namespace.clone(), local).map_err(unavailable)?;
-                return Ok(Some(Queue::of_topic(topic, Role::Publisher)));
-            }
+        let Target::Queue(name) = target else {
+            return Ok(Some(Queue::of_topic(self.topic_of(target)?, Role::Publisher)));
         };
         if let Some(queue) = self.layer.find(namespace, name) {
             return Ok(Some(queue));
         }
-        let key = topic_routing_key(
-            &topic_of(namespace, name).ok_or_else(|| unavailable("the name is not valid"))?,
-        );
+        let key = topic_routing_key(&self.topic_of(target)?);
         if self.layer.service.metadata.get(&key).await.map_err(unavailable)?.is_none() {
             return Ok(None);
         }

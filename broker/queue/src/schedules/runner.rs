@@ -29,10 +29,18 @@ pub(super) async fn run(
     topic: Handle,
     mut orders: mpsc::UnboundedReceiver<Waiting>,
 ) {
-    let log = Log { layer, name, topic, turn: RwLock::new(()), postponed: Default::default() };
+    let log = Log {
+        layer,
+        name,
+        topic,
+        turn: RwLock::new(()),
+        postponed: Default::default(),
+        consumer: Default::default(),
+    };
     let release = async {
         loop {
             let Err(error) = release_when_due(&log).await;
+            log.consumer.send_replace(None);
             tracing::info!(topic = %log.name, %error, "could not release scheduled messages; retrying");
             log.layer.service.clock.sleep(RETRY_DELAY).await;
         }
@@ -91,6 +99,7 @@ async fn release_when_due(log: &Log) -> Result<Infallible, QueueError> {
     let mut consumer =
         Consumer::attach(&service, &log.name, log.topic.clone(), options).await.map_err(unavailable)?;
     let key = consumer.local_key().expect("an attached consumer is local");
+    log.consumer.send_replace(Some(key));
     consumer.grant(BATCH_MAX as u32);
     let mut charge = log.layer.account_of(log.name.namespace()).charge(Purpose::Queues, 0);
     let mut lanes = Lanes::default();

@@ -1,6 +1,7 @@
 //! Tests the order in which the lanes release a target's messages.
 
 use bytes::Bytes;
+use magnetar_broker_core::access::Caller;
 use magnetar_common::random::{Random, SeededRandom};
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use magnetar_proto_pulsar::api::MessageMetadata;
@@ -32,8 +33,9 @@ impl Model {
     fn send(&mut self, number: u64) {
         let timing = Timing { repeats: Some(0), ..Default::default() };
         let id = &number.to_string();
+        let sender = &Caller::default();
         let scheduling =
-            Scheduling { id, sender: None, timing: &timing, passing_properties: &[], now_ms: self.now_ms };
+            Scheduling { id, sender, timing: &timing, passing_properties: &[], now_ms: self.now_ms };
         let message = entry::build(&MessageMetadata::default(), b"");
         let queue = log_of(&"public/default".parse().unwrap());
         self.append(&scheduling.entry_for(&message, &queue).unwrap());
@@ -180,4 +182,20 @@ fn a_postponed_message_that_has_left_the_log_delays_later_ones_only_for_a_while(
     model.start_attempt();
     model.end_attempt(false);
     assert_eq!(model.released, [1]);
+}
+
+#[test]
+fn a_parked_message_delays_no_other_and_is_due_again_when_it_is_resumed() {
+    let mut model = Model { now_ms: 5, ..Model::default() };
+    model.send(0);
+    let refused = model.log.remove(0);
+    model.append(&refused.parked("no permission".into(), 10));
+    let parked = model.log.remove(0);
+    model.append(&parked.successor(parked.schedule.next, 20, 20));
+    let rewritten = model.log.remove(0);
+    model.postponed.add(&rewritten, 20);
+    assert_eq!(rewritten.parking_reason(), Some("no permission"));
+    assert_eq!((rewritten.is_postponed(), model.postponed.bytes()), (false, 0));
+    model.append(&rewritten.resumed(None, 30));
+    assert_eq!((model.log[0].parking_reason(), model.log[0].schedule.next), (None, refused.schedule.next));
 }

@@ -20,9 +20,10 @@ use futures::TryFutureExt;
 use magnetar_broker_core::keyed_locks::KeyedLocks;
 use magnetar_broker_core::loading::Purpose;
 use magnetar_broker_core::namespace::LoadError;
-use magnetar_broker_core::scheduler::{self, Arrivals, Log, Release, Schedule};
+use magnetar_broker_core::scheduler::{self, Arrivals, Log, PARKED_TOPIC, Release, Schedule};
+use magnetar_broker_core::service::DEAD_LETTER_SUBSCRIPTION;
 use magnetar_broker_topic::accounts::Account;
-use magnetar_broker_topic::{Acks, Converter, Handle, is_internal_cursor};
+use magnetar_broker_topic::{Acks, Converter, Handle, StartPosition, TopicError, is_internal_cursor};
 use magnetar_common::topic_name::TopicName;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -77,6 +78,15 @@ impl Registry {
     }
 }
 
+/// Creates the subscription that keeps a topic's dead letters until an administrator replays or skips them.
+async fn keep_for_replay(topic: &Handle) -> Result<(), TopicError> {
+    match topic.copy_subscription(DEAD_LETTER_SUBSCRIPTION, StartPosition::Earliest, Default::default()).await
+    {
+        Err(TopicError::Exists(_)) => Ok(()),
+        created => created,
+    }
+}
+
 impl Rocket {
     pub(crate) async fn work_here(&self, name: &TopicName, work: &Work, payload: &Bytes) -> Outcome<Reply> {
         let mut open = self.state.partitions.get(name);
@@ -94,6 +104,9 @@ impl Rocket {
             },
         };
         partition.is_used.store(true, Ordering::Relaxed);
+        if matches!(work, Work::Release(_)) && name.without_partition().local() == PARKED_TOPIC {
+            Box::pin(keep_for_replay(&partition.topic)).await?;
+        }
         match work {
             Work::Append => partition.begin_append(self, payload.clone()).await?.await.map(Reply::from),
             other => Box::pin(partition.work(self, other)).await,

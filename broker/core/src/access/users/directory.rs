@@ -206,6 +206,13 @@ impl Directory {
         !index.tenant_roles.is_empty() && index.tenant_roles.contains_key(&tenant_role(tenant, name))
     }
 
+    /// Returns the time at which the oldest user with this role was created, in ms since 1970.
+    pub(in crate::access) fn first_creation_with_role(&self, role: &str) -> Option<u64> {
+        let index = self.index.read();
+        let users = index.by_name.values().flatten().map(|known| &known.user);
+        users.filter(|user| user.role == role).map(|user| user.created_ms).min()
+    }
+
     /// Returns whether another namespace than `home` has a user of this name.
     pub(super) fn has_namesake(&self, name: &str, home: &NamespaceName) -> bool {
         self.index.read().by_name.get(name).is_some_and(|users| users.iter().any(|known| known.home != *home))

@@ -171,6 +171,10 @@ pub fn check_name(name: &str) -> Result<(), String> {
 }
 
 impl User {
+    pub(in crate::access) fn created_ms(&self) -> u64 {
+        self.created_ms
+    }
+
     pub fn is_administrator(&self) -> bool {
         self.tags.iter().any(|tag| tag == ADMINISTRATOR)
     }

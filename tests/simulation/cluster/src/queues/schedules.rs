@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use magnetar_proto_openwire::Value;
 use magnetar_proto_openwire::message::MessageFields;
-use magnetar_proto_openwire::{Map, Value};
 use serde_json::json;
 
 use super::jms::Jms;
 use crate::clients::Retry;
 use crate::clients::amqp::options::Queue;
-use crate::clients::openwire::{message_to, queue, text_of, topic};
+use crate::clients::openwire::scheduling::{action, repeating, with_properties};
+use crate::clients::openwire::{message_to, queue, text_of};
 use crate::clients::route::{SERVICE_TIMEOUT, back_off, repeat};
 use crate::world::{sleep, within};
 
@@ -20,7 +21,6 @@ const PASSING: &str = "jms-passing";
 const NARROW: &str = "jms-narrow";
 const SHORT: &str = "jms-short";
 const PASSED: usize = 8;
-const SCHEDULER: &str = "ActiveMQ.Scheduler.Management";
 const OCCURRENCES: usize = 20;
 const MESSAGES: usize = 4;
 /// A time in which every postponed message is retried.
@@ -28,21 +28,6 @@ const RETRIED_AFTER: Duration = Duration::from_secs(70);
 
 /// The numbers of the messages that were confirmed at their first attempt, and so are scheduled once.
 pub(super) struct Scheduled(Vec<usize>);
-
-fn with_properties<const N: usize>(fields: MessageFields, properties: [(&str, Value); N]) -> MessageFields {
-    let properties = Map(properties.into_iter().map(|(name, value)| (name.to_owned(), value)).collect());
-    MessageFields { properties: Some(properties.encode()), ..fields }
-}
-
-fn repeating(name: &str, number: usize, period_ms: i64, repeats: i32) -> MessageFields {
-    let timing =
-        [("AMQ_SCHEDULED_PERIOD", Value::Long(period_ms)), ("AMQ_SCHEDULED_REPEAT", Value::Int(repeats))];
-    with_properties(message_to(&queue(name), &number.to_string()), timing)
-}
-
-fn action(name: &str) -> MessageFields {
-    with_properties(message_to(&topic(SCHEDULER), ""), [("AMQ_SCHEDULER_ACTION", Value::Text(name.into()))])
-}
 
 impl Jms<'_> {
     /// Schedules some messages with a number of repeats, and one without an end.

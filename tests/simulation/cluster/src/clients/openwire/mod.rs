@@ -1,6 +1,7 @@
 //! A connection of an OpenWire client, with one session, one producer and one consumer. Its messages are text.
 
 pub(crate) mod route;
+pub(crate) mod scheduling;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;

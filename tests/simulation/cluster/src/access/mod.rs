@@ -4,6 +4,9 @@
 //! - From [`REVOCATION_TIME`] after the confirmation, no message of that user is stored, on old or on new connections.
 //! - The producers of another user go on during the fault.
 //! - A broker that has stepped aside without the metadata store serves no HTTP request of a deleted user.
+//! - The scheduled messages of both users follow the rules in `schedules`.
+
+mod schedules;
 
 use std::time::Duration;
 
@@ -45,6 +48,8 @@ pub(crate) async fn run(context: &Context, dice: &Dice) -> String {
         sender.send(0).await;
     }
 
+    let scheduled = schedules::start(&kept, &revoked, dice).await;
+
     let brokers = Vec::from_iter((0..context.plan.cluster.brokers).map(Node::Broker));
     let misses_change = dice.percent(30);
     let revoke = async {
@@ -59,6 +64,7 @@ pub(crate) async fn run(context: &Context, dice: &Dice) -> String {
     };
     let rest = async {
         revoke.await;
+        let revoked_at = now();
         let end = now() + FAULT_TIME;
         let outage = async {
             if !misses_change {
@@ -76,9 +82,9 @@ pub(crate) async fn run(context: &Context, dice: &Dice) -> String {
             sent
         });
         let forbidden = revoked_senders.into_iter().map(|sender| attempt_until(sender, dice, end));
-        join3(outage, join_all(allowed), join_all(forbidden)).await.1
+        (join3(outage, join_all(allowed), join_all(forbidden)).await.1, revoked_at)
     };
-    let ((), sent) = join(silence, rest).await;
+    let ((), (sent, revoked_at)) = join(silence, rest).await;
 
     let checks = routes.iter().zip(sent).map(|(route, sent)| async move {
         let last = FIRST_FORBIDDEN - 1;
@@ -95,6 +101,7 @@ pub(crate) async fn run(context: &Context, dice: &Dice) -> String {
         received.len()
     });
     let messages: usize = join_all(checks).await.iter().sum();
+    schedules::check(context, dice, scheduled, revoked_at).await;
     if brokers.len() > 1 {
         delete_user_beside_a_cut(context, dice).await;
     }
