@@ -8,7 +8,7 @@ import unittest
 
 import celery
 import tasks
-from site_of_amqp import SOON, STANDALONE, Stage, password_of, url_of, wait_for
+from site_of_amqp import SOON, Stage, password_of, url_of, wait_for
 
 
 class Celery(unittest.TestCase):
