@@ -282,9 +282,23 @@ impl Handle {
         .await
     }
 
-    /// Deletes a subscription. Returns `InUse` if consumers are connected and `force` is false.
+    /// Deletes a subscription. Returns `InUse` if consumers are connected and `force` is false, and `NotAllowed` for the
+    /// subscription of a queue.
     #[magnetar_common::boxed]
     pub async fn delete_subscription(&self, name: &str, force: bool) -> Result<(), TopicError> {
+        if name == crate::AMQP_SUBSCRIPTION {
+            self.run_sync(|topic| topic.base.record.check_is_no_queue(crate::AMQP_SUBSCRIPTION)).await?;
+        }
+        self.delete_any_subscription(name, force).await
+    }
+
+    /// Deletes the subscription of a queue that is being deleted.
+    #[magnetar_common::boxed]
+    pub async fn delete_queue_subscription(&self) -> Result<(), TopicError> {
+        self.delete_any_subscription(crate::AMQP_SUBSCRIPTION, true).await
+    }
+
+    async fn delete_any_subscription(&self, name: &str, force: bool) -> Result<(), TopicError> {
         if name == compaction::CURSOR {
             return self
                 .operate(Subject::Compaction, async |operation| operation.end_compaction().await)

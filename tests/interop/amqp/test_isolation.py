@@ -67,7 +67,7 @@ class Isolation(Case):
 
     def delete_by_http(self, role, path):
         headers = {"authorization": f"Bearer {self.on.token_of(role)}"}
-        request = urllib.request.Request(f"{self.on.http}/api/{path}", headers=headers, method="DELETE")
+        request = urllib.request.Request(self.on.http + path, headers=headers, method="DELETE")
         try:
             return self.enterContext(urllib.request.urlopen(request, timeout=SOON)).status
         except urllib.error.HTTPError as refusal:
@@ -97,7 +97,9 @@ class Isolation(Case):
             with self.refused(403, "needs an administrator or a rule"):
                 removal(self.channel(worker))
         for path in ("queues/{}/jobs", "exchanges/{}/inner", "bindings/{}/e/inner/q/jobs/k"):
-            self.assertEqual(self.delete_by_http("worker", path.format(self.host)), 403, path)
+            self.assertEqual(self.delete_by_http("worker", "/api/" + path.format(self.host)), 403, path)
+        subscription = f"/admin/v2/persistent/{self.namespace}/jobs/subscription/amqp?force=true"
+        self.assertEqual(self.delete_by_http("worker", subscription), 405)
         self.send(owner, "k", ["after"], "orders")
         self.assertEqual(self.drain(channel, "jobs"), ["before", "after"])
 
@@ -116,7 +118,7 @@ class Isolation(Case):
         self.on.admin(f"rules add {self.namespace} --role worker --operation delete --resource topic --name named")
         owner.queue_declare("named", durable=True)
         worker.queue_delete("named")
-        self.assertEqual(self.delete_by_http("shop", f"queues/{self.host}/{self.queue(owner)}"), 204)
+        self.assertEqual(self.delete_by_http("shop", f"/api/queues/{self.host}/{self.queue(owner)}"), 204)
         self.assertEqual(json.loads(self.on.text(f"/api/queues/{self.host}")), [])
 
     def test_a_queue_has_no_more_consumers_than_the_policies_allow(self):

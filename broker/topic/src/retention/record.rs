@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::replication::is_replicator;
-use crate::{AMQP_SUBSCRIPTION, COMPACTION_CURSOR, is_internal_cursor};
+use crate::{AMQP_SUBSCRIPTION, COMPACTION_CURSOR, TopicError, is_internal_cursor};
 
 const VERSION: u32 = 1;
 /// Maximum size of the names in a record. Further groups are not listed.
@@ -132,6 +132,16 @@ impl TopicRecord {
             _ if cursor == AMQP_SUBSCRIPTION => ReaderKind::Queue,
             _ => ReaderKind::Subscription,
         }
+    }
+
+    /// Fails if a queue reads through this subscription. Without it, the queue would lose its backlog and miss later messages.
+    pub(crate) fn check_is_no_queue(&self, subscription: &str) -> Result<(), TopicError> {
+        if self.subscriptions.get(subscription) == Some(&ReaderKind::Queue) {
+            return Err(TopicError::NotAllowed(format!(
+                "subscription '{subscription}' belongs to a queue; delete the queue with `magnetar admin queues delete`"
+            )));
+        }
+        Ok(())
     }
 
     /// Returns whether a queue or an AMQP stream is declared on the topic.

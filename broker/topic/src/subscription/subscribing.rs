@@ -182,6 +182,7 @@ impl Handle {
     pub async fn unsubscribe(&self, key: ConsumerKey, force: bool) -> Result<(), TopicError> {
         let at_once = self.run_sync(move |Topic { subscriptions, base, .. }| {
             let name = subscriptions.check_unsubscribe(key, force)?;
+            base.record.check_is_no_queue(&name)?;
             if subscriptions.has_stored_cursor(&name) {
                 return Ok(Some(name));
             }

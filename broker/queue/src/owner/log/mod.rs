@@ -159,7 +159,7 @@ impl Log {
         if queue.home == Home::AdoptedTopic && queue.settings.kind == QueueKind::Stream {
             take_retention_back(layer, &queue.topic).await?;
         }
-        match self.topic.delete_subscription(SUBSCRIPTION, true).await {
+        match self.topic.delete_queue_subscription().await {
             Ok(()) | Err(TopicError::SubscriptionNotFound(_)) => {
                 Ok(self.topic.change_readers(ReaderChange::RemoveSubscription(SUBSCRIPTION.into())).await?)
             }
