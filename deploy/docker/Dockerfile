@@ -16,9 +16,10 @@ COPY --from=build /src/target/dist/magnetar /usr/local/bin/magnetar
 USER 10000
 WORKDIR /data
 VOLUME /data
-# Broker: Pulsar protocol (6650), REST API and metrics (8080). Bookie: BookKeeper protocol (3181), HTTP (8000).
-EXPOSE 6650 8080 3181 8000
+# Broker: Pulsar protocol (6650, TLS 6651), REST API and metrics (8080, TLS 8443). Bookie: BookKeeper protocol (3181), HTTP (8000).
+EXPOSE 6650 6651 8080 8443 3181 8000
 # SIGTERM shuts down gracefully: brokers hand over their bundles, and bookies flush their journals.
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["magnetar"]
-CMD ["standalone", "--data-dir", "/data", "--bind", "0.0.0.0"]
+# The first start generates the certificates and the user admin into the volume.
+CMD ["standalone", "--data-dir", "/data", "--bind", "0.0.0.0", "--credentials", "/data/credentials"]

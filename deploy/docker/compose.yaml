@@ -1,22 +1,55 @@
 # Three etcd members, four bookies, two brokers: docker compose -f deploy/docker/compose.yaml up --build
-# Clients inside the network use pulsar://broker-1:6650,broker-2:6650; clients on the host select the listener `host`.
+# Clients inside the network use pulsar+ssl://broker-1:6651,broker-2:6651; clients on the host select the listener `host`.
+# This file needs Docker 26 and Compose 2.26, which can mount one folder of a volume.
 name: magnetar
 
-# Auto-compaction is required: otherwise etcd keeps every revision and rejects writes once its quota is used up.
+# Each server mounts only its own folder of the credentials, so none has the authority's key.
+x-credentials: &credentials {type: volume, source: credentials, target: /credentials, read_only: true}
+
+x-etcd-settings: &etcd-settings
+  ETCD_DATA_DIR: /data
+  ETCD_LISTEN_CLIENT_URLS: https://0.0.0.0:2379
+  ETCD_LISTEN_PEER_URLS: https://0.0.0.0:2380
+  ETCD_INITIAL_CLUSTER: etcd-1=https://etcd-1:2380,etcd-2=https://etcd-2:2380,etcd-3=https://etcd-3:2380
+  # Auto-compaction is required: otherwise etcd keeps every revision and rejects writes once its quota is used up.
+  ETCD_AUTO_COMPACTION_MODE: periodic
+  ETCD_AUTO_COMPACTION_RETENTION: 1h
+  ETCD_QUOTA_BACKEND_BYTES: "4294967296"
+  ETCD_CERT_FILE: /credentials/tls.crt
+  ETCD_KEY_FILE: /credentials/tls.key
+  ETCD_TRUSTED_CA_FILE: /credentials/ca.crt
+  ETCD_CLIENT_CERT_AUTH: "true"
+  ETCD_CLIENT_CRL_FILE: /credentials/revoked.crl
+  ETCD_PEER_CERT_FILE: /credentials/tls.crt
+  ETCD_PEER_KEY_FILE: /credentials/tls.key
+  ETCD_PEER_TRUSTED_CA_FILE: /credentials/ca.crt
+  ETCD_PEER_CLIENT_CERT_AUTH: "true"
+  ETCD_PEER_CRL_FILE: /credentials/revoked.crl
+  ETCDCTL_ENDPOINTS: https://localhost:2379
+  ETCDCTL_CACERT: /credentials/ca.crt
+  ETCDCTL_CERT: /credentials/tls.crt
+  ETCDCTL_KEY: /credentials/tls.key
+
 x-etcd: &etcd
   image: gcr.io/etcd-development/etcd:v3.5.21
   restart: unless-stopped
+  environment: *etcd-settings
+  depends_on:
+    credentials: {condition: service_completed_successfully}
   healthcheck:
     test: ["CMD", "etcdctl", "endpoint", "health"]
     interval: 2s
     timeout: 5s
     retries: 30
 
-x-role: &role
+x-image: &image
   image: magnetar
   build:
     context: ../..
     dockerfile: deploy/docker/Dockerfile
+
+x-role: &role
+  <<: *image
   restart: unless-stopped
   # Each connection and each open storage file uses one file descriptor.
   ulimits: {nofile: 65536}
@@ -27,71 +60,82 @@ x-role: &role
     etcd-2: {condition: service_healthy}
     etcd-3: {condition: service_healthy}
 
-x-environment: &metadata "etcd://etcd-1:2379,etcd-2:2379,etcd-3:2379"
+x-metadata: &metadata "etcd://etcd-1:2379,etcd-2:2379,etcd-3:2379"
+
+# A server advertises the name in its credentials. The variables let `docker compose exec` run the tools without flags.
+x-bookie: &bookie
+  <<: *role
+  command: bookie --credentials /credentials --journal-dir /data/journal --ledger-dir /data/ledgers
+  environment: {MAGNETAR_BOOKIE_METADATA: *metadata, MAGNETAR_BOOKIE_CREDENTIALS: /credentials}
+
+x-broker: &broker
+  <<: *role
+  environment: {MAGNETAR_BROKER_METADATA: *metadata, MAGNETAR_CREDENTIALS: /credentials}
 
 services:
+  # Runs before the servers. It keeps the credentials that exist, and adds those of a server that is new in this list.
+  credentials:
+    <<: *image
+    command: credentials create /data/credentials broker-1 broker-2 bookie-1 bookie-2 bookie-3 bookie-4 etcd-1 etcd-2 etcd-3
+    network_mode: none
+    volumes: ["credentials:/data"]
+
   etcd-1:
     <<: *etcd
-    command: >-
-      etcd --name etcd-1 --data-dir /data --listen-client-urls http://0.0.0.0:2379
-      --advertise-client-urls http://etcd-1:2379 --listen-peer-urls http://0.0.0.0:2380
-      --auto-compaction-mode periodic --auto-compaction-retention 1h --quota-backend-bytes 4294967296
-      --initial-advertise-peer-urls http://etcd-1:2380 --initial-cluster-state new
-      --initial-cluster etcd-1=http://etcd-1:2380,etcd-2=http://etcd-2:2380,etcd-3=http://etcd-3:2380
-    volumes: ["etcd-1:/data"]
+    command: etcd --name etcd-1 --advertise-client-urls https://etcd-1:2379 --initial-advertise-peer-urls https://etcd-1:2380
+    volumes:
+      - etcd-1:/data
+      - {<<: *credentials, volume: {subpath: credentials/etcd-1, nocopy: true}}
   etcd-2:
     <<: *etcd
-    command: >-
-      etcd --name etcd-2 --data-dir /data --listen-client-urls http://0.0.0.0:2379
-      --advertise-client-urls http://etcd-2:2379 --listen-peer-urls http://0.0.0.0:2380
-      --auto-compaction-mode periodic --auto-compaction-retention 1h --quota-backend-bytes 4294967296
-      --initial-advertise-peer-urls http://etcd-2:2380 --initial-cluster-state new
-      --initial-cluster etcd-1=http://etcd-1:2380,etcd-2=http://etcd-2:2380,etcd-3=http://etcd-3:2380
-    volumes: ["etcd-2:/data"]
+    command: etcd --name etcd-2 --advertise-client-urls https://etcd-2:2379 --initial-advertise-peer-urls https://etcd-2:2380
+    volumes:
+      - etcd-2:/data
+      - {<<: *credentials, volume: {subpath: credentials/etcd-2, nocopy: true}}
   etcd-3:
     <<: *etcd
-    command: >-
-      etcd --name etcd-3 --data-dir /data --listen-client-urls http://0.0.0.0:2379
-      --advertise-client-urls http://etcd-3:2379 --listen-peer-urls http://0.0.0.0:2380
-      --auto-compaction-mode periodic --auto-compaction-retention 1h --quota-backend-bytes 4294967296
-      --initial-advertise-peer-urls http://etcd-3:2380 --initial-cluster-state new
-      --initial-cluster etcd-1=http://etcd-1:2380,etcd-2=http://etcd-2:2380,etcd-3=http://etcd-3:2380
-    volumes: ["etcd-3:/data"]
+    command: etcd --name etcd-3 --advertise-client-urls https://etcd-3:2379 --initial-advertise-peer-urls https://etcd-3:2380
+    volumes:
+      - etcd-3:/data
+      - {<<: *credentials, volume: {subpath: credentials/etcd-3, nocopy: true}}
 
   # Each entry has three replicas. The fourth bookie lets new topics accept messages while one bookie is down.
   bookie-1:
-    <<: *role
-    command: ["bookie", "--journal-dir", "/data/journal", "--ledger-dir", "/data/ledgers", "--advertise", "bookie-1"]
-    environment: {MAGNETAR_BOOKIE_METADATA: *metadata}
-    volumes: ["bookie-1:/data"]
+    <<: *bookie
+    volumes:
+      - bookie-1:/data
+      - {<<: *credentials, volume: {subpath: credentials/bookie-1, nocopy: true}}
   bookie-2:
-    <<: *role
-    command: ["bookie", "--journal-dir", "/data/journal", "--ledger-dir", "/data/ledgers", "--advertise", "bookie-2"]
-    environment: {MAGNETAR_BOOKIE_METADATA: *metadata}
-    volumes: ["bookie-2:/data"]
+    <<: *bookie
+    volumes:
+      - bookie-2:/data
+      - {<<: *credentials, volume: {subpath: credentials/bookie-2, nocopy: true}}
   bookie-3:
-    <<: *role
-    command: ["bookie", "--journal-dir", "/data/journal", "--ledger-dir", "/data/ledgers", "--advertise", "bookie-3"]
-    environment: {MAGNETAR_BOOKIE_METADATA: *metadata}
-    volumes: ["bookie-3:/data"]
+    <<: *bookie
+    volumes:
+      - bookie-3:/data
+      - {<<: *credentials, volume: {subpath: credentials/bookie-3, nocopy: true}}
   bookie-4:
-    <<: *role
-    command: ["bookie", "--journal-dir", "/data/journal", "--ledger-dir", "/data/ledgers", "--advertise", "bookie-4"]
-    environment: {MAGNETAR_BOOKIE_METADATA: *metadata}
-    volumes: ["bookie-4:/data"]
+    <<: *bookie
+    volumes:
+      - bookie-4:/data
+      - {<<: *credentials, volume: {subpath: credentials/bookie-4, nocopy: true}}
 
   broker-1:
-    <<: *role
-    command: ["broker", "--advertise", "broker-1", "--listeners", "host=pulsar://127.0.0.1:6650"]
-    environment: {MAGNETAR_BROKER_METADATA: *metadata}
-    ports: ["127.0.0.1:6650:6650", "127.0.0.1:8080:8080"]
+    <<: *broker
+    command: broker --credentials /credentials --listeners host=pulsar+ssl://127.0.0.1:6651
+    ports: ["127.0.0.1:6651:6651", "127.0.0.1:8443:8443"]
+    volumes:
+      - {<<: *credentials, volume: {subpath: credentials/broker-1, nocopy: true}}
   broker-2:
-    <<: *role
-    command: ["broker", "--advertise", "broker-2", "--listeners", "host=pulsar://127.0.0.1:6660"]
-    environment: {MAGNETAR_BROKER_METADATA: *metadata}
-    ports: ["127.0.0.1:6660:6650", "127.0.0.1:8090:8080"]
+    <<: *broker
+    command: broker --credentials /credentials --listeners host=pulsar+ssl://127.0.0.1:6661
+    ports: ["127.0.0.1:6661:6651", "127.0.0.1:8453:8443"]
+    volumes:
+      - {<<: *credentials, volume: {subpath: credentials/broker-2, nocopy: true}}
 
 volumes:
+  credentials:
   etcd-1:
   etcd-2:
   etcd-3:

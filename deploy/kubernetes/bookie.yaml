@@ -24,6 +24,22 @@ spec:
   selector:
     matchLabels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: bookie}
 ---
+# Other pods reach only the HTTP port, where Prometheus logs in to read the metrics.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: magnetar-bookie
+  labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: bookie}
+spec:
+  podSelector:
+    matchLabels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: bookie}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels: {app.kubernetes.io/name: magnetar}
+    - ports: [{port: 8000}]
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -44,9 +60,6 @@ spec:
   template:
     metadata:
       labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: bookie}
-      annotations:
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "8000"
     spec:
       terminationGracePeriodSeconds: 60
       automountServiceAccountToken: false
@@ -82,6 +95,7 @@ spec:
           args:
             - bookie
             - --bind=0.0.0.0
+            - --credentials=/etc/magnetar/credentials
             - --port=3181
             - --http-port=8000
             - --journal-dir=/journal/data
@@ -93,8 +107,11 @@ spec:
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             # List every member: with one shared address, a client cannot fail over from a member that has lost quorum.
-            - {name: MAGNETAR_BOOKIE_METADATA, value: "etcd://etcd-0.etcd:2379,etcd-1.etcd:2379,etcd-2.etcd:2379"}
+            - name: MAGNETAR_BOOKIE_METADATA
+              value: etcd:https://etcd-0.etcd.$(POD_NAMESPACE).svc.cluster.local:2379,https://etcd-1.etcd.$(POD_NAMESPACE).svc.cluster.local:2379,https://etcd-2.etcd.$(POD_NAMESPACE).svc.cluster.local:2379
             - {name: MAGNETAR_BOOKIE_WAIT_FOR_METADATA, value: "true"}
+            # This variable lets `kubectl exec` run the tools without flags.
+            - {name: MAGNETAR_BOOKIE_CREDENTIALS, value: /etc/magnetar/credentials}
           ports:
             - {name: bookie, containerPort: 3181}
             - {name: http, containerPort: 8000}
@@ -119,6 +136,9 @@ spec:
           volumeMounts:
             - {name: journal, mountPath: /journal}
             - {name: ledgers, mountPath: /ledgers}
+            - {name: credentials, mountPath: /etc/magnetar/credentials, readOnly: true}
+      volumes:
+        - {name: credentials, secret: {secretName: magnetar-bookie-credentials}}
   volumeClaimTemplates:
     - metadata: {name: journal}
       spec:

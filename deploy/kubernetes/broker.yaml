@@ -10,10 +10,10 @@ spec:
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: broker}
   ports:
-    - {name: pulsar, port: 6650}
-    - {name: http, port: 8080}
+    - {name: pulsar-tls, port: 6651}
+    - {name: https, port: 8443}
 ---
-# Clients use this Service in their service URL: pulsar://magnetar:6650
+# Clients use this Service in their service URL: pulsar+ssl://magnetar:6651
 apiVersion: v1
 kind: Service
 metadata:
@@ -22,8 +22,8 @@ metadata:
 spec:
   selector: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: broker}
   ports:
-    - {name: pulsar, port: 6650}
-    - {name: http, port: 8080}
+    - {name: pulsar-tls, port: 6651}
+    - {name: https, port: 8443}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -53,10 +53,6 @@ spec:
   template:
     metadata:
       labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: broker}
-      annotations:
-        prometheus.io/scrape: "true"
-        prometheus.io/path: /metrics/
-        prometheus.io/port: "8080"
     spec:
       # This is longer than the 20 s that handing over all bundles may take.
       terminationGracePeriodSeconds: 60
@@ -95,8 +91,11 @@ spec:
           args:
             - broker
             - --bind=0.0.0.0
+            - --credentials=/etc/magnetar/credentials
             - --broker-port=6650
             - --http-port=8080
+            - --broker-tls-port=6651
+            - --https-port=8443
             - --advertise=$(POD_NAME).magnetar-broker.$(POD_NAMESPACE).svc.cluster.local
           env:
             - name: POD_NAME
@@ -104,11 +103,16 @@ spec:
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             # List every member: with one shared address, a client cannot fail over from a member that has lost quorum.
-            - {name: MAGNETAR_BROKER_METADATA, value: "etcd://etcd-0.etcd:2379,etcd-1.etcd:2379,etcd-2.etcd:2379"}
+            - name: MAGNETAR_BROKER_METADATA
+              value: etcd:https://etcd-0.etcd.$(POD_NAMESPACE).svc.cluster.local:2379,https://etcd-1.etcd.$(POD_NAMESPACE).svc.cluster.local:2379,https://etcd-2.etcd.$(POD_NAMESPACE).svc.cluster.local:2379
             - {name: MAGNETAR_BROKER_WAIT_FOR_METADATA, value: "true"}
+            # This variable lets `kubectl exec` run the tools without flags.
+            - {name: MAGNETAR_CREDENTIALS, value: /etc/magnetar/credentials}
           ports:
             - {name: pulsar, containerPort: 6650}
             - {name: http, containerPort: 8080}
+            - {name: pulsar-tls, containerPort: 6651}
+            - {name: https, containerPort: 8443}
           readinessProbe:
             httpGet: {path: /status.html, port: http}
             periodSeconds: 5
@@ -127,3 +131,7 @@ spec:
           resources:
             requests: {cpu: "1", memory: 512Mi}
             limits: {memory: 2Gi}
+          volumeMounts:
+            - {name: credentials, mountPath: /etc/magnetar/credentials, readOnly: true}
+      volumes:
+        - {name: credentials, secret: {secretName: magnetar-broker-credentials}}

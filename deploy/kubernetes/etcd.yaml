@@ -23,7 +23,8 @@ spec:
   selector:
     matchLabels: {app.kubernetes.io/name: etcd}
 ---
-# Whoever can write to etcd controls the cluster, including its permissions. Only the port for health and metrics is open.
+# Whoever can write to etcd controls the cluster. Port 2381 has health and metrics, and cannot ask for a login.
+# A policy never blocks the probes, because they come from the pod's own node.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -39,7 +40,6 @@ spec:
             matchLabels: {app.kubernetes.io/name: magnetar}
         - podSelector:
             matchLabels: {app.kubernetes.io/name: etcd}
-    - ports: [{port: 2381}]
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -94,12 +94,22 @@ spec:
             - etcd
             - --name=$(POD_NAME)
             - --data-dir=/data/etcd
-            - --listen-client-urls=http://0.0.0.0:2379
-            - --advertise-client-urls=http://$(POD_NAME).etcd:2379
-            - --listen-peer-urls=http://0.0.0.0:2380
-            - --initial-advertise-peer-urls=http://$(POD_NAME).etcd:2380
+            - --listen-client-urls=https://0.0.0.0:2379
+            - --advertise-client-urls=https://$(POD_NAME).etcd.$(POD_NAMESPACE).svc.cluster.local:2379
+            - --listen-peer-urls=https://0.0.0.0:2380
+            - --initial-advertise-peer-urls=https://$(POD_NAME).etcd.$(POD_NAMESPACE).svc.cluster.local:2380
             - --listen-metrics-urls=http://0.0.0.0:2381
-            - --initial-cluster=etcd-0=http://etcd-0.etcd:2380,etcd-1=http://etcd-1.etcd:2380,etcd-2=http://etcd-2.etcd:2380
+            - --initial-cluster=etcd-0=https://etcd-0.etcd.$(POD_NAMESPACE).svc.cluster.local:2380,etcd-1=https://etcd-1.etcd.$(POD_NAMESPACE).svc.cluster.local:2380,etcd-2=https://etcd-2.etcd.$(POD_NAMESPACE).svc.cluster.local:2380
+            - --cert-file=/etc/magnetar/etcd-tls/tls.crt
+            - --key-file=/etc/magnetar/etcd-tls/tls.key
+            - --trusted-ca-file=/etc/magnetar/etcd-tls/ca.crt
+            - --client-cert-auth
+            - --client-crl-file=/etc/magnetar/etcd-tls/revoked.crl
+            - --peer-cert-file=/etc/magnetar/etcd-tls/tls.crt
+            - --peer-key-file=/etc/magnetar/etcd-tls/tls.key
+            - --peer-trusted-ca-file=/etc/magnetar/etcd-tls/ca.crt
+            - --peer-client-cert-auth
+            - --peer-crl-file=/etc/magnetar/etcd-tls/revoked.crl
             - --auto-compaction-mode=periodic
             - --auto-compaction-retention=1h
             # The quota is half of the volume below; the rest holds the log and snapshots. At the quota, etcd rejects all writes.
@@ -107,6 +117,13 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: POD_NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            # These variables let `kubectl exec` run etcdctl without flags.
+            - {name: ETCDCTL_ENDPOINTS, value: "https://$(POD_NAME).etcd.$(POD_NAMESPACE).svc.cluster.local:2379"}
+            - {name: ETCDCTL_CACERT, value: /etc/magnetar/etcd-tls/ca.crt}
+            - {name: ETCDCTL_CERT, value: /etc/magnetar/etcd-tls/tls.crt}
+            - {name: ETCDCTL_KEY, value: /etc/magnetar/etcd-tls/tls.key}
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
@@ -131,6 +148,9 @@ spec:
             requests: {cpu: 250m, memory: 512Mi}
           volumeMounts:
             - {name: data, mountPath: /data}
+            - {name: etcd-tls, mountPath: /etc/magnetar/etcd-tls, readOnly: true}
+      volumes:
+        - {name: etcd-tls, secret: {secretName: magnetar-etcd-credentials}}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:

@@ -62,9 +62,17 @@ spec:
             - rollout
             - --bookies=magnetar-bookie
             - --brokers=magnetar-broker
+            - --credentials=/etc/magnetar/credentials
             # With an existing etcd, remove the next line and change the one after it.
             - --etcd=etcd
-            - --metadata=etcd://etcd-0.etcd:2379,etcd-1.etcd:2379,etcd-2.etcd:2379
+            - --metadata=etcd:https://etcd-0.etcd.$(POD_NAMESPACE).svc.cluster.local:2379,https://etcd-1.etcd.$(POD_NAMESPACE).svc.cluster.local:2379,https://etcd-2.etcd.$(POD_NAMESPACE).svc.cluster.local:2379
+          env:
+            - name: POD_NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
           resources:
             requests: {cpu: 10m, memory: 64Mi}
             limits: {memory: 1Gi}
+          volumeMounts:
+            - {name: credentials, mountPath: /etc/magnetar/credentials, readOnly: true}
+      volumes:
+        - {name: credentials, secret: {secretName: magnetar-bookie-credentials}}

@@ -20,6 +20,7 @@ mod doctor;
 mod embedded;
 mod env_vars;
 mod file_modes;
+mod kubernetes;
 mod local;
 mod login;
 mod metadata;

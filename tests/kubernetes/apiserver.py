@@ -1,4 +1,4 @@
-"""A real kube-apiserver with its own etcd on loopback. It has no nodes, and controllers only on request."""
+"""A real kube-apiserver with its own etcd in the private network. It has no nodes, and controllers only on request."""
 
 import contextlib
 import http.client
@@ -8,37 +8,39 @@ import pathlib
 import secrets
 import ssl
 import subprocess
+import tempfile
 
 from chart import TIMEOUT, Object, helm
-from host import Host, wait_for
+from host import wait_for
+from network import OWN_ADDRESS, Network
 
 # The API server checks only the metadata of these kinds, because the real definitions belong to other projects.
 CUSTOM_KINDS = {"Certificate": "cert-manager.io", "ServiceMonitor": "monitoring.coreos.com"}
+NAME = "kubernetes.default.svc"
 
 
 def plural(kind: str) -> str:
     return kind.lower().replace("policy", "policie").replace("ingress", "ingresse") + "s"
 
 
-class ApiServer(Host):
+class ApiServer(Network):
     def start(self) -> None:
         clients = f"http://127.0.0.1:{self.free_port()}"
         peers = f"http://127.0.0.1:{self.free_port()}"
         urls = [f"--listen-client-urls={clients}", f"--advertise-client-urls={clients}", f"--listen-peer-urls={peers}"]
         self.spawn("etcd", [os.environ["MAGNETAR_ETCD"], *urls])
 
-        self.port = self.free_port()
-        self.url = f"https://127.0.0.1:{self.port}"
+        self.add_names(OWN_ADDRESS, NAME)
         self.token = secrets.token_hex()
         (self.folder / "tokens.csv").write_text(f"{self.token},admin,1,system:masters\n")
-        self.certificate(self.folder / "tls", "apiserver", ["IP:127.0.0.1"], ["serverAuth"])
+        self.certificate(self.folder / "tls", "apiserver", [f"DNS:{NAME}"], ["serverAuth"])
         self.context = ssl.create_default_context(cafile=self.folder / "ca.crt")
         flags = {
             "etcd-servers": clients,
-            "bind-address": "127.0.0.1",
-            "advertise-address": "127.0.0.1",
+            "bind-address": OWN_ADDRESS,
+            "advertise-address": OWN_ADDRESS,
             "endpoint-reconciler-type": "none",
-            "secure-port": self.port,
+            "secure-port": 443,
             "tls-cert-file": "tls/tls.crt",
             "tls-private-key-file": "tls/tls.key",
             "token-auth-file": "tokens.csv",
@@ -69,8 +71,7 @@ class ApiServer(Host):
         path = f"/api/v1/namespaces/{namespace}/serviceaccounts/{name}/token"
         status, text = self.request("POST", path, {"spec": {}})
         assert status == 201, text
-        directory = self.folder / f"account-{name}"
-        directory.mkdir()
+        directory = pathlib.Path(tempfile.mkdtemp(dir=self.folder))
         (directory / "token").write_text(json.loads(text)["status"]["token"])
         (directory / "namespace").write_text(namespace)
         (directory / "ca.crt").write_bytes((self.folder / "ca.crt").read_bytes())
@@ -83,7 +84,7 @@ class ApiServer(Host):
         return False
 
     def write_kubeconfig(self) -> None:
-        cluster = {"server": self.url, "certificate-authority": str(self.folder / "ca.crt")}
+        cluster = {"server": f"https://{NAME}", "certificate-authority": str(self.folder / "ca.crt")}
         config = {
             "clusters": [{"name": "test", "cluster": cluster}],
             "users": [{"name": "test", "user": {"token": self.token}}],
@@ -106,11 +107,11 @@ class ApiServer(Host):
         assert status == 201, text
         wait_for(lambda: self.request("GET", f"/apis/{group}/v1/{plural(kind)}")[0] == 200, lambda: kind)
 
-    def request(self, method: str, path: str, body: Object | None = None) -> tuple[int, str]:
+    def request(self, method: str, path: str, body: Object | None = None, token: str = "") -> tuple[int, str]:
         """Returns the status and the body. Fails if the server sends a warning, such as for a deprecated field."""
         content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
-        headers = {"authorization": f"Bearer {self.token}", "content-type": content_type}
-        connection = http.client.HTTPSConnection("127.0.0.1", self.port, timeout=TIMEOUT, context=self.context)
+        headers = {"authorization": f"Bearer {token or self.token}", "content-type": content_type}
+        connection = http.client.HTTPSConnection(NAME, timeout=TIMEOUT, context=self.context)
         with contextlib.closing(connection):
             connection.request(method, path, body and json.dumps(body), headers)
             response = connection.getresponse()

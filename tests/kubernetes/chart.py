@@ -18,6 +18,12 @@ TIMEOUT = 60
 
 Object = dict[str, Any]
 
+SMALL_CLUSTER: Object = {
+    "etcd": {"replicas": 1},
+    "bookie": {"replicas": 1},
+    "broker": {"settings": {"ensemble": 1, "write-quorum": 1, "ack-quorum": 1}},
+}
+# These values bring their own certificate and tokens in place of the generated credentials.
 SECURED: Object = {
     "tls": {"enabled": True, "issuerRef": {"kind": "Issuer", "name": "magnetar-ca"}},
     "auth": {
@@ -41,6 +47,15 @@ AFFINITY: Object = {
 VALUE_SETS: dict[str, Object] = {
     "default": {},
     "standalone": {"mode": "standalone"},
+    "generated": {
+        "credentials": {"clients": ["billing"]},
+        "auth": {"secretName": "token-keys", "tokenPublicKeyFile": "public.key"},
+        "listeners": {"quic": True, "kafka": True},
+        "serviceMonitor": {"enabled": True},
+        "external": EXTERNAL | {"extraListeners": ["http"]},
+        "ingress": {"enabled": True, "host": "console.example.com", "tlsSecretName": "console"},
+        "etcd": {"metricsFrom": [{"namespaceSelector": {"matchLabels": {"purpose": "monitoring"}}}]},
+    },
     "secured-standalone": SECURED | {"mode": "standalone", "external": EXTERNAL},
     "secured": SECURED
     | {
@@ -51,12 +66,14 @@ VALUE_SETS: dict[str, Object] = {
         "etcd": {"tlsSecretName": "etcd-tls"},
     },
     "node-ports": {
+        "insecure": True,
         "listeners": {"kafka": True, "amqp": True, "rocketmq": True, "openwire": True},
         "external": EXTERNAL
         | {"type": "NodePort", "host": "nodes.example.com", "allowInsecure": True}
         | {"extraListeners": ["http", "amqp", "rocketmq", "openwire"]},
     },
     "customised": {
+        "insecure": True,
         "image": {"tag": "2", "pullSecrets": ["registry"]},
         "logFormat": "json",
         "logLevel": "warn,audit=info",

@@ -30,7 +30,7 @@ def prepare(root: pathlib.Path, config: Object) -> None:
     """Makes everything but the volumes read-only, and adds what a runtime provides."""
     with socket.socket() as any_socket:
         fcntl.ioctl(any_socket, SET_INTERFACE_FLAGS, struct.pack("16sH22x", b"lo", INTERFACE_UP))
-    (root / "etc/hosts").write_text("127.0.0.1 localhost magnetar.test\n")
+    (root / "etc/hosts").write_text("127.0.0.1 localhost\n")
     (root / "etc/hosts").chmod(0o644)
     mount("--bind", root, root)
     for volume in config["Volumes"]:
@@ -64,15 +64,22 @@ def main(root: pathlib.Path, config: Object) -> Object:
     assert " ready " in server.stdout.readline()
     mounts = [line.split() for line in pathlib.Path(f"/proc/{server.pid}/mounts").read_text().splitlines()]
     readme = (ROOT / "README.md").read_text()
+    login = ["--credentials", "/data/credentials"]
     commands = re.findall(r"^cargo run .* -- (client .*)", readme, re.MULTILINE)
     report = {
         "writable": [path for _, path, _, options, *_ in mounts if "rw" in options.split(",")],
         "user": re.search(r"Uid:\s+(\d+)", pathlib.Path(f"/proc/{server.pid}/status").read_text())[1],
-        "outputs": [run(root, config, shlex.split(command)) for command in commands],
-        "by name": run(root, config, ["admin", "tenants", "list", "--admin-url", "http://magnetar.test:8080"]),
+        "outputs": [run(root, config, shlex.split(command) + login) for command in commands],
+        "by name": run(root, config, ["admin", "tenants", "list", *login, "--admin-url", "https://localhost:8443"]),
     }
     # A client outside the container must reach it too.
-    client = pulsar.Client("pulsar://127.0.0.1:6650", logger=pulsar.ConsoleLogger(pulsar.LoggerLevel.Error))
+    admin = root / "data/credentials/admin"
+    client = pulsar.Client(
+        "pulsar+ssl://127.0.0.1:6651",
+        authentication=pulsar.AuthenticationBasic("admin", (admin / "admin-password").read_text().strip()),
+        tls_trust_certs_file_path=str(admin / "ca.crt"),
+        logger=pulsar.ConsoleLogger(pulsar.LoggerLevel.Error),
+    )
     client.create_producer("greetings").send(b"from outside")
     client.close()
     server.terminate()

@@ -51,7 +51,8 @@ class Kubelet:
             pod = self.pods.pods[name]
             self.uids[name] = created["metadata"]["uid"]
             if pod.process is None and name not in self.down:
-                pod.process = self.pods.launch(pod, created["spec"]["containers"][0])
+                pod.spec = created["spec"]
+                pod.process = self.pods.launch(pod, pod.spec["containers"][0])
             if name not in self.unnoticed:
                 self.report(name)
 

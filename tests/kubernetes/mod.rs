@@ -1,5 +1,5 @@
-//! Tests the Helm chart, the plain manifests and the image. Each test runs one Python suite next to this file.
-//! No pod runs: a real API server checks the objects, and their containers are started as local processes.
+//! Tests the Helm chart, the plain manifests, the Compose file and the image. Each test runs one Python suite next to this file.
+//! No pod runs: a real API server checks the objects, and their containers are started in network namespaces.
 
 use anyhow::Result;
 use magnetar_tests::etcd;
@@ -27,6 +27,11 @@ fn an_api_server_accepts_the_objects_and_a_bookie_is_removed_safely() -> Result<
 #[test]
 fn the_rendered_containers_run_and_deliver_messages() -> Result<()> {
     run_suite("kubernetes", "processes", helm_and_etcd())
+}
+
+#[test]
+fn each_way_to_deploy_serves_only_health_probes_without_credentials() -> Result<()> {
+    run_suite("kubernetes", "ports", helm_and_etcd())
 }
 
 #[test]

@@ -1,28 +1,26 @@
-"""Runs the containers of rendered objects as local processes, in place of a kubelet, DNS and cert-manager.
+"""Runs the containers of rendered objects in a private network, in place of a kubelet, DNS and cert-manager.
 
-Each pod and each Service gets its own loopback address, each port a free port, and each volume a temporary folder.
-Nothing else in the arguments, the environment or the config files is changed. A name has an address only if the objects
-define it, and a Service forwards only the TCP ports that it lists.
+Nothing in the arguments, the environment or the config files is changed. A name has an address only if the objects
+define it, and a Service forwards only the TCP ports that it lists. Network policies are not enforced.
 """
 
+import base64
 import contextlib
 import dataclasses
 import http.client
-import os
 import pathlib
 import re
-import select
-import socket
-import socketserver
 import subprocess
-import threading
 from collections.abc import Sequence
 
+from apiserver import ApiServer
 from chart import HOST_ANNOTATION, NAMESPACE, TIMEOUT, Object, find, matches, of_kind
-from host import BINARY, Host, wait_for
+from host import wait_for
+from network import Forwarder, Mount, Network
 
 DOMAIN = f"{NAMESPACE}.svc.cluster.local"
 ZONES = ["zone-a", "zone-b", "zone-c"]
+SERVICE_ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
 
 
 @dataclasses.dataclass
@@ -32,6 +30,7 @@ class Pod:
     labels: dict[str, str]
     spec: Object
     claims: list[str] = dataclasses.field(default_factory=list)
+    namespace: str = NAMESPACE
     process: subprocess.Popen[bytes] | None = None
 
     def port(self, name: str) -> int:
@@ -39,54 +38,34 @@ class Pod:
         return port
 
 
-class Forwarder(socketserver.ThreadingTCPServer):
-    """Forwards the connections to one port of a Service."""
-
-    allow_reuse_address = True
-    daemon_threads = True
-
-    def __init__(self, address: tuple[str, int], target: tuple[str, int]) -> None:
-        super().__init__(address, socketserver.BaseRequestHandler)
-        self.target = target
-        self.connections = 0
-        threading.Thread(target=self.serve_forever, args=[0.02], daemon=True).start()
-
-    def finish_request(self, request: socket.socket, client_address: object) -> None:
-        self.connections += 1
-        with contextlib.suppress(OSError), socket.create_connection(self.target) as upstream:
-            while True:
-                for source in select.select([request, upstream], [], [])[0]:
-                    if not (data := source.recv(65536)):
-                        return
-                    (upstream if source is request else request).sendall(data)
+def searchable(name: str) -> list[str]:
+    """Returns the full name, and the shorter forms that a pod's DNS search path completes."""
+    return [f"{name}.{DOMAIN}", f"{name}.{NAMESPACE}.svc", f"{name}.{NAMESPACE}", name]
 
 
-class Pods(Host):
-    def __init__(self, objects: list[Object]) -> None:
+def pod_spec(workload: Object) -> Object:
+    """Returns the spec of a Pod, or of the pods of a workload such as a CronJob."""
+    spec = workload["spec"]
+    nested = spec.get("jobTemplate") or spec.get("template")
+    return pod_spec(nested) if nested else spec
+
+
+class Pods(Network):
+    """With an API server, the pods get their service accounts and the generated Secrets from it."""
+
+    def __init__(self, objects: list[Object], server: ApiServer | None = None) -> None:
         super().__init__()
         self.objects = objects
+        self.server = server
         self.pods: dict[str, Pod] = {}
-        # Maps a DNS name to its loopback address.
-        self.addresses: dict[str, str] = {}
-        # Maps a port in the objects to the free port that replaces it.
-        self.ports: dict[int, int] = {}
-        # Maps the address:port of a Service to its forwarder.
+        # Maps the host:port of a Service to its forwarder.
         self.forwarders: dict[str, Forwarder] = {}
-        self.last_address = 1
+        self.service_addresses: dict[str, str] = {}
         for stateful_set in of_kind(objects, "StatefulSet"):
             self.add_pods(stateful_set)
         for service in of_kind(objects, "Service"):
             if service["spec"].get("clusterIP") != "None":
                 self.add_service(service)
-
-    def new_address(self) -> str:
-        self.last_address += 1
-        return f"127.0.0.{self.last_address}"
-
-    def port(self, rendered: int) -> int:
-        if rendered not in self.ports:
-            self.ports[rendered] = self.free_port()
-        return self.ports[rendered]
 
     def add_pods(self, stateful_set: Object) -> None:
         spec = stateful_set["spec"]
@@ -99,49 +78,49 @@ class Pods(Host):
                 "topology.kubernetes.io/zone": ZONES[index % len(ZONES)],
             }
             claims = [claim["metadata"]["name"] for claim in spec.get("volumeClaimTemplates", [])]
-            pod = self.pods[name] = Pod(name, self.new_address(), labels, spec["template"]["spec"], claims)
-            for port in pod.spec["containers"][0]["ports"]:
-                self.port(port["containerPort"])
+            pod = self.pods[name] = Pod(name, self.add_machine(), labels, spec["template"]["spec"], claims)
             if matches(service["selector"], labels) and service.get("publishNotReadyAddresses"):
-                self.addresses[f"{name}.{spec['serviceName']}"] = pod.address
-                self.addresses[f"{name}.{spec['serviceName']}.{DOMAIN}"] = pod.address
+                self.add_names(pod.address, *searchable(f"{name}.{spec['serviceName']}"))
+                self.add_names(pod.address, *searchable(spec["serviceName"]))
 
     def add_service(self, service: Object) -> None:
         metadata = service["metadata"]
-        name = metadata.get("annotations", {}).get(HOST_ANNOTATION, f"{metadata['name']}.{DOMAIN}")
-        address = self.addresses.setdefault(name, self.new_address())
-        self.addresses[name.removesuffix(".cluster.local")] = address
+        external = metadata.get("annotations", {}).get(HOST_ANNOTATION)
+        names = [external] if external else searchable(metadata["name"])
+        if names[0] not in self.service_addresses:
+            self.service_addresses[names[0]] = self.add_address()
+            self.add_names(self.service_addresses[names[0]], *names)
         for pod in self.selected(service["spec"]["selector"])[:1]:
             for port in service["spec"]["ports"]:
-                if port.get("protocol", "TCP") == "TCP":
-                    listen = (address, self.port(port.get("nodePort", port["port"])))
-                    forwarder = self.enter_context(Forwarder(listen, (pod.address, self.port(port["port"]))))
-                    self.callback(forwarder.shutdown)
-                    self.forwarders[f"{address}:{listen[1]}"] = forwarder
+                number = port.get("nodePort", port["port"])
+                if port.get("protocol", "TCP") == "TCP" and f"{names[0]}:{number}" not in self.forwarders:
+                    forwarder = self.forward((self.service_addresses[names[0]], number), (pod.address, port["port"]))
+                    self.forwarders[f"{names[0]}:{number}"] = forwarder
 
     def selected(self, selector: dict[str, str]) -> list[Pod]:
         return [pod for pod in self.pods.values() if matches(selector, pod.labels)]
 
-    def local(self, text: str) -> str:
-        """Replaces the names and ports in a text. Fails if a host remains that is not on loopback."""
-        text = re.sub(r"[a-z][-a-z0-9.]*", lambda found: self.addresses.get(found[0], found[0]), text)
-        unknown = re.findall(r"[-\w.]+\.(?:local|com)\b|(?<![-\w.])[a-z][-\w.]*:\d+", text)
-        assert not unknown, f"the objects define no address for {unknown}"
-        return re.sub(r"(?<=[:=])\d{4,5}\b", lambda found: str(self.ports.get(int(found[0]), found[0])), text)
-
     def secret(self, name: str) -> pathlib.Path:
-        return self.folder / "secrets" / name
+        """Returns the folder of a Secret, and first brings it up to date if the API server has that Secret."""
+        directory = self.folder / "secrets" / name
+        if stored := self.server and self.server.get(f"/api/v1/namespaces/{NAMESPACE}/secrets/{name}"):
+            self.project(name, {file: base64.b64decode(text) for file, text in stored["data"].items()})
+        return directory
+
+    def project(self, secret: str, files: dict[str, bytes]) -> None:
+        """Replaces each file of a Secret at once, so that a running container never reads half of it."""
+        directory = self.folder / "secrets" / secret
+        directory.mkdir(parents=True, exist_ok=True)
+        for file, content in files.items():
+            (directory / ".new").write_bytes(content)
+            (directory / ".new").rename(directory / file)
 
     def issue(self, secret: str, common_name: str, dns_names: list[str], usages: list[str]) -> None:
-        """Creates a TLS Secret that is valid for the DNS names, and for the addresses that replace them."""
-        covered = (
-            address
-            for name, address in self.addresses.items()
-            if name in dns_names or "*." + name.partition(".")[2] in dns_names
-        )
-        # etcd checks a peer's source address, which on loopback is always 127.0.0.1.
-        names = [f"DNS:{name}" for name in dns_names] + [f"IP:{address}" for address in {"127.0.0.1", *covered}]
-        self.certificate(self.secret(secret), common_name, names, usages)
+        self.certificate(self.secret(secret), common_name, [f"DNS:{name}" for name in dns_names], usages)
+
+    def issue_for_etcd(self, secret: str) -> None:
+        """Creates a certificate with only the name that the manual asks for."""
+        self.issue(secret, "etcd", [f"*.magnetar-etcd.{DOMAIN}"], ["serverAuth", "clientAuth"])
 
     def issue_requested_certificates(self) -> None:
         for certificate in of_kind(self.objects, "Certificate"):
@@ -149,44 +128,68 @@ class Pods(Host):
             usages = [usage.replace(" auth", "Auth") for usage in spec["usages"] if usage.endswith(" auth")]
             self.issue(spec["secretName"], spec["commonName"], spec["dnsNames"], usages)
 
-    def volume(self, pod: Pod, name: str) -> pathlib.Path:
-        directory = self.folder / pod.name / name
-        directory.mkdir(parents=True, exist_ok=True)
+    def run_credentials(self, workload: Object) -> None:
+        """Runs the Job or the CronJob of the credentials without an API server, on a folder that stands for the Secrets."""
+        spec = pod_spec(workload)
+        pod = Pod("credentials", self.add_machine(), {}, spec)
+        for container in spec.get("initContainers", []) + spec["containers"]:
+            *arguments, flag = container["args"]
+            code = self.launch(pod, container | {"args": arguments}).wait(TIMEOUT)
+            assert code == 0, self.log(pod.name)
+        prefix = flag.removeprefix("--kubernetes-secrets=") + "-"
+        for folder in self.volume(pod.name, "scratch").iterdir():
+            if folder.is_dir():
+                files = {file.name: file.read_bytes() for file in folder.iterdir()}
+                self.project(f"{prefix}{folder.name.removeprefix(prefix)}-credentials", files)
+
+    def generate_credentials(self) -> None:
+        for job in of_kind(self.objects, "Job"):
+            if job["metadata"]["name"].endswith("-credentials"):
+                self.run_credentials(job)
+
+    def source(self, pod: Pod, name: str) -> pathlib.Path:
+        """Returns the folder that stands for one of a pod's volumes."""
+        directory = self.volume(pod.name, name)
         if name in pod.claims:
             (directory / "lost+found").mkdir(exist_ok=True)
             return directory
         (volume,) = (each for each in pod.spec["volumes"] if each["name"] == name)
         if "secret" in volume:
-            return self.secret(volume["secret"]["secretName"])
-        for file, text in find(self.objects, "ConfigMap", volume["configMap"]["name"])["data"].items():
-            (directory / file).write_text(self.local(text))
+            secret = self.secret(volume["secret"]["secretName"])
+            assert secret.exists(), f"{pod.name} needs the Secret {secret.name}"
+            return secret
+        if "configMap" in volume:
+            for file, text in find(self.objects, "ConfigMap", volume["configMap"]["name"])["data"].items():
+                (directory / file).write_text(text)
         return directory
 
-    def launch(self, pod: Pod, container: Object, flags: Sequence[str] = ()) -> subprocess.Popen[bytes]:
-        mounts = {each["mountPath"]: self.volume(pod, each["name"]) for each in container.get("volumeMounts", [])}
+    def launch(self, pod: Pod, container: Object, flags: Sequence[str] = (), name: str = "") -> subprocess.Popen[bytes]:
+        """Starts a container. Its log has the pod's name, unless another is given."""
+        mounts = [
+            Mount(self.source(pod, each["name"]), each["mountPath"], each.get("readOnly", False))
+            for each in container.get("volumeMounts", [])
+        ]
+        if self.server and pod.spec["automountServiceAccountToken"]:
+            mounts.append(Mount(self.server.service_account(pod.namespace, pod.spec["serviceAccountName"]), SERVICE_ACCOUNT))
         fields = {f"metadata.labels['{key}']": value for key, value in pod.labels.items()}
-        fields |= {"metadata.name": pod.name, "metadata.namespace": NAMESPACE}
-        variables = {
-            each["name"]: each["value"] if "value" in each else fields[each["valueFrom"]["fieldRef"]["fieldPath"]]
-            for each in container.get("env", [])
-        }
+        fields |= {"metadata.name": pod.name, "metadata.namespace": pod.namespace}
+        variables: dict[str, str] = {}
 
-        def translate(text: str) -> str:
-            text = re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], text)
-            text = self.local(text).replace("0.0.0.0", pod.address)
-            path = re.search(r"(?:^|=)(/.*)", text)
-            if not path or text.startswith("--rack="):
-                return text
-            mounted = [mount for mount in mounts if path[1].startswith(mount + "/")]
-            assert mounted, f"{path[1]} is on no volume of {pod.name}"
-            return text.replace(mounted[0], str(mounts[mounted[0]]), 1)
+        def expand(text: str) -> str:
+            return re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], text)
 
-        if "command" in container:
-            assert container["command"][0] == "etcd"
-            command = [os.environ["MAGNETAR_ETCD"], *map(translate, container["command"][1:])]
-        else:
-            command = [BINARY, *map(translate, container["args"]), *flags]
-        return self.spawn(pod.name, command, {name: translate(value) for name, value in variables.items()})
+        for each in container.get("env", []):
+            value = each["value"] if "value" in each else fields[each["valueFrom"]["fieldRef"]["fieldPath"]]
+            variables[each["name"]] = expand(value)
+        command = [*map(expand, container.get("command") or ["magnetar", *container["args"]]), *flags]
+        return self.start_container(name or pod.name, pod.address, command, variables, mounts)
+
+    def execute(self, pod: Pod, line: str) -> subprocess.CompletedProcess[str]:
+        """Runs `magnetar` with the variables and the files of a pod, as `kubectl exec` does."""
+        name = f"{pod.name}-exec"
+        (self.folder / f"{name}.log").unlink(missing_ok=True)
+        code = self.launch(pod, pod.spec["containers"][0] | {"args": line.split()}, name=name).wait(TIMEOUT)
+        return subprocess.CompletedProcess(line, code, self.log(name))
 
     def is_ready(self, pod: Pod) -> bool:
         assert pod.process.poll() is None, f"{pod.name} exited: {self.log(pod.name)}"
@@ -195,7 +198,7 @@ class Pods(Host):
     def passes(self, pod: Pod, kind: str, timeout: float = TIMEOUT) -> bool:
         """Runs one of the pod's probes once."""
         probe = pod.spec["containers"][0][kind]["httpGet"]
-        connection = http.client.HTTPConnection(pod.address, self.port(pod.port(probe["port"])), timeout=timeout)
+        connection = http.client.HTTPConnection(pod.address, pod.port(probe["port"]), timeout=timeout)
         with contextlib.closing(connection), contextlib.suppress(OSError):
             connection.request("GET", probe["path"])
             return connection.getresponse().status == 200
@@ -211,10 +214,13 @@ class Pods(Host):
     def run_in_background(self, name: str, spec: Object, flags: Sequence[str] = ()) -> subprocess.Popen[bytes]:
         """Starts the only container of a pod that belongs to no StatefulSet."""
         (container,) = spec["containers"]
-        return self.launch(Pod(name, self.new_address(), {}, spec), container, flags)
+        return self.launch(Pod(name, self.add_machine(), {}, spec), container, flags)
 
     def run_job(self, job: Object) -> subprocess.CompletedProcess[str]:
-        """Runs the only container of a Job or a Pod once."""
-        name = job["metadata"]["name"]
-        code = self.run_in_background(name, job["spec"].get("template", job)["spec"]).wait(TIMEOUT)
-        return subprocess.CompletedProcess(name, code, self.log(name))
+        """Runs the containers of a Job, a CronJob or a Pod once, in order, until one fails."""
+        spec = pod_spec(job)
+        pod = Pod(job["metadata"]["name"], self.add_machine(), {}, spec, [], job["metadata"].get("namespace", NAMESPACE))
+        for container in spec.get("initContainers", []) + spec["containers"]:
+            if code := self.launch(pod, container).wait(TIMEOUT):
+                break
+        return subprocess.CompletedProcess(pod.name, code, self.log(pod.name))

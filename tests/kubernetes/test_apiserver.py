@@ -1,6 +1,5 @@
 """Sends the objects to a real API server, and installs and upgrades the chart there."""
 
-import concurrent.futures
 import json
 import pathlib
 import re
@@ -12,21 +11,27 @@ from apiserver import ApiServer
 from chart import (
     CHART,
     NAMESPACE,
+    SECURED,
+    SMALL_CLUSTER,
     TIMEOUT,
     VALUE_SETS,
     documented_values,
+    find,
     of_kind,
-    parse,
     plain_manifests,
     render,
 )
-from host import full_run_only, wait_for
-from pods import DOMAIN, Pods
+from host import BINARY, full_run_only, wait_for
+from pods import DOMAIN, Pods, pod_spec
+from release import deploy, installed_objects
+
+RBAC = "apis/rbac.authorization.k8s.io/v1"
+SERVER: ApiServer
 
 
 def pod_of(workload):
     """Returns the pod that the workload's controller would create."""
-    template = workload["spec"]["template"]
+    template = workload["spec"].get("jobTemplate", workload)["spec"]["template"]
     claims = [claim["metadata"]["name"] for claim in workload["spec"].get("volumeClaimTemplates", [])]
     volumes = [{"name": name, "persistentVolumeClaim": {"claimName": name}} for name in claims]
     return {
@@ -37,21 +42,23 @@ def pod_of(workload):
     }
 
 
+def setUpModule():
+    global SERVER
+    SERVER = unittest.enterModuleContext(ApiServer())
+    SERVER.start()
+
+
 class ApiServerTest(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
-        cls.server = cls.enterClassContext(ApiServer())
-        cls.server.start()
+        cls.server = SERVER
         cls.server.restricted_namespace("trial")
         cls.rendered = {name: render(values, release=name) for name, values in VALUE_SETS.items()}
         cls.rendered |= {f"example {number}": render(values) for number, values in enumerate(documented_values())}
         cls.rendered["plain"] = plain_manifests()
 
-    def deploy(self, namespace, values):
-        return self.server.helm(
-            *f"upgrade --install magnetar {CHART} --namespace {namespace} --timeout {2 * TIMEOUT}s".split(),
-            values=values,
-        )
+    def deploy(self, namespace, values, *flags):
+        return deploy(self.server, values, *flags, namespace=namespace)
 
     def install(self, namespace, values):
         self.server.restricted_namespace(namespace)
@@ -76,7 +83,7 @@ class ApiServerTest(unittest.TestCase):
 
     def test_every_pod_is_admitted_at_the_restricted_level(self):
         for name, objects in self.rendered.items():
-            for workload in of_kind(objects, "StatefulSet", "Deployment", "Job"):
+            for workload in of_kind(objects, "StatefulSet", "Deployment", "Job", "CronJob"):
                 with self.subTest(values=name, name=workload["metadata"]["name"]):
                     status, text = self.server.try_to_create("trial", pod_of(workload))
                     self.assertEqual(status, 201, text)
@@ -89,15 +96,29 @@ class ApiServerTest(unittest.TestCase):
         self.assertEqual(status, 403, text)
         self.assertIn("violates PodSecurity", text)
 
+    def test_an_upgrade_changes_nothing_if_it_would_lock_out_clients_or_split_etcd(self):
+        for namespace, values, words in [
+            ("open-standalone", {"mode": "standalone"}, "would lock out its clients"),
+            ("open-etcd", SECURED, "etcd runs without TLS"),
+        ]:
+            self.install(namespace, values | {"insecure": True})
+            error = self.deploy(namespace, values).stderr
+            self.assertIn(words, error)
+            self.assertIn("set insecure=true to keep the release as it is", error)
+            self.assertIsNone(self.server.get(f"/api/v1/namespaces/{namespace}/secrets/magnetar-authority-credentials"))
+
     @full_run_only
-    def test_an_upgrade_secures_a_release_but_cannot_change_its_etcd_members(self):
-        self.assertIn("pulsar://magnetar.upgraded.svc:6650", self.install("upgraded", {}))
+    def test_an_upgrade_brings_a_certificate_but_cannot_change_the_members_of_etcd(self):
+        self.assertIn("pulsar+ssl://magnetar.upgraded.svc:6651", self.install("upgraded", {}))
         secured = VALUE_SETS["secured"] | {"etcd": {}}
         done = self.deploy("upgraded", secured)
         self.assertIn("pulsar+ssl://broker-2.example.com:6651", done.stdout, done.stderr)
-        self.assertIn("etcd.replicas must stay 3", self.deploy("upgraded", {"etcd": {"replicas": 5}}).stderr)
-        self.assertIn("cannot be added or removed", self.deploy("upgraded", VALUE_SETS["secured"]).stderr)
-        self.assertIn("would delete", self.deploy("upgraded", {"etcd": {"endpoints": ["other:2379"]}}).stderr)
+        for values, words in [
+            (secured | {"etcd": {"replicas": 5}}, "etcd.replicas must stay 3"),
+            (secured | {"insecure": True}, "cannot be turned off"),
+            (secured | {"etcd": {"endpoints": ["other:2379"], "tlsSecretName": "other"}}, "would delete"),
+        ]:
+            self.assertIn(words, self.deploy("upgraded", values).stderr)
 
     @full_run_only
     def test_a_larger_volume_is_accepted_and_the_notes_grow_its_claims(self):
@@ -119,8 +140,9 @@ class ApiServerTest(unittest.TestCase):
     def test_a_release_whose_chart_had_no_rollout_pod_is_upgraded_with_its_values(self):
         earlier = pathlib.Path(shutil.copytree(CHART, self.server.folder / "earlier"))
         values = yaml.safe_load((earlier / "values.yaml").read_text())
-        for added in ("rollout", "ingress", "serviceAccount"):
+        for added in ("rollout", "ingress", "serviceAccount", "credentials"):
             del values[added]
+        values["insecure"] = True
         del values["external"]["extraListeners"], values["broker"]["affinity"], values["broker"]["livenessProbe"]
         (earlier / "values.yaml").write_text(json.dumps(values))
         names = earlier / "templates/_names.tpl"
@@ -136,66 +158,177 @@ class ApiServerTest(unittest.TestCase):
         for namespace, flag in [("server-side", "--server-side=true"), ("client-side", "--server-side=false")]:
             self.server.restricted_namespace(namespace)
             self.assertEqual(strategy_after(namespace, "install", "magnetar", str(earlier), flag), "RollingUpdate")
-            self.assertEqual(strategy_after(namespace, "upgrade", "magnetar", CHART, "--reuse-values"), "OnDelete")
+            self.assertEqual(strategy_after(namespace, "upgrade", "magnetar", CHART, "--reuse-values", "--set=insecure=true"), "OnDelete")
             self.assertEqual(strategy_after(namespace, "rollback", "magnetar", "1"), "RollingUpdate")
 
-    def wait_for_job(self, name, upgrade):
-        def job():
-            self.assertFalse(upgrade.done(), f"the upgrade ended without the Job {name}")
-            return self.server.get(f"/apis/batch/v1/namespaces/{NAMESPACE}/jobs/{name}")
 
-        return wait_for(job, lambda: f"there is no Job {name}")
+class ReleaseTest(unittest.TestCase):
+    """Each test installs a release of its own, and runs its pods."""
 
-    def complete(self, job):
-        time = job["metadata"]["creationTimestamp"]
-        conditions = [{"type": kind, "status": "True"} for kind in ("SuccessCriteriaMet", "Complete")]
-        status = {"startTime": time, "completionTime": time, "succeeded": 1, "conditions": conditions}
-        path = f"/apis/batch/v1/namespaces/{NAMESPACE}/jobs/{job['metadata']['name']}/status"
-        code, text = self.server.request("PATCH", path, {"status": status})
-        self.assertEqual(code, 200, text)
+    @classmethod
+    def setUpClass(cls):
+        SERVER.restricted_namespace(NAMESPACE)
 
-    def bookies(self):
-        return self.server.get(f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/magnetar-bookie")["spec"]["replicas"]
+    def setUp(self):
+        self.addCleanup(SERVER.request, "DELETE", f"/api/v1/namespaces/{NAMESPACE}/secrets")
+        self.addCleanup(SERVER.helm, "uninstall", "magnetar", "--namespace", NAMESPACE)
+
+    def deploy(self, values, *flags, **options):
+        done = deploy(SERVER, values, *flags, **options)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        return done.stdout
+
+    def secrets(self):
+        """Returns the generated Secrets by the names of their folders."""
+        found = SERVER.get(f"/api/v1/namespaces/{NAMESPACE}/secrets")["items"]
+        names = (re.fullmatch("magnetar-(.*)-credentials", each["metadata"]["name"]) for each in found)
+        return {name[1]: each for name, each in zip(names, found, strict=True) if name}
+
+    def delete_secret(self, folder):
+        path = f"/api/v1/namespaces/{NAMESPACE}/secrets/magnetar-{folder}-credentials"
+        self.assertEqual(SERVER.request("DELETE", path)[0], 200)
+
+    def apply_account(self):
+        """Creates the account of the manifests' Job, and returns that Job."""
+        objects = plain_manifests()
+        for kind, group in [("ServiceAccount", "api/v1"), ("Role", RBAC), ("RoleBinding", RBAC)]:
+            path = f"/{group}/namespaces/{NAMESPACE}/{kind.lower()}s"
+            self.assertEqual(SERVER.request("POST", path, find(objects, kind, "magnetar-credentials"))[0], 201)
+            self.addCleanup(SERVER.request, "DELETE", f"{path}/magnetar-credentials")
+        return find(objects, "Job", "magnetar-credentials")
+
+    def test_jobs_that_run_at_once_or_after_an_interruption_agree_on_one_authority(self):
+        job = self.apply_account()
+        pods = self.enterContext(Pods([], SERVER))
+        processes = {f"job-{index}": pods.run_in_background(f"job-{index}", pod_spec(job)) for index in range(4)}
+        for name, process in processes.items():
+            self.assertEqual(process.wait(TIMEOUT), 0, pods.log(name))
+        first = self.secrets()
+        self.assertCountEqual(first, ["authority", "admin", "broker", "bookie", "etcd"])
+        self.assertEqual(len({each["data"]["ca.crt"] for name, each in first.items() if name != "authority"}), 1)
+        self.assertEqual(first["admin"]["data"]["tls.key"], first["authority"]["data"]["admin_tls.key"])
+
+        # A run that is interrupted leaves the authority's Secret without some of the others.
+        self.delete_secret("bookie")
+        self.assertEqual(pods.run_job(job).returncode, 0)
+        second = self.secrets()
+        self.assertEqual(second.pop("bookie")["data"], first.pop("bookie")["data"])
+        self.assertEqual(second, first)
+
+        self.delete_secret("authority")
+        self.assertIn("restore it from your copy", pods.run_job(job).stdout)
+        self.assertNotIn("authority", self.secrets())
+
+    def test_the_job_can_create_no_other_secret_and_overwrites_no_foreign_one(self):
+        job = self.apply_account()
+        pods = self.enterContext(Pods([], SERVER))
+        account = SERVER.service_account(NAMESPACE, "magnetar-credentials")
+        secrets = f"/api/v1/namespaces/{NAMESPACE}/secrets"
+        token = (account / "token").read_text()
+        self.assertEqual(SERVER.request("POST", secrets, {"metadata": {"name": "other"}}, token)[0], 403)
+        self.assertEqual(SERVER.request("GET", secrets, None, token)[0], 403)
+
+        self.assertEqual(SERVER.request("POST", secrets, {"metadata": {"name": "magnetar-etcd-credentials"}})[0], 201)
+        self.assertIn("was not written by `magnetar credentials`", pods.run_job(job).stdout)
+        self.assertCountEqual(self.secrets(), ["etcd"])
+
+    def test_an_upgrade_keeps_the_credentials_and_can_renew_and_revoke_them(self):
+        values = {"mode": "standalone", "credentials": {"clients": ["billing"]}}
+        self.deploy(values)
+        first = self.secrets()
+        self.deploy(values)
+        self.assertEqual(self.secrets(), first)
+
+        pods = self.enterContext(Pods(installed_objects(SERVER), SERVER))
+        pods.start()
+        billing = shutil.copytree(pods.secret("magnetar-billing-credentials"), pods.folder / "billing")
+        admin = f"--credentials {pods.secret('magnetar-admin-credentials')}"
+        pods.magnetar(f"admin namespaces grant-permission public/default --role billing --actions produce {admin}")
+        produce = [BINARY, *f"client produce bills -m hello --credentials {billing}".split()]
+        pods.run(*produce)
+
+        self.deploy({"mode": "standalone"})
+        done = pods.run_job(find(installed_objects(SERVER), "CronJob", "magnetar-renew"))
+        self.assertEqual(done.returncode, 0, done.stdout)
+        renewed = [name for name, each in self.secrets().items() if each["data"] != first[name]["data"]]
+        self.assertCountEqual(renewed, ["authority", "admin", "standalone"])
+
+        self.deploy({"mode": "standalone", "credentials": {"revoked": ["billing"]}})
+        pods.secret("magnetar-standalone-credentials")
+        wait_for(lambda: pods.attempt(*produce).returncode != 0, lambda: "the revoked certificate is accepted")
+        pods.magnetar(f"admin tenants list {admin}")
+
+    def set_peer_urls(self, pods, keeps_http):
+        """Does what the manual does with etcdctl."""
+        url = f"{'http' if keeps_http else 'https'}://magnetar-etcd-0.magnetar-etcd.{DOMAIN}:2379/v3/cluster/member"
+        tls = pods.secret("magnetar-etcd-credentials")
+        login = [] if keeps_http else ["--cacert", f"{tls}/ca.crt", "--cert", f"{tls}/tls.crt", "--key", f"{tls}/tls.key"]
+        for member in json.loads(pods.run("curl", "-sSf", *login, "-d", "{}", f"{url}/list"))["members"]:
+            urls = [f"https://{member['name']}.magnetar-etcd.{DOMAIN}:2380", *(member["peerURLs"] if keeps_http else [])]
+            pods.run("curl", "-sSf", *login, "-d", json.dumps({"ID": member["ID"], "peerURLs": urls}), f"{url}/update")
+
+    def restart_all(self, pods):
+        for pod in pods.pods.values():
+            pod.process.terminate()
+        objects = installed_objects(SERVER)
+        for pod in pods.pods.values():
+            pod.process.wait(TIMEOUT)
+            pod.spec = pod_spec(find(objects, "StatefulSet", pod.name.rpartition("-")[0]))
+        pods.start()
+
+    @full_run_only
+    def test_an_open_release_is_secured_and_keeps_its_messages(self):
+        values = SMALL_CLUSTER | {"etcd": {}}
+        self.deploy(values | {"insecure": True})
+        pods = self.enterContext(Pods(installed_objects(SERVER), SERVER))
+        pods.start()
+        pods.magnetar("admin topics create-subscription orders -s billing --admin-url http://magnetar:8080")
+        pods.magnetar("client produce orders -m kept --service-url pulsar://magnetar:6650")
+
+        self.set_peer_urls(pods, keeps_http=True)
+        self.deploy(None, "--reuse-values", "--set=insecure=false,credentials.secureOpenRelease=true")
+        self.restart_all(pods)
+        self.set_peer_urls(pods, keeps_http=False)
+        admin = f"--credentials {pods.secret('magnetar-admin-credentials')}"
+        self.assertIn("kept", pods.magnetar(f"client consume orders -s billing -n 1 {admin}"))
 
     def test_a_bookie_is_drained_before_it_stops_and_forgotten_afterwards(self):
         # Each message has one replica, so a bookie that stopped without a drain would take messages with it.
         values = {
-            "etcd": {"replicas": 1, "tlsSecretName": "etcd-tls"},
+            "etcd": {"replicas": 1},
             "broker": {"replicas": 1, "settings": {"ensemble": 1, "write-quorum": 1, "ack-quorum": 1}},
             "bookie": {"replicas": 2, "settings": {"open-ledger-grace": 1}},
         }
-        self.install(NAMESPACE, values)
-        manifest = self.server.helm("get", "manifest", "magnetar", "--namespace", NAMESPACE).stdout
-        pods = self.enterContext(Pods(parse(manifest)))
-        pods.issue("etcd-tls", "etcd", ["*.magnetar-etcd"], ["serverAuth", "clientAuth"])
+        self.deploy(values)
+        pods = self.enterContext(Pods(installed_objects(SERVER), SERVER))
         # The bookie that will be removed is the only one while the message is published.
         remaining = pods.pods.pop("magnetar-bookie-0")
         pods.start()
-        service = pods.local(f"--service-url pulsar://magnetar.{DOMAIN}:6650")
-        admin = pods.local(f"--admin-url http://magnetar.{DOMAIN}:8080")
+        admin = f"--credentials {pods.secret('magnetar-admin-credentials')}"
         pods.magnetar(f"admin topics create-subscription orders -s billing {admin}")
-        pods.magnetar(f"client produce orders -m kept {service}")
+        pods.magnetar(f"client produce orders -m kept {admin}")
         remaining.process = pods.launch(remaining, remaining.spec["containers"][0])
         wait_for(lambda: pods.is_ready(remaining), lambda: pods.log(remaining.name))
 
-        values["bookie"]["replicas"] = 1
-        upgrade = self.enterContext(concurrent.futures.ThreadPoolExecutor()).submit(self.deploy, NAMESPACE, values)
-        drain = self.wait_for_job("magnetar-bookie-drain", upgrade)
-        drained = pods.run_job(drain)
-        self.assertEqual(drained.returncode, 0, drained.stdout)
-        self.assertEqual(self.bookies(), 2)
-        self.complete(drain)
+        bookies_during = {}
 
-        forget = self.wait_for_job("magnetar-bookie-forget", upgrade)
-        self.assertEqual(self.bookies(), 1)
-        self.assertNotEqual(pods.run_job(forget).returncode, 0, "a running bookie must not be forgotten")
-        removed = pods.pods["magnetar-bookie-1"].process
-        removed.terminate()
-        removed.wait(TIMEOUT)
-        self.assertIn("is forgotten", pods.run_job(forget).stdout)
-        self.complete(forget)
-        self.assertIn("journal-magnetar-bookie-1 ledgers-magnetar-bookie-1", upgrade.result().stdout)
+        def run_job(job):
+            name = job["metadata"]["name"]
+            bookies = SERVER.get(f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/magnetar-bookie")
+            bookies_during[name] = bookies["spec"]["replicas"]
+            if name == "magnetar-bookie-forget":
+                self.assertNotEqual(pods.run_job(job).returncode, 0, "a running bookie must not be forgotten")
+                removed = pods.pods["magnetar-bookie-1"].process
+                removed.terminate()
+                removed.wait(TIMEOUT)
+            done = pods.run_job(job)
+            self.assertEqual(done.returncode, 0, done.stdout)
+
+        values["bookie"]["replicas"] = 1
+        self.assertIn("journal-magnetar-bookie-1 ledgers-magnetar-bookie-1", self.deploy(values, run_job=run_job))
+        self.assertEqual(bookies_during, {"magnetar-bookie-drain": 2, "magnetar-bookie-forget": 1})
+        self.assertIn("is forgotten", pods.log("magnetar-bookie-forget"))
 
         # Unloading empties the broker's cache, so the message must come from the remaining bookie.
         pods.magnetar(f"admin topics unload orders {admin}")
-        self.assertIn("kept", pods.magnetar(f"client consume orders -s billing -n 1 {service}"))
+        self.assertIn("kept", pods.magnetar(f"client consume orders -s billing -n 1 {admin}"))

@@ -8,6 +8,7 @@ from chart import (
     AFFINITY,
     CHART,
     EXTERNAL,
+    NAMESPACE,
     REQUIRED,
     ROOT,
     SECURED,
@@ -22,6 +23,7 @@ from chart import (
 )
 
 TLS = {"tls": SECURED["tls"]}
+INSECURE = {"insecure": True}
 OPEN = EXTERNAL | {"allowInsecure": True}
 # Each mistake, with words that its error must contain.
 MISTAKES = [
@@ -40,22 +42,27 @@ MISTAKES = [
     ({"broker": {"autoscaling": {"enabled": True}, "resources": {"requests": None}}}, "requests.cpu"),
     ({"tls": {"enabled": True}}, "exactly one of tls.secretName and tls.issuerRef"),
     ({"tls": {"secretName": "certificate"}}, "no effect without tls.enabled"),
-    ({"listeners": {"quic": True}}, "listeners.quic requires tls.enabled"),
+    (INSECURE | {"listeners": {"quic": True}}, "listeners.quic requires tls.enabled"),
     ({"auth": {"enabled": True}}, "auth.enabled requires tls.enabled"),
-    ({"auth": {"secretName": "keys"}}, "no effect without auth.enabled"),
+    (INSECURE | {"auth": {"secretName": "keys"}}, "no effect without auth.enabled"),
+    (TLS, "tls.enabled without auth.enabled gives every client full access"),
+    (SECURED | {"credentials": {"clients": ["billing"]}}, "have no effect with insecure"),
+    ({"credentials": {"clients": ["billing"], "revoked": ["billing"]}}, "would get a new certificate"),
+    ({"credentials": {"clients": ["authority"]}}, "credentials.clients"),
+    ({"etcd": {"endpoints": ["etcd:2379"]}}, "requires etcd.tlsSecretName or etcd.user"),
     ({"mode": "standalone", "auth": {"enabled": True}}, "requires a method"),
     (TLS | {"auth": {"enabled": True, "passwordsFile": "users"}}, "auth.secretName must be set"),
     (TLS | {"auth": {"enabled": True, "tokenIssuer": "https://login.example.com"}}, "requires auth.tokenAudience"),
     (SECURED | {"serviceMonitor": {"enabled": True}}, "Prometheus needs"),
     ({"external": {"enabled": True}}, "requires external.host"),
-    ({"external": EXTERNAL}, "external.allowInsecure"),
+    (INSECURE | {"external": EXTERNAL}, "external.allowInsecure"),
     ({"external": OPEN | {"host": "example.com"}}, "must contain {index}"),
     ({"external": OPEN | {"type": "NodePort"}, "mode": "standalone"}, "require external.type LoadBalancer"),
     ({"external": OPEN, "broker": {"settings": {"listeners": "a=pulsar://a:1"}}}, "sets it from external.host"),
     ({"etcd": {"endpoints": ["etcd:2379"], "user": "magnetar"}}, "must be set together"),
     ({"external": OPEN | {"extraListeners": ["amqp"]}}, "requires listeners.amqp"),
     ({"ingress": {"enabled": True}}, "requires ingress.host"),
-    ({"ingress": {"enabled": True, "host": "example.com", "tlsSecretName": "a"}}, "ingress.allowInsecure"),
+    (INSECURE | {"ingress": {"enabled": True, "host": "example.com", "tlsSecretName": "a"}}, "ingress.allowInsecure"),
     ({"serviceAccount": {"annotations": {"a": "b"}}}, "no effect without serviceAccount.create"),
 ]
 
@@ -69,7 +76,7 @@ def arguments(objects, name):
 
 
 def comparable(objects):
-    """Removes the intended differences between the chart and the manifests: Helm's labels and the name of etcd."""
+    """Removes the intended differences between the chart and the manifests: Helm's labels and hooks, and two names."""
 
     def clean(value):
         if isinstance(value, list):
@@ -79,9 +86,15 @@ def comparable(objects):
         if value.get("app.kubernetes.io/component") == "etcd":
             return {"app.kubernetes.io/name": "etcd"}
         ignored = {"namespace", "app.kubernetes.io/instance", "app.kubernetes.io/managed-by", "helm.sh/chart"}
-        return {key: clean(item) for key, item in value.items() if key not in ignored}
+        if "helm.sh/hook" in value.get("annotations", {}):
+            ignored.add("annotations")
+        # Only the manifests need a variable for the name of their namespace.
+        if "env" in value:
+            value["env"] = [each for each in value["env"] if each["name"] != "POD_NAMESPACE"]
+        return {key: clean(item) for key, item in value.items() if key not in ignored and item != []}
 
-    objects = clean(json.loads(json.dumps(objects).replace("magnetar-etcd", "etcd")))
+    text = re.sub("magnetar-etcd(?!-credentials)", "etcd", json.dumps(objects)).replace("$(POD_NAMESPACE)", NAMESPACE)
+    objects = clean(json.loads(text))
     for stateful_set in of_kind(objects, "StatefulSet"):
         (container,) = stateful_set["spec"]["template"]["spec"]["containers"]
         container.get("args", container.get("command")).sort()
@@ -119,6 +132,33 @@ class ChartTest(unittest.TestCase):
         for key, expected in chart.items():
             with self.subTest(key):
                 self.assertEqual(plain[key], expected)
+
+    def test_rendering_generates_nothing_and_always_gives_the_same_objects(self):
+        self.assertEqual(render({}), self.rendered["default"])
+        self.assertEqual(of_kind(self.rendered["default"], "Secret"), [])
+
+    def test_more_brokers_and_bookies_need_no_new_certificate(self):
+        larger = render({"broker": {"replicas": 20}, "bookie": {"replicas": 30}})
+        self.assertEqual(of_kind(larger, "Job"), of_kind(self.rendered["default"], "Job"))
+
+    def test_no_pod_mounts_the_key_of_the_authority(self):
+        for name, objects in self.rendered.items():
+            workloads = of_kind(objects, "StatefulSet", "Deployment", "Job", "CronJob", "Pod")
+            self.assertNotIn("authority", json.dumps(workloads), name)
+
+    def test_one_value_turns_the_credentials_off(self):
+        objects = render(INSECURE)
+        self.assertNotRegex(json.dumps(objects), "(?i)credentials|https|tls")
+        self.assertEqual([each["metadata"]["name"] for each in of_kind(objects, "NetworkPolicy")], ["magnetar-etcd"])
+
+    def test_other_pods_reach_only_the_bookies_http_port_and_the_chosen_ones_etcds_metrics(self):
+        def further_rules(values, name):
+            return find(self.rendered[values], "NetworkPolicy", name)["spec"]["ingress"][1:]
+
+        self.assertEqual(further_rules("default", "magnetar-bookie"), [{"ports": [{"port": 8000}]}])
+        self.assertEqual(further_rules("default", "magnetar-etcd"), [])
+        chosen = VALUE_SETS["generated"]["etcd"]["metricsFrom"]
+        self.assertEqual(further_rules("generated", "magnetar-etcd"), [{"from": chosen, "ports": [{"port": 2381}]}])
 
     def test_a_locally_built_image_is_not_pulled(self):
         (container,) = pod_template(self.rendered["default"], "magnetar-broker")["spec"]["containers"]
@@ -219,18 +259,19 @@ class ChartTest(unittest.TestCase):
             self.assertEqual(waits(render({"rollout": {"minReadySeconds": value}})), [seconds] * 3)
 
     def test_previous_replicas_names_the_bookies_to_remove_without_a_cluster(self):
-        self.assertEqual(of_kind(self.rendered["default"], "Job"), [])
+        self.assertEqual(of_kind(render(INSECURE), "Job"), [])
         for tool in ("drain", "forget"):
             job = find(self.rendered["customised"], "Job", f"magnetar-bookie-{tool}")
             bookies = [container["args"][2] for container in job["spec"]["template"]["spec"]["containers"]]
             self.assertEqual([bookie.split(".")[0] for bookie in bookies], ["magnetar-bookie-4", "magnetar-bookie-5"])
 
-    def test_every_pod_that_uses_etcd_passes_its_network_policy(self):
+    def test_every_pod_of_the_release_passes_the_network_policies(self):
         objects = render({"bookie": {"previousReplicas": 5}})
-        (peer,) = find(objects, "NetworkPolicy", "magnetar-etcd")["spec"]["ingress"][0]["from"]
-        for workload in of_kind(objects, "StatefulSet", "Deployment", "Job"):
-            labels = workload["spec"]["template"]["metadata"]["labels"]
-            self.assertTrue(matches(peer["podSelector"]["matchLabels"], labels), labels)
+        for name in ("magnetar-etcd", "magnetar-bookie"):
+            (peer,) = find(objects, "NetworkPolicy", name)["spec"]["ingress"][0]["from"]
+            for workload in of_kind(objects, "StatefulSet", "Deployment", "Job"):
+                labels = workload["spec"]["template"]["metadata"]["labels"]
+                self.assertTrue(matches(peer["podSelector"]["matchLabels"], labels), labels)
 
     def test_the_alerts_match_the_job_names_of_the_service_monitors(self):
         pattern = re.search(r'up\{job=~"(.*?)"', (ROOT / "deploy/monitoring/alerts.yaml").read_text())[1]

@@ -16,22 +16,16 @@ import pulsar
 from chart import (
     EXTERNAL,
     SECURED,
+    SMALL_CLUSTER,
     TIMEOUT,
     VALUE_SETS,
     find,
     matches,
     of_kind,
-    plain_manifests,
     render,
 )
-from host import BINARY, Host, full_run_only, wait_for
+from host import BINARY, full_run_only, wait_for
 from pods import DOMAIN, Pods
-
-SMALL_CLUSTER = {
-    "etcd": {"replicas": 1},
-    "bookie": {"replicas": 1},
-    "broker": {"settings": {"ensemble": 1, "write-quorum": 1, "ack-quorum": 1}},
-}
 
 
 class Deployment(unittest.TestCase):
@@ -41,7 +35,10 @@ class Deployment(unittest.TestCase):
     def start(cls, objects):
         pods = cls.pods = cls.enterClassContext(Pods(objects))
         pods.issue_requested_certificates()
-        pods.issue("etcd-tls", "etcd", ["*.magnetar-etcd"], ["serverAuth", "clientAuth"])
+        pods.issue_for_etcd("etcd-tls")
+        pods.generate_credentials()
+        has_own_certificate = of_kind(objects, "Certificate")
+        cls.authority = (pods.folder if has_own_certificate else pods.secret("magnetar-admin-credentials")) / "ca.crt"
         keys = pods.secret("token-keys")
         pods.magnetar(f"token keys {keys} --algorithm ES256")
         pods.secret("prometheus-token").mkdir()
@@ -52,7 +49,7 @@ class Deployment(unittest.TestCase):
 
     def magnetar(self, line):
         is_tls = any(scheme in line for scheme in ("+ssl://", "+quic://", "https://"))
-        return self.pods.magnetar(self.pods.local(line) + (" --tls-ca ca.crt --token-file admin.jwt" if is_tls else ""))
+        return self.pods.magnetar(line + (f" --tls-ca {self.authority} --token-file admin.jwt" if is_tls else ""))
 
     def assert_delivers(self, topic, url, admin_url):
         self.magnetar(f"admin topics create-subscription {topic} -s readers --admin-url {admin_url}")
@@ -60,15 +57,15 @@ class Deployment(unittest.TestCase):
         self.assertIn("hello", self.magnetar(f"client consume {topic} -s readers -n 1 --service-url {url}"))
 
     def assert_needs_a_token(self, url):
-        line = self.pods.local(f"client produce refused -m hello --tls-ca ca.crt --service-url {url}")
+        line = f"client produce refused -m hello --tls-ca {self.authority} --service-url {url}"
         self.assertIn("authentication is required", self.pods.attempt(BINARY, *line.split()).stderr)
 
     def assert_kafka_delivers(self, brokers, is_secured):
-        config = {"bootstrap.servers": self.pods.local(brokers[0])}
+        config = {"bootstrap.servers": brokers[0]}
         if is_secured:
             config |= {
                 "security.protocol": "SASL_SSL",
-                "ssl.ca.location": str(self.pods.folder / "ca.crt"),
+                "ssl.ca.location": str(self.authority),
                 "sasl.mechanism": "PLAIN",
                 "sasl.username": "public/default",
                 "sasl.password": f"token:{self.token}",
@@ -78,7 +75,7 @@ class Deployment(unittest.TestCase):
         def advertised():
             return {f"{each.host}:{each.port}" for each in producer.list_topics(timeout=TIMEOUT).brokers.values()}
 
-        wait_for(lambda: advertised() == set(map(self.pods.local, brokers)), lambda: str(advertised()))
+        wait_for(lambda: advertised() == set(brokers), lambda: str(advertised()))
         producer.produce("records", b"hello")
         self.assertEqual(producer.flush(TIMEOUT), 0)
         with contextlib.closing(confluent_kafka.Consumer(config | {"group.id": "readers"})) as consumer:
@@ -86,7 +83,7 @@ class Deployment(unittest.TestCase):
             self.assertEqual(consumer.poll(TIMEOUT).value(), b"hello")
 
     def curl(self, url, *flags):
-        return self.pods.run("curl", "-sS", "--location-trusted", *flags, self.pods.local(url))
+        return self.pods.run("curl", "-sS", "--location-trusted", *flags, url)
 
     def brokers(self, admin_url):
         """Returns both brokers of a cluster. A broker can be ready shortly before the other one lists it."""
@@ -99,15 +96,14 @@ class Deployment(unittest.TestCase):
 
     def move(self, topic, index, admin_url):
         """Makes one broker the owner of a topic."""
-        address = self.pods.pods[f"magnetar-broker-{index}"].address
-        (broker,) = (each for each in self.brokers(admin_url) if each.startswith(f"{address}:"))
+        (broker,) = (each for each in self.brokers(admin_url) if each.startswith(f"magnetar-broker-{index}."))
         bundle = self.magnetar(f"admin topics bundle-range {topic} --admin-url {admin_url}").strip()
         url = f"{admin_url}/admin/v2/namespaces/public/default/{bundle}/unload?destinationBroker={broker}"
 
         def is_moved():
             if broker in self.magnetar(f"admin topics lookup {topic} --admin-url {admin_url}"):
                 return True
-            self.curl(url, "-X", "PUT", "--cacert", "ca.crt", "--oauth2-bearer", self.token)
+            self.curl(url, "-X", "PUT", "--cacert", str(self.authority), "--oauth2-bearer", self.token)
             return False
 
         wait_for(is_moved, lambda: f"{broker} does not own {topic}")
@@ -116,15 +112,29 @@ class Deployment(unittest.TestCase):
         """Connects to each of two brokers, and checks that the client follows a topic to the other one's Service."""
         for owner, other in [(0, 1), (1, 0)]:
             self.move("outside", owner, admin_url)
-            service = self.pods.forwarders[self.pods.local(urls[owner]).partition("://")[2]]
+            service = self.pods.forwarders[urls[owner].partition("://")[2]]
             before = service.connections
             logger = pulsar.ConsoleLogger(pulsar.LoggerLevel.Error)
-            client = pulsar.Client(self.pods.local(urls[other]), listener_name="external", logger=logger, **options)
+            client = pulsar.Client(urls[other], listener_name="external", logger=logger, **options)
             with contextlib.closing(client):
                 consumer = client.subscribe("outside", f"readers-{owner}")
                 client.create_producer("outside").send(b"hello")
                 self.assertEqual(consumer.receive(TIMEOUT * 1000).data(), b"hello")
             self.assertGreater(service.connections, before)
+
+    def assert_ingress_is_not_redirected(self):
+        (rule,) = find(self.pods.objects, "Ingress", "magnetar")["spec"]["rules"]
+        backend = rule["http"]["paths"][0]["backend"]["service"]
+        ports = find(self.pods.objects, "Service", backend["name"])["spec"]["ports"]
+        (port,) = (each["port"] for each in ports if each["name"] == backend["port"]["name"])
+        self.magnetar(f"admin topics create-subscription behind -s readers --admin-url {self.ADMIN_URL}")
+        # Both ways lead to broker 0.
+        self.move("behind", 1, self.ADMIN_URL)
+        flags = ["--cacert", str(self.authority), "--oauth2-bearer", self.token, "--max-redirs", "0"]
+        path = "/admin/v2/persistent/public/default/behind/stats"
+        url = f"https://{backend['name']}.{DOMAIN}:{port}{path}"
+        self.assertIn("readers", self.curl(url, *flags, f"-HHost:{rule['host']}"))
+        self.assertIn("readers", self.curl(f"https://broker-0.example.com:8443{path}", *flags))
 
     def assert_helm_test_shows_the_upgrade(self):
         done = self.pods.run_job(find(self.pods.objects, "Pod", "magnetar-test-upgrade"))
@@ -135,15 +145,20 @@ class Deployment(unittest.TestCase):
         """Reads a pod's metrics as Prometheus would with this endpoint of a ServiceMonitor."""
         self.assertEqual(endpoint["scheme"], "https")
         tls = endpoint["tlsConfig"]
-        credentials = endpoint["authorization"]["credentials"]
-        token = (self.pods.secret(credentials["name"]) / credentials["key"]).read_text()
-        authority = self.pods.secret(tls["ca"]["secret"]["name"]) / tls["ca"]["secret"]["key"]
-        address = (pod.address, self.pods.port(pod.port(endpoint["port"])))
+
+        def file(selector):
+            return self.pods.secret(selector["name"]) / selector["key"]
+
+        context = ssl.create_default_context(cafile=file(tls["ca"]["secret"]))
+        headers = {}
+        if "cert" in tls:
+            context.load_cert_chain(file(tls["cert"]["secret"]), file(tls["keySecret"]))
+        else:
+            headers["authorization"] = f"Bearer {file(endpoint['authorization']['credentials']).read_text()}"
+        address = (pod.address, pod.port(endpoint["port"]))
         with contextlib.closing(http.client.HTTPConnection(*address)) as connection:
-            connection.sock = ssl.create_default_context(cafile=authority).wrap_socket(
-                socket.create_connection(address, TIMEOUT), server_hostname=tls["serverName"]
-            )
-            connection.request("GET", endpoint["path"], headers={"authorization": f"Bearer {token}"})
+            connection.sock = context.wrap_socket(socket.create_connection(address, TIMEOUT), server_hostname=tls["serverName"])
+            connection.request("GET", endpoint["path"], headers=headers)
             return connection.getresponse().read().decode()
 
     def assert_scrapes_once(self, names):
@@ -159,19 +174,67 @@ class Deployment(unittest.TestCase):
         self.assertCountEqual(scraped, names)
 
 
-class PlainManifests(Deployment):
-    """These are the chart's default values too, as test_chart.py checks."""
-
-    def test_a_message_is_delivered(self):
-        self.start(plain_manifests())
-        self.assert_delivers("orders", f"pulsar://magnetar.{DOMAIN}:6650", f"http://magnetar.{DOMAIN}:8080")
-
-
 class Standalone(Deployment):
-    def test_a_message_is_delivered(self):
+    def test_helm_test_and_kubectl_exec_use_the_generated_credentials(self):
         self.start(render(VALUE_SETS["standalone"]))
-        self.assert_delivers("orders", f"pulsar://magnetar.{DOMAIN}:6650", f"http://magnetar.{DOMAIN}:8080")
         self.assert_helm_test_shows_the_upgrade()
+        self.assertIn("public", self.pods.execute(self.pods.pods["magnetar-standalone-0"], "admin tenants list").stdout)
+
+
+class InsecureStandalone(Deployment):
+    def test_clients_need_no_credentials_under_any_name_of_the_service(self):
+        self.start(render({"mode": "standalone", "insecure": True}))
+        self.assert_delivers("orders", "pulsar://magnetar:6650", "http://magnetar:8080")
+        self.magnetar(f"admin tenants list --admin-url http://magnetar.{DOMAIN}:8080")
+        self.assert_helm_test_shows_the_upgrade()
+
+
+class GeneratedCluster(Deployment):
+    ADMIN_URL = "https://magnetar:8443"
+
+    @classmethod
+    def setUpClass(cls):
+        cls.start(render(VALUE_SETS["generated"] | SMALL_CLUSTER))
+
+    def test_tokens_work_beside_the_generated_credentials(self):
+        self.assert_delivers("orders", "pulsar+ssl://magnetar:6651", self.ADMIN_URL)
+
+    def test_clients_outside_verify_the_external_hosts(self):
+        self.assert_external_listener_delivers(
+            [f"pulsar+ssl://broker-{index}.example.com:6651" for index in range(2)],
+            self.ADMIN_URL,
+            authentication=pulsar.AuthenticationToken(self.token),
+            tls_trust_certs_file_path=str(self.authority),
+            tls_validate_hostname=True,
+        )
+        self.assert_kafka_delivers([f"broker-{index}.example.com:9093" for index in range(2)], is_secured=True)
+
+    def test_the_ingress_leads_to_the_https_port(self):
+        self.assert_ingress_is_not_redirected()
+
+    def test_a_listed_client_logs_in_with_its_secret(self):
+        self.magnetar(f"admin namespaces grant-permission public/default --role billing --actions produce --admin-url {self.ADMIN_URL}")
+        self.pods.magnetar(f"client produce bills -m hello --credentials {self.pods.secret('magnetar-billing-credentials')}")
+
+    def test_the_service_monitors_read_the_metrics_with_a_generated_certificate(self):
+        self.assert_scrapes_once([name for name in self.pods.pods if "etcd" not in name])
+
+    def test_helm_test_shows_the_upgrade(self):
+        self.assert_helm_test_shows_the_upgrade()
+
+    def test_the_tools_need_no_flags_in_a_pod(self):
+        for name, line in [("magnetar-broker-0", "admin upgrade status"), ("magnetar-bookie-0", "bookie rebalance")]:
+            done = self.pods.execute(self.pods.pods[name], line)
+            self.assertEqual(done.returncode, 0, done.stdout)
+
+    def test_the_servers_present_renewed_certificates_without_a_restart(self):
+        def presented():
+            return [ssl.get_server_certificate(address) for address in [("magnetar", 8443), ("magnetar-bookie", 8000)]]
+
+        before = presented()
+        self.pods.run_credentials(find(self.pods.objects, "CronJob", "magnetar-renew"))
+        wait_for(lambda: not set(presented()) & set(before), lambda: "a server still has its old certificate")
+        self.assert_delivers("renewed", "pulsar+ssl://magnetar:6651", self.ADMIN_URL)
 
 
 class SecuredStandalone(Deployment):
@@ -210,7 +273,7 @@ class SecuredCluster(Deployment):
         self.assert_needs_a_token(f"pulsar+ssl://magnetar.{DOMAIN}:6651")
 
     def test_a_client_without_tls_is_refused(self):
-        url = self.pods.local(f"pulsar://magnetar-broker-0.magnetar-broker.{DOMAIN}:6650")
+        url = f"pulsar://magnetar-broker-0.magnetar-broker.{DOMAIN}:6650"
         done = self.pods.attempt(BINARY, *f"client produce a -m a --token-file admin.jwt --service-url {url}".split())
         self.assertIn("TLS", done.stderr)
 
@@ -219,7 +282,7 @@ class SecuredCluster(Deployment):
             [f"pulsar+ssl://broker-{index}.example.com:6651" for index in range(2)],
             self.ADMIN_URL,
             authentication=pulsar.AuthenticationToken(self.token),
-            tls_trust_certs_file_path=str(self.pods.folder / "ca.crt"),
+            tls_trust_certs_file_path=str(self.authority),
         )
 
     def test_kafka_clients_outside_reach_each_broker_through_its_load_balancer(self):
@@ -233,18 +296,7 @@ class SecuredCluster(Deployment):
             self.assertTrue(self.pods.passes(pod, "startupProbe") and self.pods.passes(pod, "livenessProbe"), pod.name)
 
     def test_requests_from_outside_and_through_the_ingress_are_not_redirected(self):
-        (rule,) = find(self.pods.objects, "Ingress", "magnetar")["spec"]["rules"]
-        backend = rule["http"]["paths"][0]["backend"]["service"]
-        ports = find(self.pods.objects, "Service", backend["name"])["spec"]["ports"]
-        (port,) = (each["port"] for each in ports if each["name"] == backend["port"]["name"])
-        self.magnetar(f"admin topics create-subscription behind -s readers --admin-url {self.ADMIN_URL}")
-        # Both ways lead to broker 0.
-        self.move("behind", 1, self.ADMIN_URL)
-        flags = ["--cacert", "ca.crt", "--oauth2-bearer", self.token, "--max-redirs", "0"]
-        path = "/admin/v2/persistent/public/default/behind/stats"
-        url = f"https://{backend['name']}.{DOMAIN}:{port}{path}"
-        self.assertIn("readers", self.curl(url, *flags, f"-HHost:{rule['host']}"))
-        self.assertIn("readers", self.curl(f"https://broker-0.example.com:8443{path}", *flags))
+        self.assert_ingress_is_not_redirected()
 
     def test_each_bookie_has_its_zone_as_its_rack(self):
         # The admin API does not show the rack that a bookie reports, so this reads the registrations in etcd.
@@ -252,7 +304,7 @@ class SecuredCluster(Deployment):
         query = json.dumps({name: base64.b64encode(key).decode() for name, key in keys.items()})
         tls = self.pods.secret("etcd-tls")
         flags = ["--cacert", f"{tls}/ca.crt", "--cert", f"{tls}/tls.crt", "--key", f"{tls}/tls.key", "--data", query]
-        found = json.loads(self.curl("https://magnetar-etcd-0.magnetar-etcd:2379/v3/kv/range", *flags))["kvs"]
+        found = json.loads(self.curl(f"https://magnetar-etcd-0.magnetar-etcd.{DOMAIN}:2379/v3/kv/range", *flags))["kvs"]
         registrations = b"".join(base64.b64decode(each.get("value", "")) for each in found)
         self.assertEqual(re.findall(rb"/zone-\w", registrations), [b"/zone-a", b"/zone-b", b"/zone-c", b"/zone-a"])
 
@@ -271,22 +323,22 @@ class NodePorts(Deployment):
         self.assertIn("outside", topics)
         self.assert_amqp_delivers("nodes.example.com:30850", "nodes.example.com:30851")
         for address in ("nodes.example.com:30950", "nodes.example.com:30951"):
-            self.assertIn(self.pods.local(address), self.rocketmq_route(address, "outside"))
+            self.assertIn(address, self.rocketmq_route(address, "outside"))
 
     def assert_amqp_delivers(self, sender, receiver):
-        with pika.BlockingConnection(pika.URLParameters(f"amqp://{self.pods.local(sender)}")) as connection:
+        with pika.BlockingConnection(pika.URLParameters(f"amqp://{sender}")) as connection:
             channel = connection.channel()
             channel.queue_declare("jobs", durable=True)
             channel.confirm_delivery()
             channel.basic_publish("", "jobs", b"hello")
-        with pika.BlockingConnection(pika.URLParameters(f"amqp://{self.pods.local(receiver)}")) as connection:
+        with pika.BlockingConnection(pika.URLParameters(f"amqp://{receiver}")) as connection:
             self.assertEqual(next(connection.channel().consume("jobs", inactivity_timeout=TIMEOUT))[2], b"hello")
 
     def rocketmq_route(self, address, topic):
         """Returns the response to GET_ROUTEINFO_BY_TOPIC, which has the addresses that a client connects to next."""
         request = {"code": 105, "language": "JAVA", "version": 0, "opaque": 1, "flag": 0, "extFields": {"topic": topic}}
         header = json.dumps(request).encode()
-        host, port = self.pods.local(address).split(":")
+        host, port = address.split(":")
         with socket.create_connection((host, int(port)), TIMEOUT) as connection, connection.makefile("rb") as response:
             connection.sendall(struct.pack(">II", 4 + len(header), len(header)) + header)
             return response.read(int.from_bytes(response.read(4), "big")).decode(errors="replace")
@@ -297,7 +349,7 @@ class AdvertisedToAll(Deployment):
         self.start(render(SECURED | SMALL_CLUSTER | {"external": EXTERNAL | {"advertiseToAll": True}}))
         admin_url = "https://broker-1.example.com:8443"
         hosts = [f"broker-{index}.example.com" for index in range(2)]
-        self.assertCountEqual([each.split(":")[0] for each in self.brokers(admin_url)], map(self.pods.local, hosts))
+        self.assertCountEqual([each.split(":")[0] for each in self.brokers(admin_url)], hosts)
         self.assert_delivers("orders", f"pulsar+ssl://{hosts[0]}:6651", admin_url)
         # One of the two lookups reaches the broker that does not own the topic.
         self.magnetar(f"client produce orders -m again --service-url pulsar+ssl://{hosts[1]}:6651")
@@ -305,7 +357,7 @@ class AdvertisedToAll(Deployment):
 
 class OptionalTls(Deployment):
     def test_clients_choose_between_plaintext_and_tls(self):
-        self.start(render(SMALL_CLUSTER | {"tls": SECURED["tls"] | {"required": False}}))
+        self.start(render(SMALL_CLUSTER | {"insecure": True, "tls": SECURED["tls"] | {"required": False}}))
         self.assert_delivers("plain", f"pulsar://magnetar.{DOMAIN}:6650", f"http://magnetar.{DOMAIN}:8080")
         self.assert_delivers("private", f"pulsar+ssl://magnetar.{DOMAIN}:6651", f"https://magnetar.{DOMAIN}:8443")
 
@@ -314,6 +366,7 @@ class FullEtcd(unittest.TestCase):
     def test_a_member_whose_database_is_full_stays_ready(self):
         # The rollout would stop a member that is not ready without waiting for the others.
         pods = self.enterContext(Pods(render(SMALL_CLUSTER | {"etcd": {"replicas": 1, "settings": {"quota-backend-bytes": 1}}})))
+        pods.generate_credentials()
         etcd = pods.pods["magnetar-etcd-0"]
         # The bookie's first write raises the alarm.
         for pod in (etcd, pods.pods["magnetar-bookie-0"]):
@@ -327,7 +380,8 @@ class WithoutEtcd(unittest.TestCase):
     def setUp(self):
         values = SMALL_CLUSTER | {"etcd": {"replicas": 1, "tlsSecretName": "etcd-tls"}}
         self.pods = self.enterContext(Pods(render(values)))
-        self.pods.issue("etcd-tls", "etcd", ["*.magnetar-etcd"], ["serverAuth", "clientAuth"])
+        self.pods.issue_for_etcd("etcd-tls")
+        self.pods.generate_credentials()
         self.etcd = self.pods.pods["magnetar-etcd-0"]
         self.servers = [self.pods.pods[name] for name in ("magnetar-bookie-0", "magnetar-broker-0")]
 
@@ -351,7 +405,7 @@ class WithoutEtcd(unittest.TestCase):
             self.launch(pod)
         for pod in [*self.servers, stopped]:
             self.until_logged(pod, "still waiting for the metadata store")
-            self.assertIn(self.etcd.address, self.pods.log(pod.name))
+            self.assertIn(self.etcd.name, self.pods.log(pod.name))
         stopped.process.terminate()
         self.assertEqual(stopped.process.wait(TIMEOUT), 0)
         self.launch(self.etcd)
@@ -362,14 +416,13 @@ class WithoutEtcd(unittest.TestCase):
     def test_servers_do_not_wait_with_settings_that_etcd_rejects(self):
         self.launch(self.etcd)
         self.until_ready(self.etcd)
-        with Host() as other:
-            tls = other.folder / "tls"
-            other.certificate(tls, "other", ["DNS:other"], ["clientAuth"])
-            bookie, broker = self.servers
-            self.launch(bookie, f"--metadata-ca={tls}/ca.crt")
-            self.launch(broker, f"--metadata-cert={tls}/tls.crt", f"--metadata-key={tls}/tls.key")
-            for pod in self.servers:
-                self.assertEqual(pod.process.wait(TIMEOUT), 1, self.pods.log(pod.name))
+        # This etcd has a certificate of its own, whose authority is not the generated one.
+        other = "/etc/magnetar/credentials"
+        bookie, broker = self.servers
+        self.launch(bookie, f"--metadata-ca={other}/ca.crt")
+        self.launch(broker, f"--metadata-cert={other}/tls.crt", f"--metadata-key={other}/tls.key")
+        for pod in self.servers:
+            self.assertEqual(pod.process.wait(TIMEOUT), 1, self.pods.log(pod.name))
 
     def test_a_server_says_what_it_waits_for(self):
         for pod in self.servers:

@@ -4,10 +4,11 @@ import json
 import unittest
 
 from apiserver import ApiServer
-from chart import CHART, NAMESPACE, find, parse, render
-from host import BINARY, TIMEOUT, full_run_only, wait_for
+from chart import NAMESPACE, find, render
+from host import TIMEOUT, full_run_only, wait_for
 from kubelet import PODS, Kubelet
 from pods import DOMAIN, Pods
+from release import deploy, installed_objects
 
 ETCD = [f"magnetar-etcd-{index}" for index in range(3)]
 BOOKIES = [f"magnetar-bookie-{index}" for index in range(4)]
@@ -26,12 +27,11 @@ class RolloutTest(unittest.TestCase):
         cls.server.start_controllers()
         cls.server.restricted_namespace(NAMESPACE)
         cls.values = {component: {} for component in ("etcd", "bookie", "broker")}
-        cls.helm("install")
-        cls.objects = parse(cls.server.helm("get", "manifest", "magnetar", "--namespace", NAMESPACE).stdout)
-        cls.pods = cls.enterClassContext(Pods(cls.objects))
+        cls.helm()
+        cls.objects = installed_objects(cls.server)
+        cls.pods = cls.enterClassContext(Pods(cls.objects, cls.server))
         cls.kubelet = Kubelet(cls.server, cls.pods)
-        account = cls.server.service_account(NAMESPACE, "magnetar-rollout")
-        cls.flags = [f"--api-server={cls.server.url}", f"--service-account-dir={account}", "--interval=100ms"]
+        cls.flags = ["--interval=100ms"]
         deployment = find(cls.objects, "Deployment", "magnetar-rollout")
         cls.pods.run_in_background("rollout", deployment["spec"]["template"]["spec"], cls.flags)
         cls.until_complete()
@@ -42,16 +42,13 @@ class RolloutTest(unittest.TestCase):
         self.kubelet.stops.clear()
 
     @classmethod
-    def helm(cls, verb):
-        done = cls.server.helm(verb, "magnetar", CHART, "--namespace", NAMESPACE, values=cls.values)
+    def helm(cls):
+        done = deploy(cls.server, cls.values)
         assert done.returncode == 0, done.stderr
 
     @classmethod
     def magnetar(cls, line):
-        url = f"--admin-url http://magnetar.{DOMAIN}:8080"
-        if line.startswith("client"):
-            url = f"--service-url pulsar://magnetar.{DOMAIN}:6650"
-        return cls.pods.magnetar(f"{line} {cls.pods.local(url)}")
+        return cls.pods.magnetar(f"{line} --credentials {cls.pods.secret('magnetar-admin-credentials')}")
 
     @classmethod
     def until(cls, condition):
@@ -73,7 +70,7 @@ class RolloutTest(unittest.TestCase):
     def upgrade(self, *components):
         for component in components:
             self.values[component]["podAnnotations"] = {"example.com/change": self.id()}
-        self.helm("upgrade")
+        self.helm()
 
     def stopped(self):
         self.kubelet.sync()
@@ -81,8 +78,7 @@ class RolloutTest(unittest.TestCase):
         return [stop.pod for stop in self.kubelet.stops]
 
     def safe_to_stop(self):
-        metadata = self.pods.local("etcd://" + ",".join(f"{name}.magnetar-etcd:2379" for name in ETCD))
-        done = self.pods.attempt(BINARY, "bookie", "safe-to-stop", "--metadata", metadata)
+        done = self.pods.execute(self.pods.pods[BOOKIES[3]], "bookie safe-to-stop")
         return done.returncode, done.stdout
 
     def test_no_pod_is_stopped_while_another_is_down_and_then_one_at_a_time(self):
@@ -113,7 +109,7 @@ class RolloutTest(unittest.TestCase):
             self.kubelet.take_down(name)
         code, output = self.safe_to_stop()
         self.assertEqual(code, 1)
-        self.assertRegex(output, "ledgers are under-replicated; bookies that are not running: 127")
+        self.assertRegex(output, "ledgers are under-replicated; bookies that are not running: magnetar-bookie-")
         self.upgrade("bookie")
         self.until_logged("it is not safe to stop a bookie")
         self.assertEqual(self.stopped(), [])
@@ -128,12 +124,12 @@ class RolloutTest(unittest.TestCase):
 
     @full_run_only
     def test_an_upgrade_also_stops_at_a_pod_that_runs_but_never_becomes_ready(self):
-        nowhere = f"127.0.0.1:{self.pods.free_port()}"
+        nowhere = "127.0.0.1:1"
         self.break_and_fix_the_brokers({"metadata": f"etcd://{nowhere}"}, nowhere)
 
     def break_and_fix_the_brokers(self, settings, logged):
         self.values["broker"]["settings"] = settings
-        self.helm("upgrade")
+        self.helm()
         self.until(lambda: logged in self.pods.log(BROKERS[1]))
         self.until_logged(f"pod {BROKERS[1]} is not ready")
         self.assertEqual(self.stopped(), [BROKERS[1]])
@@ -147,27 +143,28 @@ class RolloutTest(unittest.TestCase):
         self.assertEqual(self.kubelet.uids[BROKERS[0]], uid)
 
         del self.values["broker"]["settings"]
-        self.helm("upgrade")
+        self.helm()
         self.until_complete()
         self.assertEqual(self.stopped(), [BROKERS[1]])
 
     @full_run_only
     def test_an_upgrade_repairs_an_etcd_whose_members_are_all_broken(self):
         self.values["etcd"]["settings"] = {"no-such-flag": True}
-        self.helm("upgrade")
+        self.helm()
         self.until_logged(f"pod {ETCD[2]} is not ready")
         for name in ETCD[:2]:
             self.assertEqual(self.server.request("DELETE", f"{PODS}/{name}")[0], 200)
         self.until(lambda: all("no-such-flag" in self.pods.log(name) for name in ETCD))
         self.values["etcd"]["settings"] = {"snapshot-count": 20000}
-        self.helm("upgrade")
+        self.helm()
         self.until_complete()
 
     @full_run_only
     def test_no_bookie_is_stopped_while_it_is_needed_to_accept_writes(self):
-        pod = self.pods.pods[BOOKIES[0]]
-        url = f"http://{pod.address}:{self.pods.port(8000)}/api/v1/bookie/state/readonly"
+        url = f"https://{BOOKIES[0]}.magnetar-bookie.{DOMAIN}:8000/api/v1/bookie/state/readonly"
+        admin = self.pods.secret("magnetar-admin-credentials")
+        login = ["--cacert", f"{admin}/ca.crt", "--cert", f"{admin}/tls.crt", "--key", f"{admin}/tls.key"]
         for is_read_only in (True, False):
-            self.pods.run("curl", "-sSf", "-XPUT", "-d", json.dumps({"readOnly": is_read_only}), url)
+            self.pods.run("curl", "-sSf", "-XPUT", *login, "-d", json.dumps({"readOnly": is_read_only}), url)
             words = "only 3 bookies accept writes" if is_read_only else "it is safe"
             self.until(lambda words=words: words in self.safe_to_stop()[1])

@@ -26,7 +26,22 @@ tracing:
   # URL of an OpenTelemetry collector's OTLP/HTTP port, to which brokers send traces. Tracing is off while this is empty.
   otlpEndpoint: ""
 
-# The Pulsar protocol (6650) and HTTP (8080) are always on. TLS adds the ports 6651 and 8443.
+# With true, the chart generates no credentials and leaves the bookies without a network policy. Every client then has full
+# access, unless you enable tls and auth below. Use it only for a test cluster.
+insecure: false
+
+# A Job generates a certificate authority, the servers' certificates and the user admin into Secrets, once.
+credentials:
+  # Roles that get a client certificate, each in the Secret PREFIX-ROLE-credentials.
+  clients: []
+  # Roles whose certificates are revoked. Removing a role from the list above only ends its renewals.
+  revoked: []
+  # When the CronJob renews all certificates. The servers load the new ones without a restart.
+  renewalSchedule: "0 9 1 * *"
+  # Lets an upgrade close a release that is open. Follow "Secure an open release" in docs/operate/kubernetes.md.
+  secureOpenRelease: false
+
+# The Pulsar protocol and HTTP are always on: with TLS on the ports 6651 and 8443, and without it on 6650 and 8080.
 listeners:
   # Serves the Pulsar protocol over QUIC on UDP port 6651. This requires TLS.
   quic: false
@@ -40,6 +55,7 @@ listeners:
   openwire: false
 
 tls:
+  # Replaces the generated credentials of brokers and bookies with your own certificate. This requires auth.enabled.
   enabled: false
   # Rejects requests without TLS, except health probes. The Services then offer only the TLS ports.
   required: true
@@ -47,14 +63,15 @@ tls:
   secretName: ""
   # A cert-manager issuer, for example {kind: Issuer, name: magnetar-ca}. The chart then requests the certificate.
   issuerRef: {}
-  # Additional DNS names for the certificate that the chart requests.
+  # Additional DNS names for the certificate that the chart generates or requests.
   extraDnsNames: []
 
+# The roles and methods in this section add to the generated credentials, or replace them if auth.enabled is true.
 auth:
-  # In a cluster this requires TLS, because brokers and bookies authenticate to each other with their certificate.
+  # In a cluster this requires tls.enabled, because brokers and bookies authenticate to each other with their certificate.
   enabled: false
   superusers: [admin]
-  # Common name of the certificate of brokers and bookies. In a cluster, the chart makes it a superuser.
+  # Common name of your own certificate of brokers and bookies. In a cluster, the chart makes it a superuser.
   memberRole: member
   metricsRoles: []
   proxyRoles: []
@@ -103,7 +120,7 @@ ingress:
   host: ""
   # Name of a Secret with the certificate that the ingress controller presents for the host.
   tlsSecretName: ""
-  # With tls.enabled, the backend speaks HTTPS. Most controllers need an annotation for that.
+  # With TLS, the backend speaks HTTPS. Most controllers need an annotation for that.
   annotations: {}
   # Permits an Ingress without TLS or without authentication.
   allowInsecure: false
@@ -138,7 +155,7 @@ serviceMonitor:
   interval: 30s
   # /metrics/summary has a bounded size. /metrics/ has every topic and subscription.
   brokerPath: /metrics/summary
-  # With authentication, set one of these two. The role must be in auth.metricsRoles.
+  # With auth.enabled, set one of these two, for a role in auth.metricsRoles. Otherwise Prometheus gets a generated certificate.
   # Name of a Secret with a token under the key "token". `helm test` uses it too, for a standalone with authentication.
   tokenSecretName: ""
   # Name of a Secret with a client certificate in tls.crt and tls.key.
@@ -202,6 +219,8 @@ bookie:
   # An empty storageClass selects the default class. After you raise a size, Helm prints the commands that grow the volumes.
   journal: {size: 10Gi, storageClass: ""}
   ledgers: {size: 100Gi, storageClass: ""}
+  # Lets only the pods of this release connect to the bookies' main port.
+  networkPolicy: true
   # Any other flag of `magnetar bookie`, without its dashes.
   settings: {}
   resources:
@@ -213,7 +232,8 @@ etcd:
   # The host:port of every member of an existing etcd. While this list is empty, the chart runs its own etcd.
   # An existing etcd must be 3.5.7 or later, or 3.4.23 or later within 3.4.
   endpoints: []
-  # Name of a Secret with ca.crt, tls.crt and tls.key. It enables mutual TLS, for an existing etcd or for the chart's own.
+  # Name of a Secret with ca.crt, tls.crt and tls.key. It enables mutual TLS for an existing etcd, and replaces the generated
+  # certificate of the chart's own.
   tlsSecretName: ""
   # Set this to false if an existing etcd needs no client certificate. The Secret then needs only ca.crt.
   clientCertificate: true
@@ -228,6 +248,8 @@ etcd:
   storage: {size: 8Gi, storageClass: ""}
   # Lets only the pods of this release connect to etcd.
   networkPolicy: true
+  # Other pods that may read etcd's metrics on port 2381, which has no login. Each item is a peer of a NetworkPolicy.
+  metricsFrom: []
   # Flags of etcd, without their dashes.
   settings:
     auto-compaction-mode: periodic

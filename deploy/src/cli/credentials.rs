@@ -1,12 +1,12 @@
 //! Implements `magnetar credentials`, which creates and maintains everything that secures a cluster.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Result;
 use magnetar_common::Environment;
 
-use crate::credentials::{Directory, Folder, Holder, LIFETIME};
+use crate::credentials::{Directory, Folder, Holder, LIFETIME, Secrets};
 use crate::output;
 
 /// The longest lifetime that a certificate may have.
@@ -15,8 +15,18 @@ const LIFETIME_MAX: Duration = Duration::from_secs(3_650 * 86_400);
 const SERVER_HELP: &str = "Host names, IP addresses and wildcards of one server, comma-separated. The first one names the \
      folder, and the server advertises it. All roles on a host, and its etcd, can share a folder";
 
+/// Arguments of `magnetar credentials`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    verb: Verb,
+    /// In a Kubernetes pod, keep each folder in the Secret PREFIX-FOLDER-credentials; DIR then only holds temporary files
+    #[arg(long, global = true, value_name = "PREFIX")]
+    kubernetes_secrets: Option<String>,
+}
+
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum Verb {
+enum Verb {
     /// Create an authority, a folder for each server and one for the first administrator; existing ones are kept
     Create {
         /// Directory for all credentials; created if it does not exist
@@ -70,7 +80,7 @@ pub(crate) enum Verb {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Lifetime {
+struct Lifetime {
     /// Lifetime of the new certificates (s, m, h, d) [default: 730d]
     #[arg(long, value_name = "TIME", value_parser = lifetime)]
     expires_in: Option<Duration>,
@@ -87,31 +97,71 @@ fn lifetime(text: &str) -> Result<Duration, String> {
     if lifetime > LIFETIME_MAX { Err("must be at most 3650d".into()) } else { Ok(lifetime) }
 }
 
-pub(crate) fn run(verb: Verb) -> Result<()> {
+impl Verb {
+    fn dir(&self) -> &Path {
+        match self {
+            Self::Create { dir, .. }
+            | Self::AddServer { dir, .. }
+            | Self::AddClient { dir, .. }
+            | Self::Renew { dir, .. }
+            | Self::Revoke { dir, .. }
+            | Self::List { dir } => dir,
+        }
+    }
+
+    /// Changes the directory `dir`. Returns the folders that were written, and what their user must do next.
+    fn apply(&self, dir: &Path) -> Result<(Vec<Folder>, &'static str)> {
+        let env = Environment::system();
+        Ok(match self {
+            Self::Create { servers, lifetime, .. } => (
+                Directory::open_or_create(dir, env)?.set_up(servers.clone(), lifetime.get())?,
+                "Give each server its folder with --credentials, and the command line the folder admin. The folder authority \
+                 can sign for anyone, so keep it off the servers, and keep a copy.",
+            ),
+            Self::AddServer { servers, lifetime, .. } => (
+                Directory::open(dir, env)?.add(servers.clone(), lifetime.get())?,
+                "Give each server its folder with --credentials. The other servers need no change.",
+            ),
+            Self::AddClient { role, lifetime, .. } => (
+                Directory::open(dir, env)?.add(vec![role.clone()], lifetime.get())?,
+                "Applications need ca.crt, tls.crt and tls.key, and the command line takes the folder with --credentials.",
+            ),
+            Self::Renew { names, lifetime, .. } => (
+                Directory::open(dir, env)?.renew(names, lifetime.get())?,
+                "Copy each folder over the one in use. Servers need no restart.",
+            ),
+            Self::Revoke { name, .. } => (
+                Directory::open(dir, env)?.revoke(name)?,
+                "A server refuses the certificates once you have copied its folder over the one in use. It needs no restart.",
+            ),
+            Self::List { .. } => (Vec::new(), ""),
+        })
+    }
+}
+
+pub(crate) async fn run(Args { verb, kubernetes_secrets }: Args) -> Result<()> {
     let env = Environment::system();
-    match verb {
-        Verb::Create { dir, servers, lifetime } => report(
-            &Directory::open_or_create(&dir, env)?.set_up(servers, lifetime.get())?,
-            "Give each server its folder with --credentials, and the command line the folder admin. The folder authority \
-             can sign for anyone, so keep it off the servers, and keep a copy.",
-        ),
-        Verb::AddServer { dir, servers, lifetime } => report(
-            &Directory::open(&dir, env)?.add(servers, lifetime.get())?,
-            "Give each server its folder with --credentials. The other servers need no change.",
-        ),
-        Verb::AddClient { dir, role, lifetime } => report(
-            &Directory::open(&dir, env)?.add(vec![role], lifetime.get())?,
-            "Applications need ca.crt, tls.crt and tls.key, and the command line takes the folder with --credentials.",
-        ),
-        Verb::Renew { dir, names, lifetime } => report(
-            &Directory::open(&dir, env)?.renew(&names, lifetime.get())?,
-            "Copy each folder over the one in use. Servers need no restart.",
-        ),
-        Verb::Revoke { dir, name } => report(
-            &Directory::open(&dir, env)?.revoke(&name)?,
-            "A server refuses the certificates once you have copied its folder over the one in use. It needs no restart.",
-        ),
-        Verb::List { dir } => list(&Directory::open(&dir, env)?),
+    let secrets = kubernetes_secrets.map(|prefix| Secrets::new(prefix, env.random.clone())).transpose()?;
+    match (&verb, secrets) {
+        (Verb::List { dir }, None) => list(&Directory::open(dir, env)?),
+        (Verb::List { dir }, Some(secrets)) => {
+            let copy = secrets.load(dir).await?;
+            list(&Directory::open(copy.path(), env)?)
+        }
+        (_, None) => {
+            let (written, next_step) = verb.apply(verb.dir())?;
+            report(&written, next_step)
+        }
+        (_, Some(secrets)) => {
+            let written = secrets.change(verb.dir(), |copy| verb.apply(copy).map(drop)).await?;
+            for name in &written {
+                output::print(&format!("secret/{name}"))?;
+            }
+            if written.is_empty() {
+                output::note("No Secret had to be written.");
+            }
+            Ok(())
+        }
     }
 }
 

@@ -96,8 +96,7 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Context(context::Verb),
     /// Create and renew the certificates and keys that secure a cluster
-    #[command(subcommand)]
-    Credentials(credentials::Verb),
+    Credentials(credentials::Args),
     /// Create signing keys and tokens for authentication
     #[command(subcommand)]
     Token(token::Verb),
@@ -284,7 +283,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Doctor(args) => return doctor::run(args).await,
         Command::Bundle(args) => bundle::run(args).await,
         Command::Context(verb) => context::run(verb),
-        Command::Credentials(verb) => credentials::run(verb),
+        Command::Credentials(args) => credentials::run(args).await,
         Command::Token(verb) => token::run(verb),
         Command::Completions { shell } => completions(shell),
     }?;

@@ -1,11 +1,12 @@
 //! Creates, renews and revokes the credentials of a cluster, which are kept in one directory.
 //!
-//! `magnetar credentials` and a standalone's first start call this module. It only writes files, and never contacts a
-//! server. The directory has the folder `authority`, and a [`Folder`] for each server and each client.
+//! `magnetar credentials` and a standalone's first start call this module. It never contacts a
+//! Magnetar server. The directory has the folder `authority`, and a [`Folder`] for each server and each client.
 
 mod authority;
 mod folder;
 mod registry;
+mod secrets;
 #[cfg(test)]
 mod tests;
 
@@ -20,6 +21,7 @@ use magnetar_common::Environment;
 pub(crate) use self::folder::Folder;
 use self::registry::Registry;
 pub(crate) use self::registry::{Holder, Issued, certificate_name};
+pub(crate) use self::secrets::Secrets;
 use crate::broker::first_user;
 
 /// The role of every server's certificate. It is unusual, because a token with this subject or group is a superuser too.

@@ -40,7 +40,12 @@ Numbers are formatted as JSON, because Helm would print a large one in exponent 
 {{- $isMember := ne $role "standalone" -}}
 {{- $acceptsCertificates := and $auth.enabled (or $isMember $auth.clientCertificates) -}}
 {{- $flags := dict "bind" $values.bind "log-format" $values.logFormat -}}
-{{- if $values.tls.enabled -}}
+{{- if include "magnetar.generatesForServers" (first .) -}}
+  {{- /* An image without this flag must fail, and not start open, so it is no variable. */ -}}
+  {{- $_ := set $flags "credentials" "/etc/magnetar/credentials" -}}
+  {{- if not $values.tls.required }}{{ $_ := set $flags "tls-required" "false" }}{{ end -}}
+  {{- $_ := set $flags "superusers" (without $auth.superusers "admin") -}}
+{{- else if $values.tls.enabled -}}
   {{- $_ := set $flags "tls-cert" "/etc/magnetar/tls/tls.crt" -}}
   {{- $_ := set $flags "tls-key" "/etc/magnetar/tls/tls.key" -}}
   {{- $_ := set $flags "tls-required" $values.tls.required -}}
@@ -51,7 +56,9 @@ Numbers are formatted as JSON, because Helm would print a large one in exponent 
 {{- if $auth.enabled -}}
   {{- $_ := set $flags "auth-tls" $acceptsCertificates -}}
   {{- $_ := set $flags "superusers" (ternary (append $auth.superusers $auth.memberRole | uniq) $auth.superusers $isMember) -}}
-  {{- $_ := set $flags "metrics-roles" $auth.metricsRoles -}}
+{{- end -}}
+{{- if include "magnetar.hasAuth" (first .) -}}
+  {{- $_ := set $flags "metrics-roles" (append $auth.metricsRoles (include "magnetar.prometheusRole" (first .)) | compact | uniq) -}}
   {{- $_ := set $flags "auth-token-issuer" $auth.tokenIssuer -}}
   {{- $_ := set $flags "auth-token-audience" $auth.tokenAudience -}}
   {{- if ne $role "bookie" -}}
@@ -73,11 +80,13 @@ Numbers are formatted as JSON, because Helm would print a large one in exponent 
 {{- if not $endpoints -}}
   {{- /* Every member is listed: with one shared address, a client cannot fail over from a member that has lost quorum. */ -}}
   {{- $name := include "magnetar.componentName" (list . "etcd") -}}
-  {{- range until (int $etcd.replicas) }}{{ $endpoints = append $endpoints (printf "%s-%d.%s:2379" $name . $name) }}{{ end -}}
+  {{- /* The names are fully qualified, because a wildcard in a certificate needs at least two labels after its star. */ -}}
+  {{- $domain := include "magnetar.domain" (list . "etcd") -}}
+  {{- range until (int $etcd.replicas) }}{{ $endpoints = append $endpoints (printf "%s-%d.%s:2379" $name . $domain) }}{{ end -}}
 {{- end -}}
-{{- $flags := dict "metadata" (print "etcd://" (join "," $endpoints)) -}}
-{{- if $etcd.tlsSecretName -}}
-  {{- $_ := set $flags "metadata" (print "etcd:https://" (join ",https://" $endpoints)) -}}
+{{- $scheme := ternary "http://" "https://" (empty (include "magnetar.etcdSecret" .)) -}}
+{{- $flags := dict "metadata" (print "etcd:" $scheme (join (print "," $scheme) $endpoints)) -}}
+{{- if include "magnetar.mountsEtcdSecret" . -}}
   {{- $_ := set $flags "metadata-ca" "/etc/magnetar/etcd-tls/ca.crt" -}}
   {{- if $etcd.clientCertificate -}}
     {{- $_ := set $flags "metadata-cert" "/etc/magnetar/etcd-tls/tls.crt" -}}
@@ -89,6 +98,20 @@ Numbers are formatted as JSON, because Helm would print a large one in exponent 
   {{- $_ := set $flags "metadata-password-file" "/etc/magnetar/etcd-password/password" -}}
 {{- end -}}
 {{- toJson $flags -}}
+{{- end -}}
+
+{{/* Returns the flags with which a tool of the bookies connects to the cluster from a pod of its own. */}}
+{{- define "magnetar.toolFlags" -}}
+{{- $flags := include "magnetar.metadataFlags" . | fromJson -}}
+{{- if include "magnetar.generatesForServers" . }}{{ $_ := set $flags "credentials" "/etc/magnetar/credentials" }}{{ end -}}
+{{- toJson $flags -}}
+{{- end -}}
+
+{{/* Returns the names under which HTTP clients reach a server without authentication, besides those that it advertises. */}}
+{{- define "magnetar.allowedHosts" -}}
+{{- $hosts := include "magnetar.serviceNames" . | fromJsonArray -}}
+{{- $hosts = append $hosts (dig "host" "" (.Values.ingress | default dict)) -}}
+{{- concat $hosts .Values.tls.extraDnsNames | compact | join "," -}}
 {{- end -}}
 
 {{/*
@@ -116,6 +139,16 @@ The connections to etcd and to other bookies are set here, so that the tools tha
 - {name: MAGNETAR_{{ upper $role }}_WAIT_FOR_METADATA, value: "true"}
 {{- end }}
 {{- end }}
+{{- if include "magnetar.generatesForServers" $root }}
+- {name: MAGNETAR_{{ ternary "BOOKIE_" "" (eq $role "bookie") }}CREDENTIALS, value: /etc/magnetar/credentials}
+{{- end }}
+{{- /* These two are variables, so that an image that does not know them still starts. */}}
+{{- if $root.Values.insecure }}
+- {name: MAGNETAR_{{ upper $role }}_INSECURE, value: "true"}
+{{- if not (or $root.Values.auth.enabled (eq $role "bookie")) }}
+- {name: MAGNETAR_{{ upper $role }}_ALLOWED_HOSTS, value: {{ include "magnetar.allowedHosts" $root | quote }}}
+{{- end }}
+{{- end }}
 {{- with $root.Values.logLevel }}
 - {name: RUST_LOG, value: {{ quote . }}}
 {{- end }}
@@ -133,7 +166,9 @@ $(POD_NAME).{{ include "magnetar.componentName" . }}.$(POD_NAMESPACE).svc.{{ (fi
 {{- define "magnetar.adminFlags" -}}
 {{- $host := printf "%s.%s.svc" (include "magnetar.name" .) .Release.Namespace -}}
 {{- $flags := dict "admin-url" (printf "http://%s:8080" $host) -}}
-{{- if .Values.tls.enabled -}}
+{{- if include "magnetar.generatesForServers" . -}}
+  {{- $flags = dict "admin-url" (printf "https://%s:8443" $host) "credentials" "/etc/magnetar/credentials" -}}
+{{- else if .Values.tls.enabled -}}
   {{- $flags = dict "admin-url" (printf "https://%s:8443" $host) "tls-ca" "/etc/magnetar/tls/ca.crt" -}}
 {{- end -}}
 {{- if and .Values.auth.enabled (eq .Values.mode "cluster") -}}

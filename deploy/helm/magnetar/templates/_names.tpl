@@ -66,8 +66,16 @@ Returns a non-empty text if the release has a rollout pod.
 {{- $account.name | default (ternary (include "magnetar.name" .) "" (not (empty $account.create))) -}}
 {{- end -}}
 
+{{/* Returns the Secret with the certificate that the values bring or request. */}}
 {{- define "magnetar.tlsSecret" -}}
 {{- .Values.tls.secretName | default (printf "%s-tls" (include "magnetar.name" .)) -}}
+{{- end -}}
+
+{{/* Returns the DNS names of the Service for clients. */}}
+{{- define "magnetar.serviceNames" -}}
+{{- $name := include "magnetar.name" . -}}
+{{- $service := printf "%s.%s.svc" $name .Release.Namespace -}}
+{{- list $name (printf "%s.%s" $name .Release.Namespace) $service (printf "%s.%s" $service .Values.clusterDomain) | toJson -}}
 {{- end -}}
 
 {{/*
@@ -75,7 +83,7 @@ Returns the ports that a broker or standalone opens, each with the flag that set
 A port is "offered" if clients can use it. With tls.required, the plaintext HTTP port serves only the probes.
 */}}
 {{- define "magnetar.ports" -}}
-{{- $tls := .Values.tls.enabled -}}
+{{- $tls := include "magnetar.hasTls" . -}}
 {{- $plain := not (and $tls .Values.tls.required) -}}
 {{- $ports := list
       (dict "name" "pulsar" "port" 6650 "flag" "broker-port" "offered" $plain)
@@ -145,11 +153,12 @@ Unless the external host is the broker's only address, each protocol has one por
 {{- range $protocol, $offset := dict "http" 100 "amqp" 200 "rocketmq" 300 "openwire" 400 -}}
   {{- if has $protocol ($external.extraListeners | default list) }}{{ $_ := set $offsets $protocol (add $offset $index) }}{{ end -}}
 {{- end -}}
+{{- $hasTls := not (empty (include "magnetar.hasTls" $root)) -}}
 {{- $ports := list -}}
 {{- range include "magnetar.servicePorts" $root | fromJsonArray -}}
   {{- $protocol := .name | trimSuffix "-tls" | replace "https" "http" -}}
   {{- $isTls := ne $protocol .name -}}
-  {{- if or (include "magnetar.advertisesExternalHost" $root) (and (hasKey $offsets $protocol) (eq $isTls $root.Values.tls.enabled)) -}}
+  {{- if or (include "magnetar.advertisesExternalHost" $root) (and (hasKey $offsets $protocol) (eq $isTls $hasTls)) -}}
     {{- if eq $external.type "NodePort" -}}
       {{- $_ := set . "nodePort" (add $external.firstNodePort (get $offsets $protocol)) -}}
     {{- end -}}
@@ -172,7 +181,7 @@ advertise = {{ quote $host }}
     {{- if or (hasPrefix "kafka" .name) (hasPrefix "rocketmq" .name) }}
 {{ .name }}-advertise = {{ quote $address }}
     {{- else if hasPrefix "pulsar" .name }}
-listeners = "external={{ ternary "pulsar+ssl" "pulsar" $root.Values.tls.enabled }}://{{ $address }}"
+listeners = "external={{ ternary "pulsar+ssl" "pulsar" (eq .name "pulsar-tls") }}://{{ $address }}"
     {{- end }}
   {{- end }}
 {{- end }}

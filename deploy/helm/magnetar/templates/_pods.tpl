@@ -6,7 +6,7 @@
 {{- $own := get $root.Values $component | default dict -}}
 {{- $annotations := dict -}}
 {{- /* Scraping by annotation cannot use credentials or a certificate authority. */ -}}
-{{- if not (or (has $component (list "etcd" "rollout")) $root.Values.tls.enabled $root.Values.auth.enabled $root.Values.serviceMonitor.enabled) -}}
+{{- if not (or (has $component (list "etcd" "rollout")) (include "magnetar.hasTls" $root) $root.Values.auth.enabled $root.Values.serviceMonitor.enabled) -}}
   {{- $annotations = dict "prometheus.io/scrape" "true" "prometheus.io/port" (ternary "8000" "8080" (eq $component "bookie")) -}}
   {{- if ne $component "bookie" }}{{ $_ := set $annotations "prometheus.io/path" "/metrics/" }}{{ end -}}
 {{- end -}}
@@ -94,10 +94,16 @@ They are mounted as whole directories, because Kubernetes does not update a file
 {{- $secrets := dict -}}
 {{- if has $component (list "broker" "bookie" "standalone") -}}
   {{- if $values.tls.enabled }}{{ $_ := set $secrets "tls" (include "magnetar.tlsSecret" $root) }}{{ end -}}
-  {{- if $values.auth.enabled }}{{ $_ := set $secrets "auth" $values.auth.secretName }}{{ end -}}
+  {{- $_ := set $secrets "auth" $values.auth.secretName -}}
+{{- end -}}
+{{- if and (include "magnetar.generatesForServers" $root) (ne $component "etcd") -}}
+  {{- $owner := ternary $component "bookie" (eq $component (include "magnetar.server" $root)) -}}
+  {{- $_ := set $secrets "credentials" (include "magnetar.credentialsSecret" (list $root $owner)) -}}
 {{- end -}}
 {{- if ne $component "standalone" -}}
-  {{- $_ := set $secrets "etcd-tls" $values.etcd.tlsSecretName -}}
+  {{- if or (eq $component "etcd") (include "magnetar.mountsEtcdSecret" $root) -}}
+    {{- $_ := set $secrets "etcd-tls" (include "magnetar.etcdSecret" $root) -}}
+  {{- end -}}
   {{- $_ := set $secrets "etcd-password" $values.etcd.passwordSecretName -}}
 {{- end -}}
 {{- $volumes := list -}}
@@ -172,6 +178,27 @@ spec:
   selector:
     matchLabels:
       {{- include "magnetar.selector" . | nindent 6 }}
+{{- end -}}
+
+{{/* Returns a policy that admits the release's own pods, and others only by further rules. Takes (root, component, rules). */}}
+{{- define "magnetar.networkPolicy" -}}
+{{- $component := initial . -}}
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  {{- include "magnetar.metadata" (append $component (include "magnetar.componentName" $component)) | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "magnetar.selector" $component | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels: {{ omit (include "magnetar.selector" $component | fromYaml) "app.kubernetes.io/component" | toJson }}
+    {{- range last . }}
+    - {{ toJson . }}
+    {{- end }}
 {{- end -}}
 
 {{/* Returns the Service that gives each pod of a component its DNS name. Takes (root, component, ports). */}}

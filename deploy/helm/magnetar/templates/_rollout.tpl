@@ -4,7 +4,7 @@
 {{- $component := list $root "rollout" -}}
 {{- $own := $root.Values.rollout | default dict -}}
 {{- $files := include "magnetar.files" $component | fromJson -}}
-{{- $flags := merge (dict "log-format" $root.Values.logFormat) (last .) (include "magnetar.metadataFlags" $root | fromJson) -}}
+{{- $flags := merge (dict "log-format" $root.Values.logFormat) (last .) (include "magnetar.toolFlags" $root | fromJson) -}}
 {{- $_ := set $flags "bookies" (include "magnetar.componentName" (list $root "bookie")) -}}
 {{- $_ := set $flags "brokers" (include "magnetar.componentName" (list $root "broker")) -}}
 {{- if not $root.Values.etcd.endpoints -}}

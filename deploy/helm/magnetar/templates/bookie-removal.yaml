@@ -37,7 +37,7 @@ spec:
             - bookie
             - {{ $tool }}
             - {{ include "magnetar.componentName" $bookies }}-{{ . }}.{{ include "magnetar.domain" $bookies }}:3181
-            {{- include "magnetar.arguments" (include "magnetar.metadataFlags" $ | fromJson) | nindent 12 }}
+            {{- include "magnetar.arguments" (include "magnetar.toolFlags" $ | fromJson) | nindent 12 }}
           resources:
             requests: {cpu: 100m, memory: 128Mi}
             limits: {memory: 1Gi}

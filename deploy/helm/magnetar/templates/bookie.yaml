@@ -11,6 +11,11 @@
 {{ include "magnetar.headlessService" (append $component (list (dict "name" "bookie" "port" 3181) (dict "name" "http" "port" 8000))) }}
 ---
 {{ include "magnetar.disruptionBudget" $component }}
+{{- if and (dig "networkPolicy" true $bookie) (not .Values.insecure) }}
+---
+# Other pods reach only the HTTP port, where Prometheus logs in to read the metrics.
+{{ include "magnetar.networkPolicy" (append $component (list (dict "ports" (list (dict "port" 8000))))) }}
+{{- end }}
 {{- range $strategy := include "magnetar.updateStrategies" $component | fromJsonArray }}
 ---
 # All zones share one StatefulSet. With one for each zone, an update would restart a bookie in every zone at once.

@@ -1,7 +1,6 @@
 {{- if and .Values.tls.enabled .Values.tls.issuerRef }}
 {{- $name := include "magnetar.name" . }}
-{{- $service := printf "%s.%s.svc" $name .Release.Namespace }}
-{{- $dnsNames := list $name (printf "%s.%s" $name .Release.Namespace) $service (printf "%s.%s" $service .Values.clusterDomain) }}
+{{- $dnsNames := include "magnetar.serviceNames" . | fromJsonArray }}
 {{- range ternary (list "broker" "bookie") (list "standalone") (eq .Values.mode "cluster") }}
   {{- $dnsNames = append $dnsNames (print "*." (include "magnetar.domain" (list $ .))) }}
 {{- end }}

@@ -3,22 +3,23 @@
 {{- $name := include "magnetar.componentName" $component }}
 {{- $etcd := .Values.etcd }}
 {{- $files := include "magnetar.files" $component | fromJson }}
-{{- $scheme := ternary "http" "https" (empty $etcd.tlsSecretName) }}
+{{- $domain := include "magnetar.domain" $component }}
+{{- $scheme := ternary "http" "https" (empty (include "magnetar.etcdSecret" .)) }}
 
 {{- $members := list }}
 {{- range until (int $etcd.replicas) }}
-  {{- $members = append $members (printf "%s-%d=%s://%s-%d.%s:2380" $name . $scheme $name . $name) }}
+  {{- $members = append $members (printf "%s-%d=%s://%s-%d.%s:2380" $name . $scheme $name . $domain) }}
 {{- end }}
 {{- $flags := dict
       "name" "$(POD_NAME)"
       "data-dir" "/data/etcd"
       "listen-client-urls" (printf "%s://0.0.0.0:2379" $scheme)
-      "advertise-client-urls" (printf "%s://$(POD_NAME).%s:2379" $scheme $name)
+      "advertise-client-urls" (printf "%s://$(POD_NAME).%s:2379" $scheme $domain)
       "listen-peer-urls" (printf "%s://0.0.0.0:2380" $scheme)
-      "initial-advertise-peer-urls" (printf "%s://$(POD_NAME).%s:2380" $scheme $name)
+      "initial-advertise-peer-urls" (printf "%s://$(POD_NAME).%s:2380" $scheme $domain)
       "listen-metrics-urls" "http://0.0.0.0:2381"
       "initial-cluster" $members }}
-{{- if $etcd.tlsSecretName }}
+{{- if eq $scheme "https" }}
   {{- range list "" "peer-" }}
     {{- $_ := set $flags (print . "cert-file") "/etc/magnetar/etcd-tls/tls.crt" }}
     {{- $_ := set $flags (print . "key-file") "/etc/magnetar/etcd-tls/tls.key" }}
@@ -26,26 +27,19 @@
     {{- $_ := set $flags (print . "client-cert-auth") true }}
   {{- end }}
 {{- end }}
+{{- if include "magnetar.generatesForEtcd" . }}
+  {{- range list "client" "peer" }}{{ $_ := set $flags (print . "-crl-file") "/etc/magnetar/etcd-tls/revoked.crl" }}{{ end }}
+{{- end }}
 {{ include "magnetar.headlessService" (append $component (list (dict "name" "client" "port" 2379) (dict "name" "peer" "port" 2380))) }}
 ---
 {{ include "magnetar.disruptionBudget" $component }}
 {{- if $etcd.networkPolicy }}
+{{- $metrics := dict "ports" (list (dict "port" 2381)) }}
+{{- with $etcd.metricsFrom }}{{ $_ := set $metrics "from" . }}{{ end }}
 ---
-# Whoever can write to etcd controls the cluster, including its permissions. Only the port for health and metrics is open.
-apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
-metadata:
-  {{- include "magnetar.metadata" (append $component $name) | nindent 2 }}
-spec:
-  podSelector:
-    matchLabels:
-      {{- include "magnetar.selector" $component | nindent 6 }}
-  policyTypes: [Ingress]
-  ingress:
-    - from:
-        - podSelector:
-            matchLabels: {{ omit (include "magnetar.selector" $component | fromYaml) "app.kubernetes.io/component" | toJson }}
-    - ports: [{port: 2381}]
+# Whoever can write to etcd controls the cluster. Port 2381 has health and metrics, and cannot ask for a login.
+# A policy never blocks the probes, because they come from the pod's own node.
+{{ include "magnetar.networkPolicy" (append $component (ternary (list $metrics) list (not (empty (or .Values.insecure $etcd.metricsFrom))))) }}
 {{- end }}
 {{- range $strategy := include "magnetar.updateStrategies" $component | fromJsonArray }}
 ---
@@ -80,6 +74,13 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            {{- if eq $scheme "https" }}
+            # These variables let `kubectl exec` run etcdctl without flags.
+            - {name: ETCDCTL_ENDPOINTS, value: "https://$(POD_NAME).{{ $domain }}:2379"}
+            - {name: ETCDCTL_CACERT, value: /etc/magnetar/etcd-tls/ca.crt}
+            - {name: ETCDCTL_CERT, value: /etc/magnetar/etcd-tls/tls.crt}
+            - {name: ETCDCTL_KEY, value: /etc/magnetar/etcd-tls/tls.key}
+            {{- end }}
             {{- with $etcd.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}

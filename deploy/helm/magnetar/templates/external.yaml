@@ -39,7 +39,7 @@ spec:
     statefulset.kubernetes.io/pod-name: {{ $pods }}-{{ $index }}
   ports:
     {{- include "magnetar.externalPorts" (list $ $index) | fromJsonArray | toYaml | nindent 4 }}
-    {{- if and (eq $.Values.mode "cluster") $external.advertiseToAll $.Values.tls.enabled $.Values.tls.required }}
+    {{- if and (eq $.Values.mode "cluster") $external.advertiseToAll (include "magnetar.hasTls" $) $.Values.tls.required }}
     # A broker counts another as down if this port refuses connections. The broker still rejects all requests on it.
     - {name: pulsar, port: 6650}
     {{- end }}

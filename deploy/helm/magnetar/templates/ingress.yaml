@@ -24,5 +24,5 @@ spec:
           - path: /
             pathType: Prefix
             backend:
-              service: {name: {{ $name }}, port: {name: {{ ternary "https" "http" .Values.tls.enabled }}}}
+              service: {name: {{ $name }}, port: {name: {{ ternary "http" "https" (empty (include "magnetar.hasTls" .)) }}}}
 {{- end }}

@@ -1,6 +1,9 @@
 {{- if .Values.serviceMonitor.enabled }}
 {{- $monitor := .Values.serviceMonitor }}
-{{- $tls := .Values.tls.enabled }}
+{{- $tls := not (empty (include "magnetar.hasTls" .)) }}
+{{- $isGenerated := not (empty (include "magnetar.generatesForServers" .)) }}
+{{- $certificate := $monitor.certificateSecretName }}
+{{- with include "magnetar.prometheusRole" . }}{{ $certificate = include "magnetar.credentialsSecret" (list $ .) }}{{ end }}
 {{- range $role := ternary (list "broker" "bookie") (list "standalone") (eq .Values.mode "cluster") }}
 {{- $component := list $ $role }}
 {{- $isBookie := eq $role "bookie" }}
@@ -32,10 +35,16 @@ spec:
       {{- if $tls }}
       tlsConfig:
         # Prometheus connects to a pod's IP address, which is not in the certificate.
+        {{- if $isGenerated }}
+        serverName: {{ include "magnetar.componentName" $component }}
+        ca:
+          secret: {name: {{ include "magnetar.credentialsSecret" $component }}, key: ca.crt}
+        {{- else }}
         serverName: {{ include "magnetar.name" $ }}.{{ $.Release.Namespace }}.svc
         ca:
           secret: {name: {{ include "magnetar.tlsSecret" $ | quote }}, key: ca.crt}
-        {{- with $monitor.certificateSecretName }}
+        {{- end }}
+        {{- with $certificate }}
         cert:
           secret: {name: {{ quote . }}, key: tls.crt}
         keySecret: {name: {{ quote . }}, key: tls.key}

@@ -15,6 +15,9 @@ spec:
 {{- $flags := include "magnetar.adminFlags" . | fromJson }}
 {{- $secrets := dict }}
 {{- if .Values.tls.enabled }}{{ $_ := set $secrets "tls" (include "magnetar.tlsSecret" .) }}{{ end }}
+{{- if include "magnetar.generatesForServers" . }}
+  {{- $_ := set $secrets "credentials" (include "magnetar.credentialsSecret" (list . "admin")) }}
+{{- end }}
 {{- if and .Values.auth.enabled (eq $role "standalone") }}
   {{- $_ := set $secrets "token" .Values.serviceMonitor.tokenSecretName }}
   {{- $_ := set $flags "token-file" "/etc/magnetar/token/token" }}

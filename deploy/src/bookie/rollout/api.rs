@@ -1,51 +1,17 @@
 //! Reads StatefulSets and pods from the Kubernetes API, and stops pods. The types have only the fields that a rollout needs.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use magnetar_common::net::tls::TlsClientConfig;
+use anyhow::{Context, Result};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use ureq::http::{Method, Request};
+use ureq::http::Method;
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum size of a response. Fits the list of several thousand pods.
-const RESPONSE_BYTES_MAX: u64 = 64 << 20;
-
-/// A client for one namespace of a Kubernetes cluster.
-pub(crate) struct Api {
-    agent: ureq::Agent,
-    url: String,
-    namespace: String,
-    /// The token is read for each request, because Kubernetes replaces it before it expires.
-    token_file: PathBuf,
-}
+use crate::kubernetes::{Api, JSON};
 
 impl Api {
-    /// Reads the credentials of a service account from the directory in which Kubernetes provides them.
-    pub(crate) fn new(url: &str, account_dir: &Path) -> Result<Self> {
-        ensure!(url.starts_with("https://"), "--api-server must be an https:// URL");
-        let namespace = read(&account_dir.join("namespace"))
-            .context("this command needs the service account of a pod; see --service-account-dir")?;
-        let tls = TlsClientConfig { ca: account_dir.join("ca.crt"), identity: None };
-        let config = ureq::Agent::config_builder()
-            .http_status_as_error(false)
-            .max_redirects(0)
-            .proxy(None)
-            .timeout_global(Some(REQUEST_TIMEOUT));
-        Ok(Self {
-            agent: tls.https_agent(config.build())?,
-            url: url.trim_end_matches('/').to_owned(),
-            namespace,
-            token_file: account_dir.join("token"),
-        })
-    }
-
     pub(super) async fn stateful_set(&self, name: &str) -> Result<StatefulSet> {
-        let path = format!("/apis/apps/v1/namespaces/{}/statefulsets/{name}", self.namespace);
+        let path = format!("/apis/apps/v1/namespaces/{}/statefulsets/{name}", self.namespace());
         self.get(&path).await.with_context(|| format!("cannot read StatefulSet {name}"))
     }
 
@@ -53,7 +19,7 @@ impl Api {
     pub(super) async fn pods_of(&self, set: &StatefulSet) -> Result<Vec<Pod>> {
         let labels = set.spec.selector.match_labels.iter().map(|(key, value)| format!("{key}%3D{value}"));
         let selector = Vec::from_iter(labels).join(",");
-        let path = format!("/api/v1/namespaces/{}/pods?labelSelector={selector}", self.namespace);
+        let path = format!("/api/v1/namespaces/{}/pods?labelSelector={selector}", self.namespace());
         let list: PodList =
             self.get(&path).await.with_context(|| format!("cannot list the pods of {}", set.name()))?;
         let mut pods = list.items;
@@ -71,7 +37,7 @@ impl Api {
             "deleteOptions": { "preconditions": { "uid": pod.metadata.uid } },
         });
         let path = format!("{}/eviction", self.pod_path(pod));
-        let sent = self.send(Method::POST, &path, eviction.to_string()).await;
+        let sent = self.send(Method::POST, &path, JSON, eviction.to_string()).await;
         sent.map(drop).with_context(|| format!("cannot evict pod {}", pod.name()))
     }
 
@@ -80,45 +46,13 @@ impl Api {
         let options = json!({
             "preconditions": { "uid": pod.metadata.uid, "resourceVersion": pod.metadata.resource_version },
         });
-        let sent = self.send(Method::DELETE, &self.pod_path(pod), options.to_string()).await;
+        let sent = self.send(Method::DELETE, &self.pod_path(pod), JSON, options.to_string()).await;
         sent.map(drop).with_context(|| format!("cannot delete pod {}", pod.name()))
     }
 
     fn pod_path(&self, pod: &Pod) -> String {
-        format!("/api/v1/namespaces/{}/pods/{}", self.namespace, pod.name())
+        format!("/api/v1/namespaces/{}/pods/{}", self.namespace(), pod.name())
     }
-
-    async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
-        let text = self.send(Method::GET, path, String::new()).await?;
-        serde_json::from_str(&text).context("the API server's response cannot be decoded")
-    }
-
-    async fn send(&self, method: Method, path: &str, body: String) -> Result<String> {
-        let request = Request::builder()
-            .method(method)
-            .uri(format!("{}{path}", self.url))
-            .header("authorization", format!("Bearer {}", read(&self.token_file)?))
-            .header("content-type", "application/json")
-            .body(body)?;
-        let agent = self.agent.clone();
-        let call = move || {
-            let mut response = agent.run(request)?;
-            let status = response.status();
-            let text = response.body_mut().with_config().limit(RESPONSE_BYTES_MAX).read_to_string()?;
-            if !status.is_success() {
-                let failure = serde_json::from_str::<Value>(&text).unwrap_or_default();
-                let message = failure["message"].as_str().unwrap_or("the request failed");
-                bail!("{message} (HTTP {})", status.as_u16());
-            }
-            Ok(text)
-        };
-        tokio::task::spawn_blocking(call).await?
-    }
-}
-
-fn read(file: &Path) -> Result<String> {
-    let text = std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
-    Ok(text.trim().to_owned())
 }
 
 #[derive(Default, Deserialize)]

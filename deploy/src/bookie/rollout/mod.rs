@@ -13,9 +13,9 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use magnetar_common::clock::SharedClock;
 
-pub(crate) use self::api::Api;
 pub(crate) use self::plan::Component;
 use self::plan::{Group, Step};
+use crate::kubernetes::Api;
 
 /// The settings of a rollout.
 pub(crate) struct Rollout {

@@ -7,8 +7,9 @@ use std::time::Duration;
 use magnetar_common::Environment;
 
 use super::safe_to_stop;
-use crate::bookie::rollout::{Api, Component, Rollout};
+use crate::bookie::rollout::{Component, Rollout};
 use crate::cli::{telemetry, units};
+use crate::kubernetes::{self, Api};
 use crate::standalone::StopSignals;
 
 /// Flags of `magnetar bookie rollout`.
@@ -30,10 +31,10 @@ pub(in crate::cli::bookie) struct Args {
     #[arg(long, default_value = "5s", value_parser = units::positive_duration, value_name = "TIME")]
     interval: Duration,
     /// URL of the Kubernetes API server
-    #[arg(long, default_value = "https://kubernetes.default.svc", value_name = "URL")]
+    #[arg(long, default_value = kubernetes::API_SERVER, value_name = "URL")]
     api_server: String,
     /// Directory with the files token, ca.crt and namespace of a service account
-    #[arg(long, default_value = "/var/run/secrets/kubernetes.io/serviceaccount", value_name = "DIR")]
+    #[arg(long, default_value = kubernetes::SERVICE_ACCOUNT_DIR, value_name = "DIR")]
     service_account_dir: PathBuf,
     #[command(flatten)]
     check: safe_to_stop::Args,
