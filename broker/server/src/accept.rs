@@ -111,7 +111,13 @@ impl Acceptor {
     async fn open(self: Arc<Self>, stream: Stream, tls: Option<Arc<TlsServer>>, slot: GateGuard) {
         let deadline = self.deadline();
         let plain = Link::plain(&stream.peer);
-        let layer = if tls.is_some() { Layer::BeforeTls } else { Layer::Plain };
+        let layer = if tls.is_some() {
+            Layer::BeforeTls
+        } else if self.protocol.is_some() && self.service.access.requires_tls() {
+            Layer::Forbidden
+        } else {
+            Layer::Plain
+        };
         let Some((stream, has_greeted)) = self.check_port(stream, layer).await else { return };
         let opened = match tls {
             Some(tls) => Box::pin(self.open_tls(stream, &tls, &plain.peer)).await,

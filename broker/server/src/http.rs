@@ -7,6 +7,7 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
+use axum::routing::any_service;
 use axum::{Extension, Json, Router};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -28,6 +29,8 @@ pub(super) fn ports(config: &BrokerConfig) -> Vec<Port> {
 
 pub(super) struct HttpHandler {
     router: Router,
+    /// Serves the connections without TLS.
+    plain_router: Router,
     clock: SharedClock,
     /// The shutdown signal. After it fires, each connection is closed as soon as its current request is
     /// complete.
@@ -42,8 +45,23 @@ impl HttpHandler {
             let check = middleware::from_fn_with_state(Arc::new(allowed_hosts(&service.config)), check_host);
             router = Router::new().fallback_service(router).layer(check);
         }
-        HttpHandler { router, clock: Arc::clone(&service.clock), stop: stop.clone() }
+        let plain_router = if service.access.requires_tls() {
+            only_probes(&router, &service.advertised)
+        } else {
+            router.clone()
+        };
+        HttpHandler { router, plain_router, clock: Arc::clone(&service.clock), stop: stop.clone() }
     }
+}
+
+/// Returns a router that refuses all but the health probes, so that the console never asks for a password without TLS.
+fn only_probes(router: &Router, broker: &Owner) -> Router {
+    let reason = format!("this broker requires TLS; {}", HttpGreeting.right_port(broker, true));
+    let refusal = (StatusCode::UNAUTHORIZED, Json(json!({ "reason": reason })));
+    Router::new()
+        .route("/status.html", any_service(router.clone()))
+        .route("/admin/v2/brokers/ready", any_service(router.clone()))
+        .fallback(refusal)
 }
 
 /// Returns the configured hosts and those that the broker advertises.
@@ -70,10 +88,10 @@ impl ConnectionHandler for HttpHandler {
         async move {
             let connection = tokio::io::join(stream.reader, stream.writer);
             let login_timeout = self.clock.sleep(login_deadline.saturating_sub(self.clock.now()));
+            let routes = if link.is_encrypted { &self.router } else { &self.plain_router };
             // A layer on the router itself would be copied into each of its routes.
-            let router = Router::new()
-                .fallback_service(self.router.clone())
-                .layer(Extension(LatestSession::default()));
+            let router =
+                Router::new().fallback_service(routes.clone()).layer(Extension(LatestSession::default()));
             tokio::select! {
                 () = http::serve_with_upgrades(connection, link.clone(), router, &self.stop) => {}
                 () = link.overdue(login_timeout) => {}

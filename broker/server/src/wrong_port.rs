@@ -26,6 +26,8 @@ const FIRST_BYTES_MAX: usize = 2 << 10;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Layer {
     Plain,
+    /// A port without TLS at a broker that requires TLS. Its clients are refused before they are asked for a password.
+    Forbidden,
     BeforeTls,
     InsideTls,
 }
@@ -50,19 +52,27 @@ pub(super) async fn check(
     jobs::within(&service.clock, TIMEOUT, read).await.unwrap_or(Ok(())).ok()?;
     let is_expected = match layer {
         Layer::Plain => served.matches(&first) || (served.accepts_tls() && tls.matches(&first)),
+        Layer::Forbidden => served.accepts_tls() && tls.matches(&first),
         Layer::BeforeTls => tls.matches(&first),
         Layer::InsideTls => served.matches(&first),
     };
     let Some(detected) = recognize(&first, &tls, service).filter(|_| !is_expected) else {
+        if layer == Layer::Forbidden && !is_expected {
+            return None;
+        }
         first.shrink_to_fit();
         let reader = Box::new(Cursor::new(first).chain(stream.reader));
         return Some((Stream { reader, ..stream }, is_expected));
     };
-    let reason = format!(
-        "this port is for {}; {}",
-        served.clients(layer != Layer::Plain),
-        detected.right_port(&service.advertised, layer == Layer::InsideTls)
-    );
+    let reason = if layer == Layer::Forbidden {
+        format!("this broker requires TLS; {}", detected.right_port(&service.advertised, true))
+    } else {
+        format!(
+            "this port is for {}; {}",
+            served.clients(layer != Layer::Plain),
+            detected.right_port(&service.advertised, layer == Layer::InsideTls)
+        )
+    };
     tracing::warn!(
         peer = stream.peer,
         reason,

@@ -2,6 +2,7 @@
 
 import http.client
 import os
+import socket
 import ssl
 import unittest
 
@@ -85,6 +86,17 @@ class Closed(unittest.TestCase):
         parameters.ssl_options = pika.SSLOptions(ssl.create_default_context(cafile=folder / "ca.crt"), "localhost")
         pika.BlockingConnection(parameters).close()
         self.assertIn("orders", on.run(f"admin --credentials {folder} --admin-url {second.told['https']} topics list public/default"))
+
+    def test_no_port_without_tls_asks_for_a_password(self):
+        server = self.on.serve(f"standalone --credentials credentials {TLS_PORTS} --amqp-port 0")
+        paths = ("/status.html", "/admin/v2/brokers/ready", "/console/", "/admin/v2/sign-on")
+        self.assertEqual([status(server.told["http"], path, "localhost") for path in paths], [200, 200, 401, 401])
+        host, port = server.told["amqp"].rsplit(":", 1)
+        with socket.create_connection((host, int(port)), SOON) as connection:
+            connection.sendall(b"AMQP\x00\x00\x09\x01")
+            reply = connection.makefile("rb").read()
+        self.assertIn(b"requires TLS", reply)
+        self.assertNotIn(b"PLAIN", reply)
 
     def test_a_revoked_client_is_refused_and_the_wrong_folder_is_explained(self):
         on = self.on

@@ -143,6 +143,10 @@ impl Access {
         self.authenticator.is_some()
     }
 
+    pub fn requires_tls(&self) -> bool {
+        self.tls_required
+    }
+
     /// Returns whether the role for which a request is made is a superuser.
     pub fn is_superuser(&self, caller: &Caller) -> bool {
         self.is_superuser_party(caller.party())
