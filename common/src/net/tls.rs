@@ -11,6 +11,7 @@ mod names;
 mod revocation;
 mod revocation_lists;
 mod subject;
+mod transport;
 mod verifiers;
 
 pub use certificate::{Certificate, Naming};
@@ -25,7 +26,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem;
 use tokio_rustls::rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use tokio_rustls::rustls::{self, ServerConfig};
@@ -143,7 +143,7 @@ impl TlsServer {
     pub async fn accept_link(self: &Arc<Self>, stream: Stream) -> io::Result<(Stream, Link)> {
         let Stream { reader, writer, peer } = stream;
         let Settings { config, verifier } = self.current().await?;
-        let tls = TlsAcceptor::from(config).accept(tokio::io::join(reader, writer)).await?;
+        let tls = TlsAcceptor::from(config).accept(transport::join(reader, writer)).await?;
         let chain = tls.get_ref().1.peer_certificates().unwrap_or_default();
         let link = Link::encrypted(&peer, chain, self.naming);
         let presented = Presented::new(chain, None, verifier);
@@ -162,7 +162,7 @@ impl TlsServer {
 /// Builds the server configuration from `files`: the certificate, the key, and optionally the client CAs, in
 /// that order.
 fn settings(files: &[File], offer: Offer) -> Result<Settings<ServerConfig>, TlsError> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = transport::provider();
     let versions =
         ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
     let mut clients = None;

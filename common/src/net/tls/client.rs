@@ -8,14 +8,13 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::ServerCertVerifier;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 
 use super::files::OwnCertificate;
 use super::in_use::{FileKind, Settings, TlsFiles};
 use super::revocation::{Presented, Verifier};
 use super::verifiers::Unrevoked;
-use super::{TlsError, https};
+use super::{TlsError, https, transport};
 use crate::key_files::encode_pem;
 use crate::net::Stream;
 use crate::reloaded::File;
@@ -128,7 +127,7 @@ impl TlsClient {
         // The files are reread on this thread, because they are small and outgoing connections are rare.
         let Settings { config, verifier } = self.0.current();
         let Stream { reader, writer, peer } = stream;
-        let tls = TlsConnector::from(config).connect(name.clone(), tokio::io::join(reader, writer)).await?;
+        let tls = TlsConnector::from(config).connect(name.clone(), transport::join(reader, writer)).await?;
         let chain = tls.get_ref().1.peer_certificates().unwrap_or_default();
         let presented = Presented::new(chain, Some(name), verifier);
         let (reader, writer) = tokio::io::split(tls);
@@ -139,7 +138,7 @@ impl TlsClient {
 /// Builds the client configuration from `files`: the server CAs, and optionally the client's certificate and
 /// key, in that order.
 fn settings(files: &[File], protocol: Option<&[u8]>) -> Result<Settings<ClientConfig>, TlsError> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = transport::provider();
     let (authorities, refused) = files[0].authorities()?;
     let inner =
         WebPkiServerVerifier::builder_with_provider(authorities.into(), Arc::clone(&provider)).build()?;
