@@ -7,7 +7,6 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
-use axum::routing::any_service;
 use axum::{Extension, Json, Router};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -21,6 +20,8 @@ use magnetar_common::net::{AllowedHosts, Link, Stream, http};
 use magnetar_common::shutdown::Signal;
 use serde_json::json;
 
+const HEALTH_PROBES: [&str; 2] = ["/status.html", "/admin/v2/brokers/ready"];
+
 pub(super) fn ports(config: &BrokerConfig) -> Vec<Port> {
     let plain = Port { number: config.http_port, transport: Transport::Plain };
     let tls = config.tls.as_ref().map(|tls| Port { number: tls.https_port, transport: Transport::Tls });
@@ -29,8 +30,6 @@ pub(super) fn ports(config: &BrokerConfig) -> Vec<Port> {
 
 pub(super) struct HttpHandler {
     router: Router,
-    /// Serves the connections without TLS.
-    plain_router: Router,
     clock: SharedClock,
     /// The shutdown signal. After it fires, each connection is closed as soon as its current request is
     /// complete.
@@ -45,23 +44,14 @@ impl HttpHandler {
             let check = middleware::from_fn_with_state(Arc::new(allowed_hosts(&service.config)), check_host);
             router = Router::new().fallback_service(router).layer(check);
         }
-        let plain_router = if service.access.requires_tls() {
-            only_probes(&router, &service.advertised)
-        } else {
-            router.clone()
-        };
-        HttpHandler { router, plain_router, clock: Arc::clone(&service.clock), stop: stop.clone() }
+        if service.access.requires_tls() {
+            let reason =
+                format!("this broker requires TLS; {}", HttpGreeting.right_port(&service.advertised, true));
+            let check = middleware::from_fn_with_state(Arc::from(reason), check_tls);
+            router = Router::new().fallback_service(router).layer(check);
+        }
+        HttpHandler { router, clock: Arc::clone(&service.clock), stop: stop.clone() }
     }
-}
-
-/// Returns a router that refuses all but the health probes, so that the console never asks for a password without TLS.
-fn only_probes(router: &Router, broker: &Owner) -> Router {
-    let reason = format!("this broker requires TLS; {}", HttpGreeting.right_port(broker, true));
-    let refusal = (StatusCode::UNAUTHORIZED, Json(json!({ "reason": reason })));
-    Router::new()
-        .route("/status.html", any_service(router.clone()))
-        .route("/admin/v2/brokers/ready", any_service(router.clone()))
-        .fallback(refusal)
 }
 
 /// Returns the configured hosts and those that the broker advertises.
@@ -78,6 +68,15 @@ async fn check_host(State(allowed): State<Arc<AllowedHosts>>, request: Request, 
     }
 }
 
+/// Refuses all but the health probes without TLS, so that the console never asks for a password there.
+async fn check_tls(State(reason): State<Arc<str>>, request: Request, next: Next) -> Response {
+    let is_encrypted = request.extensions().get::<Link>().is_some_and(|link| link.is_encrypted);
+    if is_encrypted || HEALTH_PROBES.contains(&request.uri().path()) {
+        return next.run(request).await;
+    }
+    (StatusCode::UNAUTHORIZED, Json(json!({ "reason": *reason }))).into_response()
+}
+
 impl ConnectionHandler for HttpHandler {
     fn serve(
         self: Arc<Self>,
@@ -88,10 +87,10 @@ impl ConnectionHandler for HttpHandler {
         async move {
             let connection = tokio::io::join(stream.reader, stream.writer);
             let login_timeout = self.clock.sleep(login_deadline.saturating_sub(self.clock.now()));
-            let routes = if link.is_encrypted { &self.router } else { &self.plain_router };
             // A layer on the router itself would be copied into each of its routes.
-            let router =
-                Router::new().fallback_service(routes.clone()).layer(Extension(LatestSession::default()));
+            let router = Router::new()
+                .fallback_service(self.router.clone())
+                .layer(Extension(LatestSession::default()));
             tokio::select! {
                 () = http::serve_with_upgrades(connection, link.clone(), router, &self.stop) => {}
                 () = link.overdue(login_timeout) => {}

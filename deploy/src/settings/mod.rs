@@ -159,9 +159,10 @@ pub(crate) fn misspelt(root: &clap::Command, word: &str, names: &[String]) -> Ve
         let ending = format!("_{}", upper.strip_prefix(&prefix).unwrap_or(typed));
         // The role may be missing from the name, or be another one.
         let setting = ROLES.iter().find_map(|role| upper.strip_prefix(&variable(role, ""))).unwrap_or(typed);
-        let with_role = variable(word, setting);
-        let typo = [typed, &with_role["MAGNETAR_".len()..]].into_iter().find_map(|typed| {
-            similar(typed, known.clone().filter(|known| known.len() <= typed.len() + 2)).first().copied()
+        let settings = own.iter().filter_map(|known| known.strip_prefix(&prefix));
+        let typo = closest(typed, known.clone()).or_else(|| {
+            let meant = variable(word, closest(setting, settings)?);
+            known.clone().find(|known| meant.ends_with(known))
         });
         let near = known.clone().find(|known| *known == typed || known.ends_with(&ending)).or(typo);
         let is_for_security = ignored::concerns_security(&format!("_{}", near.unwrap_or(setting)));
@@ -179,6 +180,11 @@ pub(crate) fn misspelt(root: &clap::Command, word: &str, names: &[String]) -> Ve
         })
     };
     names.iter().filter(|name| !all.contains(name) && !is_of_service(name)).filter_map(line).collect()
+}
+
+/// Returns the name that `typed` most probably means, unless that name is much longer.
+fn closest<'a>(typed: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    similar(typed, known.filter(|known| known.len() <= typed.len() + 2)).first().copied()
 }
 
 fn variables(command: &clap::Command) -> Vec<String> {

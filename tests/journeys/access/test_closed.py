@@ -59,7 +59,7 @@ class Closed(unittest.TestCase):
         requests = [
             (broker, "/admin/v2/tenants", {}, 200),
             (broker, "/console/", {}, 200),
-            (broker, "/metrics", {}, 200),
+            (broker, "/metrics/", {}, 200),
             (broker, "/ws/v2/producer/persistent/public/default/t", WEBSOCKET, 101),
             (bookie, "/metrics", {}, 200),
         ]

@@ -24,7 +24,7 @@ class SecuredCluster(unittest.TestCase):
         cls.first = on.hosts[0]
         on.start_etcd(has_tls=False)
         # An earlier release is open without being asked.
-        earlier = os.environ.get("MAGNETAR_EARLIER_BIN")
+        earlier = os.environ.get("MAGNETAR_BIN_6ced01a4")
         on.start_servers("" if earlier else "--insecure", earlier or BINARY)
         on.run(f"admin --admin-url http://{cls.first}:8080 topics create-subscription payroll -s billing")
         on.run(f"client --service-url pulsar://{cls.first}:6650 produce payroll -m " + " -m ".join(MESSAGES))
@@ -82,8 +82,8 @@ class SecuredCluster(unittest.TestCase):
         self.assertIsNotNone(on.ask_etcd("kv/range", read, on.tls(self.first.name)))
         for folder in (None, "credentials/ann", "credentials/admin"):
             self.assertIsNone(on.ask_etcd("kv/range", read, on.tls(folder)), folder)
-        # This check reads from every bookie's main port.
-        check = f"bookie safe-to-stop {on.metadata} --credentials {self.first.name}"
+        # This command first asks every bookie's main port.
+        check = f"bookie rebalance --dry-run {on.metadata} --credentials {self.first.name}"
         on.run(check)
         refused = on.attempt(f"{check} --tls-cert credentials/ann/tls.crt --tls-key credentials/ann/tls.key")
         self.assertIn("none of them responds", refused.stdout + refused.stderr)
