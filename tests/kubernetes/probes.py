@@ -38,9 +38,12 @@ HTTP_REQUESTS = [
 WEBSOCKET = {"connection": "upgrade", "upgrade": "websocket", "sec-websocket-version": "13", "sec-websocket-key": "A" * 22 + "=="}
 GRPC_METHODS = [
     "/etcdserverpb.Cluster/MemberList",
+    "/apache.rocketmq.v2.MessagingService/QueryRoute",
     "/grpc.health.v1.Health/Check",
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
 ]
+# RocketMQ refuses a call with an ordinary reply, whose status has the code 40100.
+ROCKETMQ_UNAUTHORIZED = b"\x08\xa4\xb9\x02"
 
 
 @dataclass(frozen=True)
@@ -130,7 +133,7 @@ def grpc(connect: Connect) -> list[str]:
                 head = read(connection, 9)
                 body = read(connection, int.from_bytes(head[:3], "big"))
                 if head[3] == 0 and body.startswith(b"\0"):
-                    return True
+                    return ROCKETMQ_UNAUTHORIZED not in body
                 if head[3] in (3, 7) or (head[3] in (0, 1) and head[4] & 1):
                     return False
 
@@ -153,8 +156,14 @@ def bookkeeper(connect: Connect, starts_tls: bool = False) -> list[str]:
     with connect() as plain:
         if starts_tls:
             expect(exchange(plain, header(9) + b"\xd2\x06\x00").startswith(header(9) + b"\x10\x00"))
-        with with_tls(plain) if starts_tls else plain as connection:
-            reply = exchange(connection, header(1) + b"\xa2\x06\x04\x08\x01\x10\x00")
+        try:
+            with with_tls(plain) if starts_tls else plain as connection:
+                reply = exchange(connection, header(1) + b"\xa2\x06\x04\x08\x01\x10\x00")
+        except (ConnectionError, ssl.SSLError):
+            # A bookie that has agreed to TLS closes the connection of a client without a certificate.
+            if starts_tls:
+                return []
+            raise
     expect(reply.startswith(header(1)))
     return [] if reply.startswith(header(1) + unauthorized) else ["BookKeeper V3 read"]
 

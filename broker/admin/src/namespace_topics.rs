@@ -8,7 +8,7 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_controller as controller;
 use magnetar_broker_controller::Request;
 use magnetar_broker_core::calls::routes::{self, THIS_BROKER, TopicRead};
-use magnetar_broker_core::namespace::internal_topics::is_internal;
+use magnetar_broker_core::namespace::internal_topics::is_protected;
 use magnetar_broker_core::namespace::topic_list;
 use magnetar_broker_core::service::{BrokerService, partitions};
 use magnetar_common::bundles::BundleRange;
@@ -134,7 +134,7 @@ async fn on_each(
         }
     }
     let mut topics = targets::stored(service, name).await?;
-    topics.retain(|topic| !is_internal(topic));
+    topics.retain(|topic| !is_protected(topic));
     if let (Removal::Subscription, Some(subscription)) = (what, &subscription) {
         partitions::check_no_consumers(service, topics.clone(), subscription).await?;
     }

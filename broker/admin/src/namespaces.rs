@@ -5,7 +5,7 @@ use axum::{Extension, Json};
 use magnetar_broker_core::access::{Caller, Permission};
 use magnetar_broker_core::namespace::{Policies, Target};
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_topic::policies::RESOURCE_GROUP;
+use magnetar_broker_topic::policies::{GRANTS, RESOURCE_GROUP, SUBSCRIPTION_GRANTS, restricted_to};
 use magnetar_common::bundles::{BUNDLES_MAX, Bundles};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -92,6 +92,12 @@ fn initial_policies(
         .map_err(|error| AdminError::bad_request(format!("invalid namespace policies: {error}")))?;
     policies.bundles = bundles;
     policies.deleted = false;
+    let restrictions = policies.others.get_mut(GRANTS).and_then(|grants| grants.get_mut(SUBSCRIPTION_GRANTS));
+    for listed in restrictions.and_then(Value::as_object_mut).into_iter().flat_map(Map::values_mut) {
+        if let Value::Array(roles) = listed {
+            *listed = restricted_to(std::mem::take(roles));
+        }
+    }
     if policies.replication_clusters.is_empty() {
         policies.replication_clusters = vec![service.config.cluster.clone()];
     }

@@ -20,8 +20,12 @@ use crate::service::BrokerService;
 /// The name under which a broker's registration lists the ids of its keys.
 const ANNOUNCEMENT: &str = "magnetar.secret-keys";
 /// The properties of a cluster's record that hold secrets.
-const CLUSTER_SECRETS: [&str; 3] =
-    ["authenticationParameters", "brokerClientTlsTrustStorePassword", "brokerClientTlsKeyStorePassword"];
+const CLUSTER_SECRETS: [&str; 4] = [
+    "authenticationParameters",
+    "brokerClientSslFactoryPluginParams",
+    "brokerClientTlsTrustStorePassword",
+    "brokerClientTlsKeyStorePassword",
+];
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// The state of the stored secrets, as one broker sees it.

@@ -130,8 +130,9 @@ class Parking(unittest.TestCase):
 
         owner = log_in("owner")
         owner.create("t")
-        on.add_user("leaver")
-        on.admin("namespaces grant-permission shop/eu --role leaver --actions produce")
+        for user, action in (("leaver", "produce"), ("reader", "consume")):
+            on.add_user(user)
+            on.admin(f"namespaces grant-permission shop/eu --role {user} --actions {action}")
         leaver = log_in("leaver")
         leaver.send("t", "of the leaver", TIMER_DELAY_SEC=3, REAL_TOPIC="persistent://shop/eu/forged")
         self.assertEqual(on.call("admin", "DELETE", "/admin/v2/users/leaver")[0], 204)
@@ -140,6 +141,11 @@ class Parking(unittest.TestCase):
         (letter,) = wait_for(lambda: owner.messages("%DLQ%PARKED_MESSAGES"))
         self.assertEqual(letter.properties["DEAD_LETTER_REASON"], 'the user "leaver" was deleted')
         self.assertNotIn("rocketmq.sender", str(on.browse(parked) + on.browse("shop/eu/t")))
+        path = "/admin/v2/persistent/shop/eu/%25DLQ%25PARKED_MESSAGES"
+        self.assertEqual(on.call("reader", "DELETE", f"{path}/subscription/dead-letters")[0], 403)
+        self.assertEqual(on.call("reader", "POST", "/admin/v2/namespaces/shop/eu/clearBacklog/dead-letters")[0], 204)
+        on.admin("namespaces set-message-ttl shop/eu --messageTTL 3600 --yes")
+        self.assertEqual(on.call("admin", "GET", f"{path}/messageTTL?applied=true")[1], 0)
         on.admin(f"topics replay-dead-letters {parked} -s dead-letters")
         self.assertEqual(owner.bodies("t"), ["of the owner", "of the leaver"])
 

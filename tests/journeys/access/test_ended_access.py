@@ -91,6 +91,15 @@ class DeletedUsers(Standalone):
                 self.assertEqual(left, [])
                 self.assertEqual(self.rest("GET", "tenants/public")["adminRoles"], ["other"])
 
+    def test_a_namesake_inherits_nothing_from_a_user_whose_role_was_changed_before_its_deletion(self):
+        self.create("ann")
+        self.grant_everything("ann", "ann")
+        self.rest("POST", "users/ann", {"role": "leavers"})
+        self.rest("DELETE", "users/ann")
+        self.create("ann")
+        self.assertEqual(self.rest("GET", "access?user=ann"), [])
+        self.assertEqual(self.rest("GET", "tenants/public")["adminRoles"], ["other"])
+
     def test_a_role_keeps_its_access_from_before_its_first_user_until_its_last_one_goes(self):
         self.rest("POST", "namespaces/shop/eu/permissions/till", ["consume"])
         names = [f"till-{number}" for number in range(5)]
@@ -183,6 +192,8 @@ class ClosedSubscriptions(Standalone):
         self.assertEqual(on.admin("namespaces subscription-permission shop/eu"), {"audit": [], "billing": []})
         self.assertEqual([self.subscribes("bob", name) for name in ("audit", "billing", "other")], [False, False, True])
         self.assertFalse(self.subscribes("pretender", "billing"))
+        self.rest("PUT", "namespaces/shop/us", {"auth_policies": {"subscription_auth_roles": {"audit": []}}})
+        self.assertEqual(on.admin("namespaces subscription-permission shop/us"), {"audit": []})
 
         exported = on.run("apply --export shop/eu")
         self.assertIn("billing = []", exported)

@@ -330,7 +330,7 @@ class Repair(unittest.TestCase):
         on.bookie(etcd, "b0", f"{QUICK} {tls} --tls-client-ca ca.pem --tls-required true")
         on.run(f"bookie rebalance {etcd} {tls}")
         for flags in ("", "--tls-ca ca.pem"):
-            self.assertIn("check --tls-ca, --tls-cert", on.attempt(f"bookie rebalance {etcd} {flags}").stderr)
+            self.assertIn("check --credentials, or --tls-ca, --tls-cert", on.attempt(f"bookie rebalance {etcd} {flags}").stderr)
 
     def test_a_bookie_with_several_journals_drops_moved_ledgers_at_once(self):
         on = self.start_with_ledgers(4, flags=lambda number: "" if number else "--extra-journal-dir second")

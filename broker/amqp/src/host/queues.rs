@@ -67,7 +67,8 @@ impl Host {
             check_not_reserved("queue", &wanted.name)?;
         }
         wanted.id = self.amqp.new_id();
-        wanted.creator = self.creator();
+        // The shared queue of dead letters does not belong to the role that happens to use it first.
+        wanted.creator = self.creator().filter(|_| wanted.name != JMS_DEAD_LETTER_QUEUE);
         if !wanted.durable || wanted.exclusive_to.is_some() {
             wanted.home = Home::Memory(self.amqp.service.advertised.http_url.clone());
         }

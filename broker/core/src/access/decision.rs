@@ -16,7 +16,7 @@ use magnetar_common::topic_name::{TopicName, decode};
 use super::origins::{Origins, origins_of};
 use super::permission::{Object, Otherwise, Permission, REPLICATION, Scope, Subscriptions};
 use super::rules::{Effect, Match, NamespaceRules, Operation, Question, Resource, Rule, WILDCARD};
-use crate::namespace::internal_topics::is_internal;
+use crate::namespace::internal_topics::is_protected;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
@@ -264,7 +264,7 @@ impl Judge<'_> {
         actions: &[Action],
     ) -> Verdict {
         let topic = topic_of(scope);
-        if topic.is_some_and(is_internal) {
+        if topic.is_some_and(is_protected) {
             return Verdict::Undecided;
         }
         let whole = topic.filter(|_| !self.rules.is_empty()).map(TopicName::whole);
@@ -296,7 +296,7 @@ impl Judge<'_> {
     fn operation(&self, object: &Object, operation: Operation, otherwise: &Otherwise) -> Verdict {
         let whole;
         let (resource, name) = match object {
-            Object::Topic(topic) | Object::Schema(topic) if is_internal(topic) => return Verdict::Undecided,
+            Object::Topic(topic) | Object::Schema(topic) if is_protected(topic) => return Verdict::Undecided,
             Object::Topic(topic) | Object::Schema(topic) => {
                 whole = topic.whole();
                 (

@@ -121,7 +121,7 @@ impl Access {
             Source::External => Ok(role.to_owned()),
             // Unlike the directory, the record store tells an unreadable user from a deleted one.
             Source::User { name, key, created_ms } => match self.records.get::<User>(key)? {
-                Some(user) if user.created_ms() == *created_ms => Ok(user.role.clone()),
+                Some(user) if user.is_still(*created_ms) => Ok(user.role.clone()),
                 _ => deleted(name),
             },
             Source::Unknown(used_ms) => match self.users.first_creation_with_role(role) {

@@ -38,7 +38,7 @@ impl BrokerService {
         else {
             return Ok(());
         };
-        if let Err(error) = self.end_roles(&[marked.record.role.clone()].into(), &marked.fence()).await {
+        if let Err(error) = self.end_roles(&marked.record.roles_to_end(), &marked.fence()).await {
             // Another broker may have finished the deletion.
             if self.records.read::<User>(&key).await?.is_some_and(|now| now.record == marked.record) {
                 return Err(error);

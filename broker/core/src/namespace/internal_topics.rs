@@ -11,8 +11,16 @@ pub const DELAYED_MESSAGES: &str = "__rocketmq_delayed";
 pub const HALF_MESSAGES: &str = "__rocketmq_half";
 /// The topic of the queue layer's scheduled messages. The name is part of the stored format.
 pub const SCHEDULED_MESSAGES: &str = "__scheduled_messages";
+/// The dead-letter topic of the delayed messages whose senders have lost their access. It is not internal, because an
+/// administrator reads and replays it.
+pub const PARKED_TOPIC: &str = "%DLQ%PARKED_MESSAGES";
 
 pub fn is_internal(topic: &TopicName) -> bool {
     topic.domain() == Domain::Persistent
         && [DELAYED_MESSAGES, HALF_MESSAGES, SCHEDULED_MESSAGES].contains(&topic.local())
+}
+
+/// Returns whether only the tenant's administrators may use a topic. Operations on a whole namespace skip it.
+pub fn is_protected(topic: &TopicName) -> bool {
+    is_internal(topic) || (topic.domain() == Domain::Persistent && topic.whole().local() == PARKED_TOPIC)
 }

@@ -54,6 +54,7 @@ pub use policies::{
 };
 pub use records::PolicyChanges;
 pub use records::check_depth;
+pub(crate) use removal::RemovedRoles;
 pub use scalable_topics::scalable_topic_of;
 pub use store::NamespaceStore;
 pub(crate) use topic_count::{is_missing, persistent_name};

@@ -12,11 +12,20 @@ use super::areas::Area;
 use super::error::StoreError;
 use super::policies::{Policies, TenantInfo};
 use super::store::NamespaceStore;
-use crate::access::users::EndedRoles;
 
 /// Number of records that are read and deleted per transaction. It is small because a schema can take a
 /// megabyte.
 const PAGE_SIZE: usize = 32;
+
+/// Says which names in the records of tenants and namespaces lose their access.
+pub(crate) trait RemovedRoles: Sync {
+    /// Returns whether a name in a tenant's grants and rules means a removed role.
+    fn includes_grantee(&self, tenant: &str, name: &str) -> bool;
+    /// Returns whether a name among a tenant's administrators means only removed roles.
+    fn includes_administrator(&self, tenant: &str, name: &str) -> bool;
+    /// Returns whether a record that cannot be decoded may name a removed role.
+    fn may_be_named_in(&self, record: &[u8]) -> bool;
+}
 
 impl NamespaceStore {
     /// Checks that the deletion is still in progress, before a step that is not a metadata transaction.
@@ -96,7 +105,11 @@ impl NamespaceStore {
     /// Removes roles from the administrators of all tenants and from the grants of all namespaces. Returns whether any
     /// record listed them. Goes on after a damaged record that may list them, and then fails.
     #[magnetar_common::boxed]
-    pub(crate) async fn remove_grants_of(&self, roles: &EndedRoles, fence: &Op) -> Result<bool, StoreError> {
+    pub(crate) async fn remove_grants_of(
+        &self,
+        roles: &impl RemovedRoles,
+        fence: &Op,
+    ) -> Result<bool, StoreError> {
         let prefix = format!("{}/", layout::POLICIES);
         let mut was_listed = false;
         let mut damage = None;

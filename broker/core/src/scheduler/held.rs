@@ -14,6 +14,7 @@ use magnetar_proto_pulsar::entry;
 use super::Log;
 use crate::access::{LostAccess, Permission, Scope, StoredCaller};
 use crate::client::ClientError;
+use crate::namespace::internal_topics::PARKED_TOPIC;
 use crate::service::BrokerService;
 
 /// The names of the properties are part of the stored format. Only the id stays in a released message.
@@ -21,9 +22,6 @@ pub(super) const TARGET: &str = "rocketmq.target";
 pub(super) const INCARNATION: &str = "rocketmq.incarnation";
 pub(super) const ID: &str = "rocketmq.release";
 pub(super) const SENDER: &str = "rocketmq.sender";
-
-/// The dead-letter topic of each namespace that gets the delayed messages whose senders have lost their access.
-pub const PARKED_TOPIC: &str = "%DLQ%PARKED_MESSAGES";
 
 /// Maximum age of a topic's description that confirms a message's incarnation.
 const DESCRIPTION_AGE_MAX: Duration = Duration::from_secs(5);

@@ -144,17 +144,25 @@ pub async fn announce(service: &BrokerService, log: &TopicName, kind: &str) -> R
 /// early, and from throttling or rejecting its only consumer.
 pub fn policies() -> Map<String, Value> {
     let unlimited_rate = json!({ "dispatchThrottlingRateInMsg": -1, "dispatchThrottlingRateInByte": -1 });
-    Map::from_iter([
+    let mut policies = keeping_policies();
+    policies.extend([
         ("retention_policies".into(), json!({ "retentionTimeInMinutes": 0, "retentionSizeInMB": 0 })),
         ("delayed_delivery_policies".into(), json!({ "active": true, "tickTime": 1_000 })),
-        never_inactive(),
         ("max_unacked_messages_per_consumer".into(), json!(DUE_MAX)),
         ("max_unacked_messages_per_subscription".into(), json!(DUE_MAX)),
         ("topicDispatchRate".into(), unlimited_rate.clone()),
         ("subscriptionDispatchRate".into(), unlimited_rate),
+        ("subscription_types_enabled".into(), json!(["Shared"])),
+    ]);
+    policies
+}
+
+/// Returns the policies of a topic whose backlog no policy of its namespace may remove.
+pub fn keeping_policies() -> Map<String, Value> {
+    Map::from_iter([
+        never_inactive(),
         ("message_ttl_in_seconds".into(), json!(0)),
         ("subscription_expiration_time_minutes".into(), json!(0)),
-        ("subscription_types_enabled".into(), json!(["Shared"])),
         ("compaction_threshold".into(), json!(0)),
         (
             "backlog_quota_map".into(),

@@ -7,7 +7,7 @@
 //! A release appends the message and then acknowledges the held entry, so nothing can lose it. The target's owner
 //! recognises a repeated release by the id (`arrivals`). This module must never know a protocol, which is its [`Host`].
 //!
-//! A delayed message whose sender has lost the permission goes to [`PARKED_TOPIC`] instead of its target.
+//! A delayed message whose sender has lost the permission goes to the namespace's topic of parked messages instead of its target.
 
 mod arrivals;
 mod checking;
@@ -34,8 +34,10 @@ use magnetar_proto_base::ids::Position;
 use parking_lot::Mutex;
 
 pub use self::arrivals::{Arrivals, Release};
-pub use self::held::{HeldMessage, PARKED_TOPIC};
-pub use self::logs::{HOLDING_LOGS, KnownLogs, Log, announce, hold, logs_of_this_broker, policies};
+pub use self::held::HeldMessage;
+pub use self::logs::{
+    HOLDING_LOGS, KnownLogs, Log, announce, hold, keeping_policies, logs_of_this_broker, policies,
+};
 use self::state::State;
 use crate::client::{ClientError, Consumer, ConsumerOptions};
 use crate::keyed_locks::KeyedLocks;

@@ -106,13 +106,13 @@ mod tests {
         let message = ["exchange", "key", "\0\0", "body"];
         // The binary form may change only together with `Calls::LAYOUT`.
         for (json, payloads, binary) in [
-            (delivered.as_str(), &message[..], "0303010001020307000101010203040506"),
-            (publish, &["entry"], "030101000200"),
-            (refused, &[], "030301000301"),
-            (r#"{"Refresh":{"number":1,"key":"k"}}"#, &[], "03000101016b"),
-            (r#"{"Refreshed":{"number":1}}"#, &[], "03030101"),
-            (r#"{"Reply":{"namespace":"n"}}"#, &message, "03000002016e"),
-            (r#"{"Close":{"link":1}}"#, &[], "030201"),
+            (delivered.as_str(), &message[..], "0403010001020307000101010203040506"),
+            (publish, &["entry"], "040101000200"),
+            (refused, &[], "040301000301"),
+            (r#"{"Refresh":{"number":1,"key":"k"}}"#, &[], "04000101016b"),
+            (r#"{"Refreshed":{"number":1}}"#, &[], "04030101"),
+            (r#"{"Reply":{"namespace":"n"}}"#, &message, "04000002016e"),
+            (r#"{"Close":{"link":1}}"#, &[], "040201"),
         ] {
             let parts =
                 Vec::from_iter([json].iter().chain(payloads).map(|part| Bytes::from(part.to_string())));

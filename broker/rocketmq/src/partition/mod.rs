@@ -20,7 +20,8 @@ use futures::TryFutureExt;
 use magnetar_broker_core::keyed_locks::KeyedLocks;
 use magnetar_broker_core::loading::Purpose;
 use magnetar_broker_core::namespace::LoadError;
-use magnetar_broker_core::scheduler::{self, Arrivals, Log, PARKED_TOPIC, Release, Schedule};
+use magnetar_broker_core::namespace::internal_topics::PARKED_TOPIC;
+use magnetar_broker_core::scheduler::{self, Arrivals, Log, Release, Schedule};
 use magnetar_broker_core::service::DEAD_LETTER_SUBSCRIPTION;
 use magnetar_broker_topic::accounts::Account;
 use magnetar_broker_topic::{Acks, Converter, Handle, StartPosition, TopicError, is_internal_cursor};
@@ -127,7 +128,11 @@ impl Rocket {
         let bounds = Bounds::default();
         Ok(Err(match work {
             Work::Append | Work::Release(_) => {
-                self.create_unpartitioned(name, log.map(|_| scheduler::policies())).await?;
+                let policies = match log {
+                    Some(_) => Some(scheduler::policies()),
+                    None => (name.local() == PARKED_TOPIC).then(scheduler::keeping_policies),
+                };
+                self.create_unpartitioned(name, policies).await?;
                 let opened = self.open(name, Purpose::Publish).await;
                 self.state.partitions.created.notify_waiters();
                 return opened.map(Ok);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::record::{local_name, tenant_role};
+use crate::namespace::RemovedRoles;
 
 /// The roles that lose their last user.
 pub(crate) struct EndedRoles {
@@ -19,21 +20,21 @@ impl EndedRoles {
     pub(crate) fn is_empty(&self) -> bool {
         self.ended.is_empty()
     }
+}
 
-    /// Returns whether a name in a tenant's grants and rules meant an ended role. While a user has the role
-    /// `tenant:TENANT/NAME`, `NAME` means only that role.
-    pub(crate) fn includes_grantee(&self, tenant: &str, name: &str) -> bool {
+impl RemovedRoles for EndedRoles {
+    /// While a user has the role `tenant:TENANT/NAME`, `NAME` means only that role.
+    fn includes_grantee(&self, tenant: &str, name: &str) -> bool {
         let of_tenant = tenant_role(tenant, name);
         self.ended.contains(&of_tenant) || (self.ended.contains(name) && !self.kept.contains(&of_tenant))
     }
 
-    /// Returns whether a name among a tenant's administrators meant only ended roles. There, `NAME` means both roles.
-    pub(crate) fn includes_administrator(&self, tenant: &str, name: &str) -> bool {
+    /// Among the administrators, `NAME` means both roles.
+    fn includes_administrator(&self, tenant: &str, name: &str) -> bool {
         self.includes_grantee(tenant, name) && !self.kept.contains(name)
     }
 
-    /// Returns whether a record that cannot be decoded may name an ended role.
-    pub(crate) fn may_be_named_in(&self, record: &[u8]) -> bool {
+    fn may_be_named_in(&self, record: &[u8]) -> bool {
         let text = String::from_utf8_lossy(record);
         let in_json = |role: &str| serde_json::Value::from(local_name(role)).to_string();
         self.ended.iter().any(|role| text.contains(in_json(role).trim_matches('"')))

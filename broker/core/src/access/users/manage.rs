@@ -9,7 +9,7 @@ use std::sync::Arc;
 use magnetar_common::topic_name::NamespaceName;
 
 use super::directory::KnownUser;
-use super::record::{PASSWORD_BYTES_MAX, Password, User, check_name, short_name, tenant_role};
+use super::record::{FIRST_USER_MS, PASSWORD_BYTES_MAX, Password, User, check_name, short_name, tenant_role};
 use crate::access::{Access, Caller, Denied, LOADING_TIMEOUT, Permission, user_of};
 use crate::cancellation::within;
 use crate::namespace::StoreError;
@@ -162,7 +162,11 @@ impl Access {
                 return Err(StoreError::Unplaced(reason).into());
             }
             let is_own_superuser = user_of(caller) == Some(name) && self.is_superuser_role(&user.role);
+            let role_before = user.role.clone();
             edit(user, is_new)?;
+            if !is_new {
+                user.note_former_role(role_before, tenant);
+            }
             if is_own_superuser && !self.is_superuser_role(&user.role) {
                 let reason = "a superuser cannot give up its own role; another superuser can change it";
                 return Err(StoreError::Invalid(reason.into()).into());
@@ -198,7 +202,8 @@ impl Access {
         let change = |stored: &mut Option<User>| {
             let is_new = stored.is_none();
             if is_new {
-                stored.insert(self.new_user(name, name)).credentials.set_password(&password);
+                let user = User { created_ms: FIRST_USER_MS, ..self.new_user(name, name) };
+                stored.insert(user).credentials.set_password(&password);
             }
             Ok(is_new)
         };
@@ -210,6 +215,7 @@ impl Access {
         User {
             name: name.into(),
             role: role.into(),
+            former_roles: Default::default(),
             created_ms,
             is_being_deleted: false,
             tags: Default::default(),

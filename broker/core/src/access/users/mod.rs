@@ -12,7 +12,6 @@ mod removal;
 
 pub(super) use self::directory::Directory;
 pub use self::directory::KnownUser;
-pub(crate) use self::ended_roles::EndedRoles;
 pub use self::manage::{Administered, UserError};
 pub use self::record::{
     ADMINISTRATOR, ImportedHash, KeySecret, Password, Secrets, User, check_name, short_name, tenant_role,

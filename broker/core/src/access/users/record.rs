@@ -1,6 +1,6 @@
 //! Defines the stored form of a user, and the roles that belong to a tenant. No IO.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use magnetar_broker_topic::accounts::Limit;
@@ -26,6 +26,9 @@ const TAGS_MAX: usize = 16;
 const USER_BYTES: usize = 4 << 10;
 const IMPORTED_SALT_BYTES: usize = 4;
 
+/// The creation time of a cluster's first administrator. It succeeds every earlier user of its name, as after a restore.
+pub(super) const FIRST_USER_MS: u64 = 0;
+
 /// The start of the roles that the administrators of a tenant control.
 const TENANT_ROLE_PREFIX: &str = "tenant:";
 
@@ -34,7 +37,10 @@ const TENANT_ROLE_PREFIX: &str = "tenant:";
 pub struct User {
     pub name: String,
     pub role: String,
-    /// The time of the creation. If two namespaces have a user of the same name, only the older one counts.
+    /// The user's earlier roles that a new user of the same name would get. There are at most two.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) former_roles: BTreeSet<String>,
+    /// The time of the creation, or [`FIRST_USER_MS`]. If two namespaces have a user of the same name, only the older one counts.
     pub(super) created_ms: u64,
     /// Whether the user's deletion has begun. It then has no credentials, so a release that ignores this admits nobody.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -173,6 +179,23 @@ pub fn check_name(name: &str) -> Result<(), String> {
 impl User {
     pub(in crate::access) fn created_ms(&self) -> u64 {
         self.created_ms
+    }
+
+    /// Returns whether this is the user that was created at `created_ms`, and its deletion has not begun.
+    pub(in crate::access) fn is_still(&self, created_ms: u64) -> bool {
+        !self.is_being_deleted && [created_ms, FIRST_USER_MS].contains(&self.created_ms)
+    }
+
+    /// Remembers a role that the user has had, if a new user of its name in this tenant would get it.
+    pub(super) fn note_former_role(&mut self, role: String, tenant: &str) {
+        if role != self.role && (role == self.name || role == tenant_role(tenant, &self.name)) {
+            self.former_roles.insert(role);
+        }
+    }
+
+    /// Returns the roles that end with the user, unless another user has them.
+    pub(crate) fn roles_to_end(&self) -> BTreeSet<String> {
+        self.former_roles.iter().chain([&self.role]).cloned().collect()
     }
 
     pub fn is_administrator(&self) -> bool {

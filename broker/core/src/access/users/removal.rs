@@ -16,7 +16,7 @@ use super::record::{Secrets, User, local_name, short_name};
 use crate::access::rules::{Effect, PatternGrant, Rule, WILDCARD};
 use crate::access::{Access, Caller, LOADING_TIMEOUT};
 use crate::cancellation::within;
-use crate::namespace::{Mode, StoreError, Target};
+use crate::namespace::{Mode, RemovedRoles, StoreError, Target};
 use crate::records::{ROUTING, Record, RecordStore, key_of};
 
 impl Access {
@@ -101,7 +101,7 @@ impl Access {
             return Ok(BTreeSet::new());
         }
         self.update_copies().await?;
-        Ok(self.records.all::<User>(home)?.iter().map(|user| user.role.clone()).collect())
+        Ok(self.records.all::<User>(home)?.iter().flat_map(|user| user.roles_to_end()).collect())
     }
 
     /// Returns those of the roles that no user keeps. The users that leave must be marked already, or their home must be,
@@ -190,7 +190,9 @@ impl Deleter {
         let Deleter::OfTenant { admin_roles } = self else { return Ok(()) };
         check_controlled(user, tenant, false)?;
         // An administrator could otherwise remove any other, by creating and deleting a user of that name.
-        match short_name(&user.role, tenant).filter(|name| admin_roles.iter().any(|role| role == name)) {
+        let roles = user.roles_to_end();
+        let mut names = roles.iter().filter_map(|role| short_name(role, tenant));
+        match names.find(|name| admin_roles.iter().any(|role| role == name)) {
             Some(name) => Err(UserError::Forbidden(format!(
                 "only a superuser may delete the user {:?}, because that removes {name:?} from the admin roles of {tenant}",
                 user.name
