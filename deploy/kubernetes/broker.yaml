@@ -106,8 +106,9 @@ spec:
             - name: MAGNETAR_BROKER_METADATA
               value: etcd:https://etcd-0.etcd.$(POD_NAMESPACE).svc.cluster.local:2379,https://etcd-1.etcd.$(POD_NAMESPACE).svc.cluster.local:2379,https://etcd-2.etcd.$(POD_NAMESPACE).svc.cluster.local:2379
             - {name: MAGNETAR_BROKER_WAIT_FOR_METADATA, value: "true"}
-            # This variable lets `kubectl exec` run the tools without flags.
+            # These variables let `kubectl exec` run the tools without flags.
             - {name: MAGNETAR_CREDENTIALS, value: /etc/magnetar/credentials}
+            - {name: MAGNETAR_ADMIN_URL, value: "https://localhost:8443"}
           ports:
             - {name: pulsar, containerPort: 6650}
             - {name: http, containerPort: 8080}

@@ -39,11 +39,12 @@ metadata:
 spec:
   # A Job cannot be changed, so another image can be applied only after this Job is gone.
   ttlSecondsAfterFinished: 600
+  backoffLimit: 3
   template:
     metadata:
       labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: credentials}
     spec:
-      restartPolicy: OnFailure
+      restartPolicy: Never
       automountServiceAccountToken: true
       serviceAccountName: magnetar-credentials
       enableServiceLinks: false
@@ -128,7 +129,7 @@ spec:
         metadata:
           labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: credentials}
         spec:
-          restartPolicy: OnFailure
+          restartPolicy: Never
           automountServiceAccountToken: true
           serviceAccountName: magnetar-renew
           enableServiceLinks: false

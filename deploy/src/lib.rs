@@ -56,13 +56,14 @@ pub fn run_command_line(commit: Option<&'static str>) -> ExitCode {
     warn_of_few_open_files(open_files_max);
     let arguments = std::env::args_os().collect::<Vec<_>>();
     let word = arguments.get(1).and_then(|word| word.to_str()).unwrap_or_default();
+    let parsed = cli::parse(&arguments, env_vars::variable);
     for variable in cli::misspelt_variables(word) {
-        if variable.stops_the_start {
-            return cli::fail(&anyhow::anyhow!(variable.message));
+        // A variable that has stopped the start is named in the error.
+        if parsed.is_ok() || variable.risk == settings::Risk::None {
+            output::error(&variable.warning());
         }
-        output::error(&variable.message);
     }
-    let command = match cli::parse(&arguments, env_vars::variable) {
+    let command = match parsed {
         Ok(command) => command,
         Err(error) => return error.report(),
     };

@@ -124,7 +124,9 @@ impl Settings {
         if matches!(error, MetadataError::Unavailable(_)) {
             let advice = match self.authority {
                 None => " If it uses TLS, see --credentials or --metadata-ca.",
-                Some(_) => " It must use TLS, and its authority must have signed this process's certificate.",
+                Some(_) => {
+                    " It must use TLS, and its authority must have signed this process's certificate, which must be neither expired nor revoked."
+                }
             };
             return anyhow::anyhow!("--metadata: {error}; is etcd running at {url}?{advice}");
         }

@@ -101,19 +101,23 @@ impl Security {
                     Some(Certificate { name: rules.role_of(&Subject::parse(&own.name)?)?, ..own })
                 });
         }
-        let role =
-            match Authenticator::load(auth.clone(), env.clock.clone())?
-                .authenticate(&own.read()?, &link)
-                .await
-            {
-                Err(Rejected::Unavailable(_)) => return Ok(()),
-                identity => identity
-                    .context(
-                        "this process cannot authenticate to other cluster members; configure --auth-tls and \
-                 --tls-ca or, on a broker, --auth-own-token",
-                    )?
-                    .role,
-            };
+        let advice = match self.folder {
+            Some(_) => "if its certificate has expired, use `magnetar credentials renew`",
+            None => "configure --auth-tls and --tls-ca or, on a broker, --auth-own-token",
+        };
+        let role = match Authenticator::load(auth.clone(), env.clock.clone())?
+            .authenticate(&own.read()?, &link)
+            .await
+        {
+            Err(Rejected::Unavailable(_)) => return Ok(()),
+            identity => {
+                identity
+                    .with_context(|| {
+                        format!("this process cannot authenticate to other cluster members; {advice}")
+                    })?
+                    .role
+            }
+        };
         ensure!(
             auth.roles.superusers.contains(&role),
             "this process authenticates to other cluster members as role {role:?}; add that role to \

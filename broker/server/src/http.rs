@@ -62,6 +62,9 @@ fn allowed_hosts(config: &BrokerConfig) -> AllowedHosts {
 }
 
 async fn check_host(State(allowed): State<Arc<AllowedHosts>>, request: Request, next: Next) -> Response {
+    if HEALTH_PROBES.contains(&request.uri().path()) {
+        return next.run(request).await;
+    }
     match allowed.check(request.headers()) {
         Ok(()) => next.run(request).await,
         Err(error) => (StatusCode::FORBIDDEN, Json(json!({ "reason": error.to_string() }))).into_response(),

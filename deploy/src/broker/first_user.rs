@@ -6,7 +6,10 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use bytes::Bytes;
 use magnetar_broker_server::Broker;
+use magnetar_common::layout;
+use magnetar_common::metadata::Expect;
 use magnetar_common::random::SharedRandom;
 use magnetar_common::topic_name::NamespaceName;
 
@@ -22,12 +25,31 @@ pub(crate) const PASSWORD_CHARS: usize = 24;
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) password_file: PathBuf,
+    /// Whether the password is that of the generated credentials.
+    pub(crate) is_generated: bool,
     /// The path of `--credentials`, with which the command line needs no password.
     pub(crate) credentials: Option<PathBuf>,
 }
 
 /// Creates the user unless it exists. Returns the lines that follow the ready line.
+///
+/// Generated credentials create it only once, because every server's folder keeps the first password for ever.
 pub(super) async fn create(broker: &Broker, settings: &Settings) -> Result<String> {
+    if !settings.is_generated {
+        return create_if_missing(broker, settings).await;
+    }
+    let service = broker.service();
+    if service.metadata.get(layout::FIRST_USER).await?.is_some() {
+        return Ok(String::new());
+    }
+    let text = create_if_missing(broker, settings).await?;
+    if !text.is_empty() || service.access.has_user(NAME).await? {
+        service.metadata.put(layout::FIRST_USER, Bytes::new(), Expect::Any).await?;
+    }
+    Ok(text)
+}
+
+async fn create_if_missing(broker: &Broker, settings: &Settings) -> Result<String> {
     let file = &settings.password_file;
     let service = broker.service();
     let mut is_created = false;

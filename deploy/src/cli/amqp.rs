@@ -3,6 +3,8 @@
 use anyhow::{Result, ensure};
 use magnetar_broker_server::AmqpPorts;
 
+const TLS_PORT: u16 = 5671;
+
 #[derive(Debug, clap::Args)]
 #[group(id = "amqp")]
 #[command(next_help_heading = "AMQP protocol")]
@@ -18,10 +20,16 @@ pub(super) struct Args {
 impl Args {
     pub(super) fn open_usual_port(&mut self, requires_tls: bool) {
         if requires_tls {
-            self.amqp_tls_port.get_or_insert(5671);
+            self.amqp_tls_port.get_or_insert(TLS_PORT);
         } else {
             self.amqp_port.get_or_insert(5672);
         }
+    }
+
+    /// Opens the TLS port if only the port without TLS is set. That one refuses its clients once TLS is required.
+    pub(super) fn add_tls_port(&mut self) {
+        self.amqp_tls_port =
+            self.amqp_tls_port.or(super::security::tls_port_beside(self.amqp_port, TLS_PORT));
     }
 
     pub(super) fn checked(self, has_tls: bool) -> Result<AmqpPorts> {

@@ -137,13 +137,19 @@ fn by_name(listeners: Vec<(String, String)>) -> BTreeMap<String, String> {
 }
 
 /// Starts the broker, prints the ready line, and serves until a stop signal arrives.
-pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
+pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
     args.log.start();
     let mut signals = StopSignals::install()?;
     args.memory.apply();
     let folder = args.security.folder()?;
     let metadata = crate::metadata::Settings::from(args.metadata).with_credentials(folder.as_ref());
     let (security, logins) = args.security.checked_with(args.logins, folder)?;
+    if security.tls_required {
+        args.kafka.add_tls_port();
+        args.amqp.add_tls_port();
+        args.openwire.add_tls_port();
+        args.rocketmq.add_tls_port();
+    }
     let tls = args.tls_ports.with(&security)?;
     let config = Config {
         otlp_endpoint: args.traces.otlp_endpoint,

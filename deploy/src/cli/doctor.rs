@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use tokio::task::block_in_place;
 
 use super::admin::AdminUrl;
@@ -62,7 +62,12 @@ impl Target {
         let folder =
             self.server_folder.clone().map_or_else(|| self.login.folder(), |folder| Ok(Some(folder)))?;
         let settings = Settings::from(self.metadata.clone());
-        Ok(if settings.url.is_some() { settings.with_credentials(folder.as_ref()) } else { settings })
+        let Some(folder) = folder.filter(|_| settings.url.is_some()) else { return Ok(settings) };
+        let settings = settings.with_credentials(Some(&folder));
+        if settings.authority == Some(folder.servers()) {
+            Folder::of_server(folder.path()).context("--metadata")?;
+        }
+        Ok(settings)
     }
 
     /// Runs all checks and passes each finding to the callback as soon as it is available.

@@ -6,6 +6,8 @@ use magnetar_broker_server::{KafkaConfig, KafkaPort};
 use magnetar_common::address::HostPort;
 use magnetar_common::topic_name::NamespaceName;
 
+const TLS_PORT: u16 = 9093;
+
 #[derive(Debug, clap::Args)]
 #[group(id = "kafka")]
 #[command(next_help_heading = "Kafka protocol")]
@@ -35,10 +37,16 @@ pub(super) struct Args {
 impl Args {
     pub(super) fn open_usual_port(&mut self, requires_tls: bool) {
         if requires_tls {
-            self.kafka_tls_port.get_or_insert(9093);
+            self.kafka_tls_port.get_or_insert(TLS_PORT);
         } else {
             self.kafka_port.get_or_insert(9092);
         }
+    }
+
+    /// Opens the TLS port if only the port without TLS is set. That one refuses its clients once TLS is required.
+    pub(super) fn add_tls_port(&mut self) {
+        self.kafka_tls_port =
+            self.kafka_tls_port.or(super::security::tls_port_beside(self.kafka_port, TLS_PORT));
     }
 
     /// Validates the flags and returns the Kafka config, or `None` if neither Kafka port is set.

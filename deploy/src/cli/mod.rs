@@ -215,6 +215,7 @@ pub(crate) fn parse(
             flags: flags_of(role),
             file: &layered.file,
             environment: &environment,
+            misspelt: misspelt_variables(role),
         };
         server.check().map_err(ParseError::Settings)?;
     }

@@ -3,6 +3,8 @@
 use anyhow::{Result, ensure};
 use magnetar_broker_server::OpenWirePorts;
 
+const TLS_PORT: u16 = 61617;
+
 #[derive(Debug, clap::Args)]
 #[group(id = "openwire")]
 #[command(next_help_heading = "OpenWire protocol")]
@@ -18,10 +20,16 @@ pub(super) struct Args {
 impl Args {
     pub(super) fn open_usual_port(&mut self, requires_tls: bool) {
         if requires_tls {
-            self.openwire_tls_port.get_or_insert(61617);
+            self.openwire_tls_port.get_or_insert(TLS_PORT);
         } else {
             self.openwire_port.get_or_insert(61616);
         }
+    }
+
+    /// Opens the TLS port if only the port without TLS is set. That one refuses its clients once TLS is required.
+    pub(super) fn add_tls_port(&mut self) {
+        self.openwire_tls_port =
+            self.openwire_tls_port.or(super::security::tls_port_beside(self.openwire_port, TLS_PORT));
     }
 
     pub(super) fn checked(self, has_tls: bool) -> Result<OpenWirePorts> {

@@ -7,6 +7,8 @@ use anyhow::{Result, ensure};
 use magnetar_broker_server::{AccessKeys, RocketMqSettings, RocketMqTiming};
 use magnetar_common::address::HostPort;
 
+const TLS_PORT: u16 = 9877;
+
 #[derive(Debug, clap::Args)]
 #[group(id = "rocketmq")]
 #[command(next_help_heading = "RocketMQ protocol")]
@@ -40,10 +42,16 @@ pub(super) struct Args {
 impl Args {
     pub(super) fn open_usual_port(&mut self, requires_tls: bool) {
         if requires_tls {
-            self.rocketmq_tls_port.get_or_insert(9877);
+            self.rocketmq_tls_port.get_or_insert(TLS_PORT);
         } else {
             self.rocketmq_port.get_or_insert(9876);
         }
+    }
+
+    /// Opens the TLS port if only the port without TLS is set. That one refuses its clients once TLS is required.
+    pub(super) fn add_tls_port(&mut self) {
+        self.rocketmq_tls_port =
+            self.rocketmq_tls_port.or(super::security::tls_port_beside(self.rocketmq_port, TLS_PORT));
     }
 
     pub(super) fn checked(self, has_tls: bool, has_authentication: bool) -> Result<RocketMqSettings> {

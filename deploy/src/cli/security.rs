@@ -146,6 +146,11 @@ pub(super) struct Ports {
     quic: bool,
 }
 
+/// Returns the TLS port that takes over from a port without TLS. Port 0 stays any free port.
+pub(super) fn tls_port_beside(plain: Option<u16>, usual: u16) -> Option<u16> {
+    plain.map(|plain| if plain == 0 { 0 } else { usual })
+}
+
 fn allowed_host(text: &str) -> Result<String, String> {
     match text.trim() {
         "*" => Ok("*".to_owned()),
@@ -157,9 +162,9 @@ fn allowed_host(text: &str) -> Result<String, String> {
 }
 
 impl Args {
-    /// Returns the path that --credentials names.
+    /// Returns the path that --credentials names, unless `false` turns it off.
     pub(super) fn credentials(&self) -> Option<&Path> {
-        self.credentials.as_deref()
+        self.credentials.as_deref().filter(|path| *path != "false")
     }
 
     /// Returns the folder that --credentials names.
@@ -201,6 +206,7 @@ impl Args {
         mut logins: LoginArgs,
         folder: Option<Folder>,
     ) -> Result<(Security, Logins)> {
+        let is_generated = logins.auth_admin_password.is_none();
         if let Some(folder) = &folder {
             self.adopt(folder)?;
             logins.auth_admin_password.get_or_insert_with(|| folder.admin_password());
@@ -242,11 +248,14 @@ impl Args {
         if admin_password.is_some() && folder.is_none() {
             self.superusers.push(first_user::NAME.into());
         }
-        let credentials = self.credentials.clone();
+        let credentials = self.credentials().map(Path::to_owned);
         let security = self.checked_with_users(admin_password.is_some(), folder)?;
         let logins = Logins {
-            first_user: admin_password
-                .map(|password_file| first_user::Settings { password_file, credentials }),
+            first_user: admin_password.map(|password_file| first_user::Settings {
+                password_file,
+                is_generated,
+                credentials,
+            }),
             groups_claim: logins.auth_token_groups_claim,
             principal_rules: logins.auth_tls_principal_rules.unwrap_or_default(),
             secret_keys: SecretKeys::load(&logins.secrets_key)?,

@@ -104,6 +104,12 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
         args.openwire.open_usual_port(security.tls_required);
         args.rocketmq.open_usual_port(security.tls_required);
     }
+    if security.tls_required {
+        args.kafka.add_tls_port();
+        args.amqp.add_tls_port();
+        args.openwire.add_tls_port();
+        args.rocketmq.add_tls_port();
+    }
     let tls = args.tls_ports.with(&security)?;
     let config = Config {
         otlp_endpoint: args.traces.otlp_endpoint,

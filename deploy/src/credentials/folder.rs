@@ -23,9 +23,10 @@ use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::server::ParsedCertificate;
+use x509_cert::der::Decode;
 
 use super::authority::Identity;
-use super::registry::{Trust, certificate_name};
+use super::registry::{Issued, Trust, certificate_name};
 use crate::broker::first_user;
 use crate::text_file;
 
@@ -59,7 +60,8 @@ impl Folder {
         let folder = Self::existing(path)?;
         ensure!(
             folder.0.join(CLIENTS).exists(),
-            "--credentials {shown} is a client's folder; a server needs one from `magnetar credentials add-server`"
+            "--credentials {shown} lacks {CLIENTS}, as a client's folder does; this needs a server's complete folder, which \
+             `magnetar credentials add-server` writes"
         );
         Ok(folder)
     }
@@ -90,6 +92,25 @@ impl Folder {
 
     pub(super) fn has_certificate(&self) -> bool {
         self.0.join(CERTIFICATE).exists()
+    }
+
+    /// Returns whether the folder has this certificate and all other files of its holder.
+    pub(super) fn is_complete(&self, issued: &Issued) -> bool {
+        let mut files = vec![KEY, AUTHORITY, SERVERS, HOST];
+        if issued.holder.is_server() {
+            files.extend([CLIENTS, REVOKED_SERVERS, SECRETS_KEY, ADMIN_PASSWORD]);
+        }
+        let serial = self.certificate().ok().and_then(|der| {
+            let certificate = x509_cert::Certificate::from_der(&der).ok()?;
+            Some(u64::from_be_bytes(
+                certificate.tbs_certificate().serial_number().as_bytes().try_into().ok()?,
+            ))
+        });
+        serial == Some(issued.serial) && files.iter().all(|file| self.0.join(file).exists())
+    }
+
+    fn certificate(&self) -> Result<CertificateDer<'static>> {
+        Ok(CertificateDer::from_pem_slice(text_file::read(self.0.join(CERTIFICATE))?.as_bytes())?)
     }
 
     pub(crate) fn identity(&self) -> TlsIdentity {
@@ -126,7 +147,7 @@ impl Folder {
     pub(crate) fn is_valid_for(&self, host: &Host) -> Result<bool> {
         let path = self.0.join(CERTIFICATE);
         let check = || {
-            let certificate = CertificateDer::from_pem_slice(text_file::read(&path)?.as_bytes())?;
+            let certificate = self.certificate()?;
             let certificate = ParsedCertificate::try_from(&certificate)?;
             let name = ServerName::try_from(certificate_name(host));
             anyhow::Ok(name.is_ok_and(|name| verify_server_name(&certificate, &name).is_ok()))
@@ -187,5 +208,5 @@ impl Folder {
 /// Creates a directory that only its owner may enter, unless it exists.
 pub(super) fn create_private(path: &Path) -> Result<()> {
     let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
-    created.with_context(|| format!("cannot create the directory {}", path.display()))
+    created.with_context(|| format!("cannot create or enter the directory {}", path.display()))
 }

@@ -95,14 +95,17 @@ impl Directory {
         self.add(holders, lifetime)
     }
 
-    /// Gives each holder a folder, unless it has one whose certificate has all its names. A server keeps its earlier names.
-    /// Returns the folders that were written.
+    /// Gives each holder a folder, unless it has a complete one whose certificate has all its names. A server keeps its earlier
+    /// names. Returns the folders that were written.
     pub(crate) fn add(&mut self, holders: Vec<Holder>, lifetime: Duration) -> Result<Vec<Folder>> {
         let mut written = Vec::new();
         for holder in holders {
-            let known = self.registry.current(&holder.name).map(|issued| &issued.holder);
-            let wanted = known.map_or_else(|| Ok(holder.clone()), |known| known.extended_by(&holder))?;
-            if known != Some(&wanted) || !self.folder(&wanted.name).has_certificate() {
+            let known = self.registry.current(&holder.name);
+            let wanted =
+                known.map_or_else(|| Ok(holder.clone()), |known| known.holder.extended_by(&holder))?;
+            if !known
+                .is_some_and(|known| known.holder == wanted && self.folder(&wanted.name).is_complete(known))
+            {
                 written.push(self.issue(wanted, lifetime)?);
             }
         }
@@ -110,11 +113,16 @@ impl Directory {
     }
 
     /// Replaces the certificates of these holders, or of all if none is named. The earlier ones stay valid until they
-    /// expire. Returns the folders that were written.
+    /// expire, and revoked holders are skipped. Returns the folders that were written.
     pub(crate) fn renew(&mut self, names: &[String], lifetime: Duration) -> Result<Vec<Folder>> {
         let mut holders = Vec::new();
         for name in names {
-            holders.push(self.find(name)?.holder.clone());
+            let issued = self.find(name)?;
+            if issued.revoked_s.is_some() {
+                crate::output::note(&format!("{name} is not renewed, because it is revoked."));
+            } else {
+                holders.push(issued.holder.clone());
+            }
         }
         if names.is_empty() {
             holders = self.current_holders();
@@ -125,9 +133,7 @@ impl Directory {
     /// Revokes every certificate that a holder has had, and deletes its folder. Returns the folders with the new lists.
     pub(crate) fn revoke(&mut self, name: &str) -> Result<Vec<Folder>> {
         // A name that is revoked already is accepted, so that an interrupted command can be repeated.
-        if !self.certificates().iter().any(|issued| issued.holder.name == name) {
-            self.find(name)?;
-        }
+        self.find(name)?;
         self.registry.revoke(name, now(&self.env));
         self.save()?;
         let trust = self.registry.trust(now(&self.env))?;
@@ -135,6 +141,7 @@ impl Directory {
         for holder in self.current_holders() {
             let folder = self.folder(&holder.name);
             folder.write_trust(&trust, holder.is_server())?;
+            folder.write_host(self.registry.host_of(&holder))?;
             written.push(folder);
         }
         self.folder(name).remove()?;
@@ -146,8 +153,9 @@ impl Directory {
         current.map(|issued| issued.holder.clone()).collect()
     }
 
+    /// Returns the newest certificate of a holder, which may be revoked.
     fn find(&self, name: &str) -> Result<&Issued> {
-        self.registry.current(name).with_context(|| {
+        self.certificates().into_iter().find(|issued| issued.holder.name == name).with_context(|| {
             format!(
                 "{name:?} has no certificate; `magnetar credentials list {}` shows the names",
                 self.path.display()
@@ -168,7 +176,7 @@ impl Directory {
         if holder.is_server() || holder.name == first_user::NAME {
             folder.write_admin_password(&self.registry.admin_password)?;
         }
-        folder.write_host(holder.hosts.first().map_or(self.registry.first_host(), String::as_str))?;
+        folder.write_host(self.registry.host_of(&holder))?;
         folder.write_identity(&identity)?;
         Ok(folder)
     }

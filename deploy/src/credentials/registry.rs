@@ -49,7 +49,7 @@ pub(crate) struct Holder {
 pub(crate) struct Issued {
     #[serde(flatten)]
     pub(crate) holder: Holder,
-    serial: u64,
+    pub(super) serial: u64,
     expires_s: u64,
     pub(crate) revoked_s: Option<u64>,
 }
@@ -175,10 +175,11 @@ impl Registry {
         self.issued.iter().rfind(|issued| issued.holder.name == name && issued.revoked_s.is_none())
     }
 
-    /// Returns the host of the first server that is not revoked, to which the command line connects by default.
-    pub(super) fn first_host(&self) -> &str {
+    /// Returns the host that a server advertises. For a client, it is that of the first server that is not revoked.
+    pub(super) fn host_of<'a>(&'a self, holder: &'a Holder) -> &'a str {
         let mut current = self.newest().into_iter().filter(|issued| issued.revoked_s.is_none());
-        current.find_map(|issued| issued.holder.hosts.first()).map_or("localhost", String::as_str)
+        let host = holder.hosts.first().or_else(|| current.find_map(|issued| issued.holder.hosts.first()));
+        host.map_or("localhost", String::as_str)
     }
 
     /// Signs and records a new certificate.

@@ -27,6 +27,27 @@ fn creating_again_keeps_what_exists_and_adds_what_is_missing() {
 }
 
 #[test]
+fn repeating_a_command_completes_the_folders_that_an_interrupted_one_has_left() {
+    let dir = tempfile::tempdir().unwrap();
+    created(dir.path(), &["a", "b"]).unwrap();
+    let certificate = dir.path().join("a/tls.crt");
+    let earlier = fs::read(&certificate).unwrap();
+    created(dir.path(), &["a,extra"]).unwrap();
+    fs::write(&certificate, earlier).unwrap();
+    fs::remove_file(dir.path().join("b/clients.pem")).unwrap();
+    let written = created(dir.path(), &["a,extra", "b"]).unwrap();
+    assert!(is_valid_for(&written[0], "extra") && written[1].clients().exists());
+}
+
+#[test]
+fn the_command_line_turns_to_another_server_when_its_own_is_revoked() {
+    let dir = tempfile::tempdir().unwrap();
+    created(dir.path(), &["a", "b"]).unwrap();
+    Directory::open(dir.path(), Environment::system()).unwrap().revoke("a").unwrap();
+    assert_eq!(Folder::of_tool(dir.path()).unwrap().host().unwrap().as_str(), "b");
+}
+
+#[test]
 fn a_certificate_has_the_given_names_and_loopback_and_keeps_them_when_one_is_added() {
     let dir = tempfile::tempdir().unwrap();
     created(dir.path(), &["Host-1.,10.0.0.1,[fd00::1],*.pods.example"]).unwrap();
@@ -74,6 +95,17 @@ fn a_revoked_administrator_is_not_brought_back_by_a_repeated_creation() {
     Directory::open(dir.path(), Environment::system()).unwrap().revoke("admin").unwrap();
     assert!(created(dir.path(), &["a"]).unwrap().is_empty());
     assert!(!dir.path().join("admin").exists());
+}
+
+#[test]
+fn a_revoked_name_does_not_keep_the_others_from_being_renewed() {
+    let dir = tempfile::tempdir().unwrap();
+    created(dir.path(), &["a", "b"]).unwrap();
+    let mut directory = Directory::open(dir.path(), Environment::system()).unwrap();
+    directory.revoke("a").unwrap();
+    let renewed = directory.renew(&["a".into(), "b".into()], LIFETIME).unwrap();
+    assert_eq!(Vec::from_iter(renewed.iter().map(Folder::path)), [dir.path().join("b")]);
+    assert!(directory.renew(&["misspelt".into()], LIFETIME).is_err());
 }
 
 #[test]

@@ -8,7 +8,7 @@ use anyhow::{Result, bail};
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 
-use super::{File, ROLES, variable};
+use super::{File, Misspelt, ROLES, Risk, variable};
 
 /// The settings that turn authentication on.
 const LOGIN_METHODS: [&str; 7] = [
@@ -24,8 +24,6 @@ const LOGIN_METHODS: [&str; 7] = [
 const TOKEN_RESTRICTIONS: [&str; 3] = ["auth_token_audience", "auth_token_issuer", "auth_token_algorithms"];
 /// The settings that are meant for the command-line tools, and that would be as plausible for a server.
 const TOOL_SETTINGS: [&str; 2] = ["credentials", "tls_cert"];
-/// Parts of the names of the variables that concern security.
-const SECURITY_WORDS: [&str; 5] = ["AUTH", "TLS", "CREDENTIAL", "SECRETS", "SUPERUSER"];
 
 /// The settings of the server that is about to start.
 pub(crate) struct Server<'a, E> {
@@ -35,6 +33,7 @@ pub(crate) struct Server<'a, E> {
     pub(crate) flags: Vec<String>,
     pub(crate) file: &'a File,
     pub(crate) environment: &'a E,
+    pub(crate) misspelt: Vec<Misspelt>,
 }
 
 impl<E: Fn(&str) -> Option<OsString>> Server<'_, E> {
@@ -49,6 +48,14 @@ impl<E: Fn(&str) -> Option<OsString>> Server<'_, E> {
         }
         if self.is_on("insecure") {
             return Ok(());
+        }
+        for Misspelt { name, hint, risk } in &self.misspelt {
+            if *risk == Risk::MissingProtection || (*risk == Risk::StayingOpen && !self.has_logins()) {
+                bail!(
+                    "{name} is not a known setting, and only --insecure ignores one that may be meant to protect this \
+                     server; {hint}"
+                );
+            }
         }
         for id in self.flags.iter().filter(|id| self.would_miss(id)) {
             let flag = id.replace('_', "-");
@@ -80,7 +87,6 @@ impl<E: Fn(&str) -> Option<OsString>> Server<'_, E> {
     /// Returns whether the server is less protected because it does not have this setting.
     fn would_miss(&self, id: &str) -> bool {
         let has_credentials = self.is_on("credentials");
-        let has_logins = has_credentials || LOGIN_METHODS.iter().any(|method| self.is_on(method));
         let has_tokens =
             LOGIN_METHODS.iter().any(|method| method.starts_with("auth_token") && self.is_on(method));
         if self.is_mentioned(id) {
@@ -89,10 +95,14 @@ impl<E: Fn(&str) -> Option<OsString>> Server<'_, E> {
             !has_credentials
         } else if id.starts_with("auth_") || id == "superusers" || id == "credentials" {
             // A further way to log in protects nothing once there is one.
-            !has_logins || (has_tokens && TOKEN_RESTRICTIONS.contains(&id))
+            !self.has_logins() || (has_tokens && TOKEN_RESTRICTIONS.contains(&id))
         } else {
             false
         }
+    }
+
+    fn has_logins(&self) -> bool {
+        self.is_on("credentials") || LOGIN_METHODS.iter().any(|method| self.is_on(method))
     }
 
     /// Returns whether the server has a value for a setting. `false` and an empty value in its table turn it off.
@@ -106,12 +116,6 @@ impl<E: Fn(&str) -> Option<OsString>> Server<'_, E> {
         let values = self.matches.try_get_raw(id).ok().flatten();
         values.into_iter().flatten().any(|value| value != "false")
     }
-}
-
-/// Returns whether a text names a variable that concerns security.
-pub(super) fn concerns_security(name: &str) -> bool {
-    let name = name.to_uppercase();
-    SECURITY_WORDS.iter().any(|word| name.contains(&format!("_{word}")))
 }
 
 #[cfg(test)]

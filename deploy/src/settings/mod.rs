@@ -9,16 +9,17 @@
 mod file;
 mod home;
 mod ignored;
+mod misspelt;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::builder::OsStr;
-use magnetar_common::text::similar;
 
 pub(crate) use file::{File, as_flag_value};
 pub(crate) use home::expanding;
 pub(crate) use ignored::Server;
+pub(crate) use misspelt::{Misspelt, Risk, misspelt};
 
 /// The server subcommands, which read settings from the environment and the config file.
 pub(crate) const ROLES: [&str; 3] = ["standalone", "broker", "bookie"];
@@ -131,69 +132,6 @@ pub(crate) fn flag_value(arguments: &[OsString], flag: &str) -> Option<OsString>
         }
     }
     value
-}
-
-/// A variable that resembles a setting, and that no command reads.
-pub(crate) struct Misspelt {
-    pub(crate) message: String,
-    /// Whether it concerns a server's security. Other variables cause only a warning, because the deployment environment
-    /// may define them for other purposes.
-    pub(crate) stops_the_start: bool,
-}
-
-/// Returns the variables in `names` that resemble a setting of the command `word` but that no command reads.
-pub(crate) fn misspelt(root: &clap::Command, word: &str, names: &[String]) -> Vec<Misspelt> {
-    let Some(command) = root.find_subcommand(word) else { return Vec::new() };
-    let own = variables(command);
-    let all: Vec<_> = root.get_subcommands().flat_map(variables).collect();
-    let prefix = variable(word, "");
-    // Kubernetes defines several such variables for each Service.
-    let is_of_service = |name: &str| {
-        ["_SERVICE_HOST", "_SERVICE_PORT", "_PORT_"].iter().any(|part| name.contains(part))
-            || std::env::var(name).is_ok_and(|value| value.starts_with("tcp://"))
-    };
-    let line = |name: &String| {
-        let known = own.iter().filter_map(|known| known.strip_prefix("MAGNETAR_"));
-        let upper = name.to_uppercase().replace('-', "_");
-        let typed = upper.strip_prefix("MAGNETAR_")?;
-        let ending = format!("_{}", upper.strip_prefix(&prefix).unwrap_or(typed));
-        // The role may be missing from the name, or be another one.
-        let setting = ROLES.iter().find_map(|role| upper.strip_prefix(&variable(role, ""))).unwrap_or(typed);
-        let settings = own.iter().filter_map(|known| known.strip_prefix(&prefix));
-        let typo = closest(typed, known.clone()).or_else(|| {
-            let meant = variable(word, closest(setting, settings)?);
-            known.clone().find(|known| meant.ends_with(known))
-        });
-        let near = known.clone().find(|known| *known == typed || known.ends_with(&ending)).or(typo);
-        let is_for_security = ignored::concerns_security(&format!("_{}", near.unwrap_or(setting)));
-        let is_a_setting =
-            upper.starts_with(&prefix) || ["AUTH_", "TLS_"].iter().any(|start| setting.starts_with(start));
-        let hint = match near {
-            Some(near) => format!("did you mean MAGNETAR_{near}?"),
-            None => is_a_setting.then(|| format!("`magnetar {word} --help` lists the settings"))?,
-        };
-        let stops_the_start = is_for_security && ROLES.contains(&word);
-        let outcome = if stops_the_start { "may be meant to protect this server" } else { "is ignored" };
-        Some(Misspelt {
-            message: format!("{name} is not a known setting and {outcome}; {hint}"),
-            stops_the_start,
-        })
-    };
-    names.iter().filter(|name| !all.contains(name) && !is_of_service(name)).filter_map(line).collect()
-}
-
-/// Returns the name that `typed` most probably means, unless that name is much longer.
-fn closest<'a>(typed: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    similar(typed, known.filter(|known| known.len() <= typed.len() + 2)).first().copied()
-}
-
-fn variables(command: &clap::Command) -> Vec<String> {
-    let role = Some(command.get_name()).filter(|name| ROLES.contains(name));
-    let of = |arg: &clap::Arg| match arg.get_env() {
-        Some(name) => name.to_str().map(str::to_owned),
-        None => Some(variable(role?, arg.get_id().as_str())),
-    };
-    command.get_arguments().filter_map(of).chain(command.get_subcommands().flat_map(variables)).collect()
 }
 
 #[cfg(test)]

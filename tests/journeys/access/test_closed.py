@@ -44,10 +44,14 @@ class Closed(unittest.TestCase):
 
     def test_a_misspelt_security_variable_stops_the_start_and_another_one_does_not(self):
         for name in ("MAGNETAR_AUTH_ADMIN_PASSWORD", "MAGNETAR_STANDALONE_AUTH_ADMIN_PASWORD", "MAGNETAR_BROKER_CREDENTAILS",
-                     "MAGNETAR_STANDALONE_TLS_REQUIRE", "magnetar_standalone_credentials", "MAGNETAR_AUTH_ENABLED"):
+                     "MAGNETAR_STANDALONE_TLS_REQUIRE", "magnetar_standalone_credentials", "MAGNETAR_AUTH_ENABLED",
+                     "MAGNETAR_ADMIN_PASSWORD", "MAGNETAR_CREDENTIALS_DIR", "MAGNETAR_CONFIG"):
             with self.subTest(name):
                 self.assert_refused(f"standalone {PORTS}", name, **{name: "a"})
-        self.on.serve(f"standalone {PORTS}", MAGNETAR_STANDALONE_THREDS="2", MAGNETAR_AUTH_SERVICE_HOST="10.0.0.1", MAGNETAR_TLS_CA="a")
+        self.on.serve(f"standalone {PORTS}", MAGNETAR_STANDALONE_THREDS="2", MAGNETAR_AUTH_SERVICE_HOST="10.0.0.1", MAGNETAR_TLS_CA="a",
+                      MAGNETAR_PASSWORD="a", MAGNETAR_KEY="a")
+        self.on.serve(f"standalone --data-dir second {PORTS} --auth-admin-password admin.txt", MAGNETAR_AUTH_TOKEN="a")
+        self.on.serve(f"standalone --data-dir third {PORTS} --insecure", MAGNETAR_AUTH_ENABLED="a")
 
     def test_a_page_whose_name_resolves_to_loopback_gets_no_answer(self):
         on = self.on
@@ -97,6 +101,16 @@ class Closed(unittest.TestCase):
             reply = connection.makefile("rb").read()
         self.assertIn(b"requires TLS", reply)
         self.assertNotIn(b"PLAIN", reply)
+        self.assertIn("amqp-tls", server.told)
+
+    def test_the_first_password_does_not_return_once_its_user_is_deleted(self):
+        on = self.on
+        for command in ("users delete admin", "users list"):
+            server = on.serve(f"standalone --credentials credentials {TLS_PORTS}")
+            printed = on.run(f"admin --credentials credentials --admin-url {server.told['https']} {command}")
+            server.terminate()
+            server.wait(SOON)
+        self.assertNotIn("admin", printed)
 
     def test_a_revoked_client_is_refused_and_the_wrong_folder_is_explained(self):
         on = self.on

@@ -33,7 +33,10 @@ class SecuredCluster(unittest.TestCase):
         for host in on.hosts:
             on.copy_credentials(host)
         open_etcd = on.metadata.replace("etcd://", "etcd:http://").replace(",", ",http://")
-        cls.beside_open_etcd = on.attempt(cls.first.line(BINARY, f"broker {open_etcd} --credentials {cls.first.name}"), program="ip")
+        cls.beside_open_etcd = [
+            on.attempt(cls.first.line(BINARY, f"broker {etcd} --credentials {cls.first.name}"), program="ip")
+            for etcd in (open_etcd, "--metadata etcd:http://127.0.0.1:2379")
+        ]
         on.set_peer_schemes(["http", "https"])
         began = time.monotonic()
         on.stop_all()
@@ -65,8 +68,9 @@ class SecuredCluster(unittest.TestCase):
         self.on.run(f"bookie under-replicated {self.on.metadata} --credentials {self.first.name}")
 
     def test_a_server_with_credentials_refuses_an_open_etcd(self):
-        self.assertEqual(self.beside_open_etcd.returncode, 1)
-        self.assertRegex(self.beside_open_etcd.stderr, "serves clients without credentials.*--insecure")
+        for start in self.beside_open_etcd:
+            self.assertEqual(start.returncode, 1)
+            self.assertRegex(start.stderr, "serves clients without credentials.*--insecure")
 
     def test_the_first_administrator_logs_in_with_the_generated_password(self):
         login = f"{ADMIN} --user admin --password-file"

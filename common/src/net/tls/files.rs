@@ -114,6 +114,13 @@ impl File {
 
     /// Checks that each of the file's lists belongs to one of its authorities. Any other list is probably the wrong one.
     pub(super) fn check_lists(&self) -> Result<(), TlsError> {
+        // The PEM parser skips other data. Every list in DER has this tag, and no text has it.
+        const OBJECT_IDENTIFIER: char = '\x06';
+        if normalize_pem(&self.bytes).contains(OBJECT_IDENTIFIER) {
+            return Err(self.unusable(
+                "it has binary data, which would be ignored; convert a revocation list with `openssl crl -inform DER`",
+            ));
+        }
         self.revoked()?.check_issuers(&self.certificates()?).map_err(|error| self.unusable(error))
     }
 
@@ -143,6 +150,14 @@ mod tests {
 
     fn file(bytes: impl Into<Vec<u8>>) -> File {
         File { path: "file.pem".into(), bytes: bytes.into() }
+    }
+
+    #[test]
+    fn a_list_in_der_behind_the_authority_is_an_error() {
+        let (authority, _) = certificate_and_key();
+        file(authority.clone()).check_lists().unwrap();
+        let appended = [authority.as_bytes(), b"\x30\x82\x01\x0a\x06\x08\x2a"].concat();
+        assert!(file(appended).check_lists().unwrap_err().to_string().contains("binary data"));
     }
 
     fn certificate_and_key() -> (String, String) {

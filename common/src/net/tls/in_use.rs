@@ -70,7 +70,7 @@ impl<T: Send + Sync + 'static> TlsFiles<T> {
                 // The previous contents would still trust what the new ones revoke or leave out.
                 Err(error) if is_reload => tracing::error!(
                     %error,
-                    "a revocation list matches no authority; the new file and all its lists apply, but this process \
+                    "a revocation list is unreadable or matches no authority; the new file and its readable lists apply, but this process \
                      will not start again until the file is corrected"
                 ),
                 checked => checked?,

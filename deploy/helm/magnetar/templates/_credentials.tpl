@@ -139,7 +139,8 @@ metadata:
   labels:
     {{- include "magnetar.selector" (list $root "credentials") | nindent 4 }}
 spec:
-  restartPolicy: OnFailure
+  # A failed pod stays, so that its log can be read.
+  restartPolicy: Never
   {{- toYaml $settings | nindent 2 }}
   {{- with initial $containers }}
   initContainers:

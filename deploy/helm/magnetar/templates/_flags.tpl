@@ -110,6 +110,11 @@ Numbers are formatted as JSON, because Helm would print a large one in exponent 
 {{/* Returns the names under which HTTP clients reach a server without authentication, besides those that it advertises. */}}
 {{- define "magnetar.allowedHosts" -}}
 {{- $hosts := include "magnetar.serviceNames" . | fromJsonArray -}}
+{{- $headless := include "magnetar.componentName" (list . (include "magnetar.server" .)) -}}
+{{- range $name := list $headless (print "$(POD_NAME)." $headless) -}}
+  {{- $service := printf "%s.%s.svc" $name $.Release.Namespace -}}
+  {{- $hosts = concat $hosts (list $name (printf "%s.%s" $name $.Release.Namespace) $service (printf "%s.%s" $service $.Values.clusterDomain)) -}}
+{{- end -}}
 {{- $hosts = append $hosts (dig "host" "" (.Values.ingress | default dict)) -}}
 {{- concat $hosts .Values.tls.extraDnsNames | compact | join "," -}}
 {{- end -}}
@@ -141,6 +146,9 @@ The connections to etcd and to other bookies are set here, so that the tools tha
 {{- end }}
 {{- if include "magnetar.generatesForServers" $root }}
 - {name: MAGNETAR_{{ ternary "BOOKIE_" "" (eq $role "bookie") }}CREDENTIALS, value: /etc/magnetar/credentials}
+{{- if ne $role "bookie" }}
+- {name: MAGNETAR_ADMIN_URL, value: "https://localhost:8443"}
+{{- end }}
 {{- end }}
 {{- /* These two are variables, so that an image that does not know them still starts. */}}
 {{- if $root.Values.insecure }}

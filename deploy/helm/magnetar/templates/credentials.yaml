@@ -28,6 +28,7 @@ metadata:
 spec:
   # A Job cannot be changed, so a tool that ignores hooks can apply the next one only after this one is gone.
   ttlSecondsAfterFinished: 600
+  backoffLimit: 3
   template:
     {{- include "magnetar.credentialsPod" (list . "credentials" $steps) | nindent 4 }}
 ---
