@@ -7,9 +7,8 @@ import ssl
 import subprocess
 import urllib.request
 
-from stage import BINARY, SOON, Stage, wait_for
-
 from network.hosts import Host, system
+from stage import BINARY, SOON, Stage, wait_for
 
 SMALL_BOOKIE = "--journal-segment 8MiB --journal-limit 16MiB --memory 512MiB"
 

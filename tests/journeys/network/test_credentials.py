@@ -8,10 +8,9 @@ import unittest
 import urllib.error
 import urllib.request
 
-from stage import BINARY, SOON, wait_for
-
 from network.hosts import Host
 from network.secured import SharedHosts
+from stage import BINARY, SOON, wait_for
 
 MESSAGES = [f"salary-{number}" for number in range(50)]
 ADMIN = "--credentials credentials/admin"
