@@ -5,7 +5,7 @@ use std::fmt;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 
 use super::rules::Operation;
-use crate::namespace::internal_topics::is_internal;
+use crate::namespace::internal_topics::{is_internal, is_protected};
 
 /// A permission that a request needs. Superusers have all permissions, and a tenant's administrators have all
 /// permissions within that tenant.
@@ -259,6 +259,11 @@ impl fmt::Display for Permission {
             Self::Superuser => "it requires a superuser role",
             Self::Metrics => "add the role to --metrics-roles",
             Self::Administer(_) => "a superuser can add the role to the tenant's admin roles",
+            Self::Produce(Scope::Topic(topic)) | Self::Consume(Scope::Topic(topic), _)
+                if is_protected(topic) =>
+            {
+                "only an administrator of the tenant may use this topic"
+            }
             Self::Forward(_) => "a rule denies it writing to one of them",
             Self::Operate {
                 object: Object::Topic(_) | Object::Exchange(..),
