@@ -68,6 +68,7 @@ pub(super) fn routes() -> Routes {
                 "store",
                 "keep",
                 "keepSeconds",
+                "allClusters",
                 "force",
                 "dryRun",
             ]),
@@ -132,8 +133,14 @@ async fn restore(service: Service, params: Params) -> AdminResult<JsonLines> {
 
 async fn delete(service: Service, params: Params) -> AdminResult<JsonLines> {
     let restored = !params.flag("force");
-    let keep =
-        Keep { all_but: Some(id(&params)?), newest: 0, within: Duration::ZERO, restored, is_dry_run: false };
+    let keep = Keep {
+        all_but: Some(id(&params)?),
+        newest: 0,
+        within: Duration::ZERO,
+        restored,
+        foreign: true,
+        is_dry_run: false,
+    };
     let job = job(&service, &params)?;
     Ok(streamed(&service.clock, Arc::clone(&job), async move { backup::prune(&job, keep).await }.boxed()))
 }
@@ -184,6 +191,7 @@ async fn prune(service: Service, params: Params) -> AdminResult<JsonLines> {
         newest: newest.unwrap_or(1) as usize,
         within: Duration::from_secs(seconds.unwrap_or(0).into()),
         restored: !params.flag("force"),
+        foreign: !params.flag("allClusters"),
         is_dry_run: params.flag("dryRun"),
     };
     let job = job(&service, &params)?;

@@ -23,6 +23,8 @@ pub struct Keep {
     pub within: Duration,
     /// Whether to keep the backups that were restored, from which a cluster may still read.
     pub restored: bool,
+    /// Whether to keep all backups of other clusters that use the store.
+    pub foreign: bool,
     pub is_dry_run: bool,
 }
 
@@ -94,13 +96,15 @@ async fn prune_locked(job: &Job, keep: Keep) -> Result<Pruned, BackupError> {
     let read = |id: String| async move { job.manifest(&id).await };
     let backups: Vec<Manifest> = stream::iter(ids).map(read).buffered(CONCURRENCY).try_collect().await?;
     let since_ms = job.service.clock.unix_ms().saturating_sub(keep.within.as_millis() as u64);
+    let instance = job.instance().await?;
     for (at, backup) in backups.iter().enumerate() {
         let is_alike =
             |other: &&Manifest| (&other.instance, &other.namespace) == (&backup.instance, &backup.namespace);
         // A backup that lacks topics never takes the place of a complete one, but any backup takes its place.
         let supersedes = |other: &&Manifest| other.problems.is_empty() || !backup.problems.is_empty();
         let newer = backups[at + 1..].iter().filter(is_alike).filter(supersedes).count();
-        let is_old = keep.all_but.is_none() && newer >= keep.newest && backup.started_ms <= since_ms;
+        let may_delete = keep.all_but.is_none() && !(keep.foreign && backup.instance != instance);
+        let is_old = may_delete && newer >= keep.newest && backup.started_ms <= since_ms;
         if is_old && !(keep.restored && restored.contains(&backup.id)) {
             pruned.deleted.push(backup.id.clone());
             continue;

@@ -141,7 +141,14 @@ async fn back_up(service: &Arc<BrokerService>, schedule: &Schedule) -> Result<()
         tracing::warn!(id = manifest.id, "{warning}");
     }
     if let Some(newest) = schedule.keep {
-        let keep = Keep { all_but: None, newest, within: Duration::ZERO, restored: true, is_dry_run: false };
+        let keep = Keep {
+            all_but: None,
+            newest,
+            within: Duration::ZERO,
+            restored: true,
+            foreign: true,
+            is_dry_run: false,
+        };
         super::prune(&job, keep).await?;
     }
     match manifest.problems.first() {

@@ -98,7 +98,7 @@ enum Verb {
         #[command(flatten)]
         approval: Approval,
     },
-    /// Delete old backups, and the ledgers that no other backup needs
+    /// Delete this cluster's old backups, and the ledgers that no other backup needs
     Prune {
         /// Number of the newest complete backups to keep, of the whole cluster and of each namespace [default: 1 with --keep-within]
         #[arg(long, value_name = "COUNT", required_unless_present = "keep_within")]
@@ -106,6 +106,9 @@ enum Verb {
         /// Also keep all backups that are younger than this (s, m, h, d)
         #[arg(long, value_parser = age, value_name = "TIME")]
         keep_within: Option<Duration>,
+        /// Apply these limits to the backups of every cluster that has used the store, such as a retired one
+        #[arg(long)]
+        all_clusters: bool,
         /// Also delete backups that were restored; topics that still read from them lose those messages
         #[arg(long)]
         force: bool,
@@ -204,11 +207,12 @@ fn perform(rest: &Rest, args: Args) -> Result<(String, bool)> {
                 pruned(result, "deleted")
             })
         }
-        Verb::Prune { keep, keep_within, force, approval: Approval { dry_run, .. } } => {
+        Verb::Prune { keep, keep_within, all_clusters, force, approval: Approval { dry_run, .. } } => {
             let options = [
                 ("keep", keep.map(|count| count.to_string())),
                 ("keepSeconds", keep_within.map(|time| time.as_secs().to_string())),
                 ("force", Some(force.to_string())),
+                ("allClusters", all_clusters.then(|| "true".to_owned())),
                 ("dryRun", Some(dry_run.to_string())),
             ];
             (

@@ -247,6 +247,10 @@ class Administration(Case):
         self.assertEqual(self.on.call("owner", "POST", "/api/definitions", {"users": users})[0], 400)
         self.assertEqual(self.listed("users", "name"), [("owner",)])
 
+    def test_an_import_refuses_a_file_without_definitions(self):
+        for body, status in ((None, 400), ({}, 400), ({"name": "a package", "version": "1"}, 400), ({"queues": []}, 200)):
+            self.assertEqual(self.on.call("owner", "POST", "/api/definitions", body)[0], status, body)
+
     def test_an_import_refuses_a_user_with_limits(self):
         for query, maximum, status, stored in (("", 0, 400, 404), ("?skip-users=true", 0, 200, 404), ("", -1, 200, 200)):
             users = [{"name": "ann", "password": "long enough", "tags": "", "limits": {"max-connections": maximum}}]

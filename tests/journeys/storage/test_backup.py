@@ -386,6 +386,16 @@ class Backups(unittest.TestCase):
         for line in ("apply --export public/default", "backup export"):
             self.assertIn("a record of persistent://public/default/parts is damaged", on.attempt(line).stderr)
 
+    def test_pruning_deletes_another_clusters_backups_only_on_request(self):
+        store = f"--object-store {self.enterContext(Stage()).folder}"
+        live, drill = (self.standalone(store) for _ in range(2))
+        live.send("t", VALUES)
+        first, _ = (backup(live, "create")["id"] for _ in range(2))
+        own, _ = (backup(drill, "create")["id"] for _ in range(2))
+        self.assertEqual(backup(drill, "prune --keep 1")["deleted"], [own])
+        backup(live, f"verify {first}")
+        self.assertEqual(backup(drill, "prune --keep 1 --all-clusters")["deleted"], [first])
+
     def test_incomplete_backups_displace_only_each_other(self):
         folder = self.enterContext(Stage()).folder
         old, new = (self.standalone(f"--object-store {folder}") for _ in range(2))

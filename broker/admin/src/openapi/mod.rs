@@ -26,6 +26,7 @@ const SUCCEEDED: &str = "The request has succeeded.";
 
 /// The query parameters that are `true` or `false`.
 const FLAGS: &[&str] = &[
+    "allClusters",
     "applied",
     "authoritative",
     "cached",

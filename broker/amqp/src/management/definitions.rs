@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use super::objects::{self, Described};
@@ -12,6 +13,10 @@ use crate::exception::Code;
 use crate::host::Host;
 use crate::topology::{Destination, Exchange, PolicyKind, Queue};
 use crate::{RABBITMQ_VERSION, names};
+
+/// The lists that an import reads. A file must have at least one.
+const SECTIONS: [&str; 8] =
+    ["vhosts", "exchanges", "queues", "bindings", "users", "permissions", "policies", "parameters"];
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -80,6 +85,13 @@ impl Call {
 
     /// Checks a whole file, and then declares what it lists. An import that fails halfway can be repeated.
     pub(super) async fn import(&self, only_host: Option<&str>) -> Answered {
+        let sections: BTreeMap<String, IgnoredAny> = self.json()?;
+        if !SECTIONS.iter().any(|name| sections.contains_key(*name)) {
+            return Err(Code::PreconditionFailed.because(format_args!(
+                "this is no file of RabbitMQ's definitions, because it has none of the lists {}",
+                SECTIONS.join(", ")
+            )));
+        }
         let definitions: Definitions = self.json()?;
         let mut settings = Box::pin(self.plan_settings(only_host)).await?;
         let host_name =
