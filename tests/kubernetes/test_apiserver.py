@@ -290,7 +290,9 @@ class ReleaseTest(unittest.TestCase):
         self.restart_all(pods)
         self.set_peer_urls(pods, keeps_http=False)
         admin = f"--credentials {pods.secret('magnetar-admin-credentials')}"
-        self.assertIn("kept", pods.magnetar(f"client consume orders -s billing -n 1 {admin}"))
+        # etcd has stopped together with the open broker, which therefore owns the topic until its lease expires.
+        consume = [BINARY, *f"client consume orders -s billing -n 1 {admin}".split()]
+        wait_for(lambda: "kept" in pods.attempt(*consume).stdout, lambda: pods.attempt(*consume).stderr)
 
     def test_a_bookie_is_drained_before_it_stops_and_forgotten_afterwards(self):
         # Each message has one replica, so a bookie that stopped without a drain would take messages with it.
