@@ -14,7 +14,7 @@ pub(crate) struct Misspelt {
     pub(crate) risk: Risk,
 }
 
-/// What a server would risk by ignoring a variable. Applications may define such variables for their own purposes.
+/// The risk of ignoring a variable. Applications may define such variables for their own purposes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Risk {
     None,

@@ -38,11 +38,13 @@ public class Commands {
     static String run(String[] words) throws Exception {
         Session session = SESSIONS.get(words[1]);
         switch (words[0]) {
-            case "connect" -> {
+            case "connect", "transact" -> {
                 Connection connection = new ActiveMQConnectionFactory(words[2]).createConnection();
                 connection.start();
-                SESSIONS.put(words[1], connection.createSession(false, Session.AUTO_ACKNOWLEDGE));
+                SESSIONS.put(words[1], connection.createSession(words[0].equals("transact"), Session.AUTO_ACKNOWLEDGE));
             }
+            case "commit" -> session.commit();
+            case "rollback" -> session.rollback();
             case "xa" -> new ActiveMQXAConnectionFactory(words[1]).createXAConnection().createXASession().getXAResource().recover(XAResource.TMSTARTRSCAN);
             case "consume" -> CONSUMERS.put(words[1], session.createConsumer(destination(words[2])));
             case "subscribe" -> CONSUMERS.put(words[1], session.createDurableSubscriber((Topic) destination(words[2]), "durable"));

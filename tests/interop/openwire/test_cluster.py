@@ -36,6 +36,24 @@ class Cluster(unittest.TestCase):
         jms.do("send a topic://events kept", "subscribe d topic://events")
         wait_for(lambda: jms.ask("receive d") == "text kept {}")
 
+    def test_a_failover_client_gives_up_its_copy_of_a_message_that_another_consumer_has_taken(self):
+        first, second, _ = (url_of(broker) for broker in self.brokers)
+        jms = Program(self.on)
+        jms.do(f"transact worker failover:({first})?jms.redeliveryPolicy.initialRedeliveryDelay=3000", "consume worker shared,own")
+        (connection,) = self.on.admin("connections list --protocol openwire")["items"]
+        jms.do(f"connect other {second}", "send other shared taken")
+        self.assertEqual(jms.ask("receive worker"), "text taken {}")
+        # The client delivers the message again from its own memory, although its connection has ended meanwhile.
+        jms.do("consume other shared?consumer.priority=10", "rollback worker")
+        self.on.admin(f"connections close {connection['id']}")
+        self.assertEqual(jms.ask("receive other"), "text taken {}")
+        jms.do("send other own bystander")
+        attempts = [(jms.ask("receive worker"), jms.ask("commit worker"))]
+        while attempts[-1] != ("text bystander {}", "ok"):
+            self.assertLessEqual([text for text, _ in attempts].count("text taken {}"), 1, attempts)
+            self.assertLess(len(attempts), 4, attempts)
+            attempts.append((jms.ask("receive worker"), jms.ask("commit worker")))
+
     def test_failover_clients_lose_nothing_tear_no_transaction_and_make_no_dead_letter(self):
         urls = ",".join(url_of(broker) for broker in self.brokers)
         clients = Program(self.on, "Failover.java", f"failover:({urls})")

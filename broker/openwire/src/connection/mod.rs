@@ -80,7 +80,7 @@ enum Failure {
     /// The connection ends, and the client is told why.
     #[error(transparent)]
     Fatal(Exception),
-    /// The connection ends, and the client has the reason already.
+    /// The connection ends without a further response, because the client has the reason already or must only reconnect.
     #[error(transparent)]
     Answered(Exception),
     #[error(transparent)]

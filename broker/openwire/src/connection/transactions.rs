@@ -169,7 +169,11 @@ impl Connection<'_> {
             Err(failure) => {
                 self.roll_back(transaction);
                 let Failure::Fatal(error) = failure else { return Err(failure) };
-                self.answer(head, Err(&error));
+                // An answer would make a failover client redeliver its stale copies before it sees the connection end.
+                // Without one, it reconnects first, rolls back by itself, and drops the copies that it did not get again.
+                if !(self.client.has_failover && error.code == Code::RolledBack) {
+                    self.answer(head, Err(&error));
+                }
                 Err(Failure::Answered(error))
             }
         }
