@@ -4,7 +4,7 @@
 
 use std::io::{self, IsTerminal, Write};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 pub(crate) use magnetar_broker_admin::plan::Plan;
 use magnetar_common::text::printable;
 
@@ -16,7 +16,7 @@ pub(crate) struct Approval {
     /// Print what the command would change, and change nothing
     #[arg(long, global = true)]
     pub(crate) dry_run: bool,
-    /// Do not ask before a change that deletes messages or stops producers; a script is never asked
+    /// Apply a change that deletes messages or stops producers without asking; a script needs this if that is a side effect
     #[arg(long, global = true)]
     pub(crate) yes: bool,
 }
@@ -27,7 +27,7 @@ impl Approval {
         !self.yes && io::stdin().is_terminal() && io::stderr().is_terminal()
     }
 
-    /// Shows the plan, and returns whether to apply it. Fails if the user declines it.
+    /// Shows the plan, and returns whether to apply it. Fails if the user declines it, or if a script lacks consent.
     pub(crate) async fn review(self, plan: &Plan) -> Result<bool> {
         if self.dry_run {
             let mut lines = lines(plan);
@@ -50,6 +50,8 @@ impl Approval {
                 tokio::task::spawn_blocking(ask).await??,
                 "the change was not confirmed, so nothing was changed"
             );
+        } else if plan.needs_consent && !self.yes {
+            bail!("nothing was changed because of the warnings above; add --yes to accept them");
         }
         Ok(true)
     }

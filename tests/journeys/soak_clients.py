@@ -138,7 +138,7 @@ def main():
     with Stage() as on:
         # The first broker is never restarted.
         chores = Chores(brokers[0])
-        chores.command("admin namespaces set-retention public/default --time 5m --size -1")
+        chores.command("admin namespaces set-retention public/default --time 5m --size -1 --yes")
         loads = [kind(on, lambda: brokers) for kind in (Amqp, RocketMq, Transactions)]
         kinds = [chores.amqp_queue, chores.kafka_topic, chores.rocketmq_topic, chores.move, chores.backup]
         slowest = {}

@@ -210,7 +210,7 @@ class Stage(contextlib.ExitStack):
         return text
 
     def admin(self, line):
-        return json.loads(self.run(f"admin {line} --output json") or "null")
+        return json.loads(self.run(f"admin {line} --yes --output json") or "null")
 
     def browse(self, line):
         return [json.loads(line) for line in self.run(f"client browse {line} --output json").splitlines()]

@@ -37,7 +37,9 @@ pub(crate) struct Request {
     call: Call,
     verb: &'static Verb,
     values: Values,
-    /// The warnings about the arguments, such as a size without a unit.
+    /// The warnings about sizes and durations without a unit, which need consent.
+    bare_numbers: Vec<String>,
+    /// The other warnings about the arguments.
     warnings: Vec<String>,
 }
 
@@ -54,7 +56,8 @@ impl Request {
             return Ok(None);
         }
         let mut plan = self.call.plan(rest, approval).map_err(|error| error.context(self.what.clone()))?;
-        plan.warnings.splice(0..0, self.warnings.clone());
+        plan.warnings.splice(0..0, self.bare_numbers.iter().chain(&self.warnings).cloned());
+        plan.needs_consent |= !self.bare_numbers.is_empty();
         Ok(Some(plan))
     }
 
@@ -113,7 +116,14 @@ impl FromArgMatches for Request {
         let call = verb
             .call(&values)
             .map_err(|error| clap::Error::raw(ErrorKind::ValueValidation, format!("{what}: {error}")))?;
-        Ok(Request { what, call, verb, values, warnings: verb.bare_numbers(of_verb) })
+        Ok(Request {
+            what,
+            call,
+            verb,
+            values,
+            bare_numbers: verb.bare_numbers(of_verb),
+            warnings: Vec::new(),
+        })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

@@ -64,7 +64,12 @@ impl Changes {
             plan.warnings.extend(own.warnings);
             plan.unread_messages.add(own.unread_messages);
             plan.stops_writes |= own.stops_writes;
+            plan.needs_consent |= own.needs_consent || own.unread_messages.is_estimate;
         }
+        // A file names no deletion, so each harm is a side effect.
+        plan.needs_consent |= plan.stops_writes
+            || plan.unread_messages.messages > 0
+            || self.steps.iter().any(|step| step.warning.is_some());
         match self.steps.iter().filter(|step| step.is_removal).count() {
             0 => {}
             removals => plan

@@ -55,7 +55,7 @@ class Memory(Case):
 
     def test_small_messages_and_direct_replies_pass_while_the_memory_is_exhausted(self):
         # The quota ends the paging.
-        self.on.run("admin tenants set-limits public --max-storage-bytes 1M")
+        self.on.run("admin tenants set-limits public --max-storage-bytes 1M --yes")
         channel = self.channel()
         # Large messages fill half of the share. Each queue may hold 64 KiB beyond that.
         for body in [LARGE] * 10 + [LARGE[: 60 << 10]] * 150:

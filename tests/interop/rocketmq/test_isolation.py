@@ -144,7 +144,7 @@ class Parking(unittest.TestCase):
         path = "/admin/v2/persistent/shop/eu/%25DLQ%25PARKED_MESSAGES"
         self.assertEqual(on.call("reader", "DELETE", f"{path}/subscription/dead-letters")[0], 403)
         self.assertEqual(on.call("reader", "POST", "/admin/v2/namespaces/shop/eu/clearBacklog/dead-letters")[0], 204)
-        on.admin("namespaces set-message-ttl shop/eu --messageTTL 3600 --yes")
+        on.admin("namespaces set-message-ttl shop/eu --messageTTL 3600")
         self.assertEqual(on.call("admin", "GET", f"{path}/messageTTL?applied=true")[1], 0)
         on.admin(f"topics replay-dead-letters {parked} -s dead-letters")
         self.assertEqual(owner.bodies("t"), ["of the owner", "of the leaver"])

@@ -200,10 +200,10 @@ class ClosedSubscriptions(Standalone):
         (on.folder / "shop.toml").write_text(exported)
         on.run("backup create")
         for closing in ("apply -f shop.toml", "backup restore latest --namespace shop/eu"):
-            on.admin("namespaces open-subscription shop/eu -s billing --yes")
+            on.admin("namespaces open-subscription shop/eu -s billing")
             self.assertTrue(self.subscribes("bob", "billing"))
             if closing.startswith("backup"):
-                on.admin("namespaces delete shop/eu --force --yes")
+                on.admin("namespaces delete shop/eu --force")
             on.run(closing)
             self.assertFalse(self.subscribes("bob", "billing"), closing)
 

@@ -50,13 +50,13 @@ class RoundTrip(Applying):
         bare += '\n[exchanges."shop/orders/rest"]\ntype = "headers"\ninternal = true\n'
         bare += '\n[queues."shop/orders/in/voices"]\ntype = "quorum"\narguments = { x-max-length = 1000 }\n'
         self.assertEqual(self.applied(bare), UNCHANGED)
-        printed = self.applied(bare, "--prune")
+        printed = self.applied(bare, "--prune --yes")
         self.assertGreater(printed.index('effect = "deny"'), max(printed.index('host = "10.0.0.1"'), printed.index("CN=till")))
         self.assertEqual(self.applied(bare, "--prune"), UNCHANGED)
         expected = bare.split("\n\n", 1)[1].replace("= 2\n", '= 2\nsubscriptions = ["a/b c", "billing"]\n')
         expected = expected.replace('\n[topics', '\n[topics."shop/orders/in%2Fvoices"]\nmax-message-size = "1KiB"\n\n[topics')
         self.assertEqual(self.export("shop"), expected)
-        self.applied("[tenants.shop]", "--prune")
+        self.applied("[tenants.shop]", "--prune --yes")
         self.assertEqual(on.admin("namespaces list shop"), [])
         self.assertEqual(on.admin("namespaces list public"), ["public/default"])
 
@@ -159,8 +159,9 @@ class Changes(Applying):
             channel.basic_publish("", "old", "invoice")
             self.assertEqual(self.applied(kept, "--prune --dry-run").count("1 unread message"), 1)
             channel.basic_consume("old", print)
-            self.assertIn("applied 0 of", self.apply(kept, "--prune").stderr)
-        wait_for(lambda: self.apply(kept, "--prune").returncode == 0)
+            self.assertIn("add --yes", self.apply(kept, "--prune").stderr)
+            self.assertIn("applied 0 of", self.apply(kept, "--prune --yes").stderr)
+        wait_for(lambda: self.apply(kept, "--prune --yes").returncode == 0)
         self.assertEqual(on.admin("topics list public/amqp"), ["persistent://public/amqp/log"])
         self.assertEqual(on.admin("topics get-retention public/amqp/log")["retentionTimeInMinutes"], -1)
 

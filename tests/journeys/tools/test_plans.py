@@ -1,4 +1,4 @@
-"""A command shows what it will store and delete, asks on a terminal, and only warns a script."""
+"""A command shows what it will store and delete, asks on a terminal, and needs a script's consent to a side effect."""
 
 import json
 import os
@@ -94,7 +94,7 @@ class Plans(unittest.TestCase):
         self.assertEqual(on.admin("namespaces policies shop/eu"), policies)
         self.assertEqual(on.admin("brokers get-all-dynamic-config"), {})
 
-    def test_a_script_is_warned_that_a_retention_without_units_deletes_a_groups_records(self):
+    def test_a_script_must_consent_to_a_retention_without_units_that_deletes_a_groups_records(self):
         on = self.on
         on.admin("namespaces create public/kafka")
         on.admin("topics create-partitioned-topic public/kafka/orders -p 1")
@@ -108,11 +108,34 @@ class Plans(unittest.TestCase):
         group.close()
 
         self.assertEqual(on.attempt("admin namespaces set-retention public/kafka --time 7d --size 10G").stderr, "")
-        done = on.attempt("admin namespaces set-retention public/kafka --time 7 --size 10")
-        self.assertEqual((done.returncode, done.stdout), (0, ""))
-        for part in ("to 1 minute and 1.0 MiB", "--time 7 has no unit", '90 of the Kafka group "billing"'):
-            self.assertIn(part, done.stderr)
-        self.assertEqual(on.admin("namespaces get-retention public/kafka")["retentionTimeInMinutes"], 1)
+        for flag, code, minutes in (("", 1, 7 * 24 * 60), ("--yes", 0, 1)):
+            done = on.attempt(f"admin namespaces set-retention public/kafka --time 7 --size 10 {flag}")
+            self.assertEqual((done.returncode, done.stdout), (code, ""))
+            for part in ("to 1 minute and 1.0 MiB", "--time 7 has no unit", '90 of the Kafka group "billing"'):
+                self.assertIn(part, done.stderr)
+            self.assertEqual(on.admin("namespaces get-retention public/kafka")["retentionTimeInMinutes"], minutes)
+
+    def test_a_script_needs_consent_for_a_side_effect_but_not_for_a_deletion(self):
+        on = self.on
+        on.admin("namespaces create public/scripted")
+        topic = "public/scripted/orders"
+        self.backlog(topic)
+        policies = on.admin("namespaces policies public/scripted")
+        for line in (
+            "namespaces set-message-ttl public/scripted --messageTTL 1s",
+            "namespaces set-message-ttl public/scripted --messageTTL 864000",
+            "namespaces set-backlog-quota public/scripted --limit 10B --policy producer_exception",
+            "namespaces set-storage-quota public/scripted --limit 10B",
+            "brokers update-dynamic-config -c ttlDurationDefaultInSeconds -v 1",
+            f"topics set-message-ttl {topic} --messageTTL 1s",
+        ):
+            done = on.attempt(f"admin {line}")
+            self.assertEqual(done.returncode, 1, line)
+            self.assertIn("add --yes", done.stderr)
+        self.assertEqual((self.lag(topic), on.admin("namespaces policies public/scripted")), (20, policies))
+        on.run("admin namespaces set-message-ttl public/scripted --messageTTL 10d")
+        on.run(f"admin topics clear-backlog {topic} -s billing")
+        self.assertEqual(self.lag(topic), 0)
 
     def test_no_form_of_topic_hides_its_messages_from_a_plan(self):
         on = self.on

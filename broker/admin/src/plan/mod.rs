@@ -51,6 +51,8 @@ pub struct Plan {
     pub unread_messages: Lag,
     /// Whether the change stops producers.
     pub stops_writes: bool,
+    /// Whether the change may do harm that its request does not name, so that a script must consent to it too.
+    pub needs_consent: bool,
 }
 
 impl Plan {
@@ -66,6 +68,12 @@ impl Plan {
     pub fn stop_writes(&mut self, warning: String) {
         self.stops_writes = true;
         self.warnings.push(warning);
+    }
+
+    /// Treats the deletions and stops so far as side effects. Messages that were not counted may be among them.
+    fn mark_side_effects(&mut self) {
+        let Lag { messages, is_estimate } = self.unread_messages;
+        self.needs_consent = self.is_harmful() && (self.stops_writes || messages > 0 || is_estimate);
     }
 }
 

@@ -176,6 +176,7 @@ async fn plan(service: &Arc<BrokerService>, caller: &Caller, level: &Level, edit
             );
         }
     }
+    plan.mark_side_effects();
     if let Some(bytes) = tightened(change.before.message_bytes_max, change.after.message_bytes_max)
         && bytes < service.config.max_message_bytes
     {
@@ -213,5 +214,6 @@ async fn plan_default(
         Ok(cuts(service, &records.of_topic(service, &topic).await?))
     };
     unread::count_each(service, caller, topics, cuts_of).await.report(LEAD, &mut plan);
+    plan.mark_side_effects();
     Ok(Json(plan))
 }

@@ -101,5 +101,6 @@ async fn limit_storage(
             size(used_bytes)
         ));
     }
+    plan.mark_side_effects();
     Ok(Json(plan))
 }
