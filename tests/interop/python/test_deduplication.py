@@ -55,6 +55,18 @@ class Deduplication(Case):
         self.assertEqual(self.read_all(batches, of_batches), [*range(2, 100, 2), *range(100, 110)])
         self.assertEqual(self.read_all(shared, of_shared), [1000, 1, 2, 3])
 
+    def test_new_messages_are_stored_although_a_reconnect_has_restarted_their_numbering(self):
+        name, consumer = self.deduplicated("renumbered")
+        producer = self.producer(name)
+        for number in range(3):
+            producer.send_async(str(number).encode(), None)
+        ask_for("RESTART-KILL")
+        producer.flush()
+        for number in range(3, 5):
+            producer.send_async(str(number).encode(), None)
+        producer.flush()
+        self.assertEqual(self.read_all(name, consumer), [0, 1, 2, 3, 4])
+
     def test_a_batch_that_a_delayed_message_overtakes_is_stored(self):
         name, consumer = self.deduplicated("overtaken")
         producer = self.producer(name)

@@ -26,6 +26,23 @@ async fn ten_thousand_messages_in_order() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn deduplication_keeps_the_messages_of_the_next_producer_with_the_same_name() -> Result<()> {
+    let fixture = Fixture::new().await?;
+    let policy = format!("{}/admin/v2/namespaces/public/default/deduplication", fixture.process.http_url());
+    assert_eq!(magnetar_tests::http::post(&policy, Some(&true.into()))?.status, 204);
+    let mut consumer = fixture.consumer("named", SubType::Exclusive, "a").await?;
+    let sent = texts(6);
+    for part in sent.chunks(3) {
+        let mut producer =
+            fixture.client.producer().with_topic("named").with_name("importer").build().await?;
+        send_all(&mut producer, part).await?;
+        producer.close().await?;
+    }
+    assert_eq!(drain(&mut consumer, sent.len()).await?, sent);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn negative_acknowledgement_brings_the_message_back() -> Result<()> {
     let fixture = Fixture::new().await?;
     let mut consumer = fixture.consumer("nack", SubType::Shared, "a").await?;

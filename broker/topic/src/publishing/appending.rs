@@ -37,7 +37,7 @@ use crate::mailbox::Reply;
 use crate::meters::{Latencies, Step};
 use crate::replication;
 use crate::request::{ProducerKey, Publish};
-use crate::transactions::{FirstEntry, Outcome, ProducerEpoch, TransactionId};
+use crate::transactions::{Fingerprint, FirstEntry, Outcome, ProducerEpoch, TransactionId};
 
 /// The dummy position in the receipts of a non-persistent topic.
 const NON_PERSISTENT_POSITION: Position = Position::new(LedgerId(0), EntryId(0));
@@ -276,8 +276,13 @@ impl Publishing {
         };
         let send =
             SendInfo { producer: &producer.name, sequence_id: publish.sequence_id, client: producer.traits };
+        let fingerprint = transaction.and_then(|_| Fingerprint::of(&publish.headers_and_payload, &summary));
+        let is_resent = producer.traits.is_reconnected
+            && transaction
+                .zip(fingerprint)
+                .is_some_and(|(id, fingerprint)| base.transactions().table.has_fingerprint(id, fingerprint));
         let verdict = match deduplication {
-            _ if repeats.is_some() => Verdict::Duplicate,
+            _ if repeats.is_some() || is_resent => Verdict::Duplicate,
             Some(known) => known.sequences.classify(&send, &publish.headers_and_payload, &summary),
             None => Verdict::Store(publish.headers_and_payload.clone(), None),
         };
@@ -307,9 +312,11 @@ impl Publishing {
                         }
                         if let Some(id) = transaction {
                             let producer = batch.as_ref().and_then(ProducerEpoch::of);
-                            base.transactions()
-                                .table
-                                .note_entry(id, FirstEntry { position, index, producer });
+                            let table = &mut base.transactions().table;
+                            table.note_entry(id, FirstEntry { position, index, producer });
+                            if let Some(fingerprint) = fingerprint {
+                                table.note_fingerprint(id, position, fingerprint);
+                            }
                             base.update_stable_position();
                         }
                         publish.headers_and_payload = entry;

@@ -7,6 +7,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use magnetar_broker_message::Expansion;
 use magnetar_broker_message::contents::{for_each_message, open_within};
+use magnetar_broker_message::entry::with_checksum;
 use magnetar_proto_base::checksum::crc32c;
 use magnetar_proto_pulsar::api::KeyValue;
 use magnetar_proto_pulsar::entry::{self, MAGIC_CHECKSUM};
@@ -62,6 +63,8 @@ pub(super) struct Identity {
     sender: Bytes,
     pub publish_ms: u64,
     pub place: Place,
+    /// The checksum of the metadata and the payload.
+    pub checksum: Option<u32>,
     /// Whether the message has a delivery time, in which case its client sent it without batching.
     pub is_delayed: bool,
 }
@@ -88,7 +91,8 @@ impl Identity {
         if summary.marker_type.is_some() || summary.producer_name.is_empty() {
             return None;
         }
-        let metadata = entry::split(stored).ok()?.metadata;
+        // An entry that was sent without a checksum may be stored with one.
+        let entry::Parts { metadata, checksum, .. } = entry::split(&with_checksum(stored.clone())).ok()?;
         if Exemption::decode(&metadata[..]).ok()?.is_exempt {
             return None;
         }
@@ -99,7 +103,7 @@ impl Identity {
         };
         let is_named = !sender.is_empty() && str::from_utf8(&sender).is_ok();
         let is_delayed = summary.deliver_at_time.is_some();
-        is_named.then_some(Identity { sender, publish_ms: summary.publish_time, place, is_delayed })
+        is_named.then_some(Identity { sender, publish_ms: summary.publish_time, place, checksum, is_delayed })
     }
 
     pub(super) fn sender(&self) -> &str {

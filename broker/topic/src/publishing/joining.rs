@@ -170,7 +170,7 @@ impl Publishing {
                 .find(|name| self.deduplication().is_none_or(|known| known.stored(name).is_none()))
                 .expect("the names never end"),
         };
-        let producer = Producer::new(request, origin, name, base.now(), base.now_ms());
+        let producer = Producer::new(request, origin, name, &base.env.names, base.now(), base.now_ms());
         let admission = self.producers.admit(&producer);
         // Admission may have removed this producer's previous connection, which could have been blocking
         // waiting producers.

@@ -19,4 +19,29 @@ impl ProducerNames {
     pub(crate) fn next(&self) -> String {
         format!("{}-{}", self.prefix, self.next.fetch_add(1, Ordering::Relaxed))
     }
+
+    /// Returns whether a broker of this cluster has generated the name, which only one producer then uses.
+    pub(super) fn is_generated(&self, name: &str) -> bool {
+        let cluster = without_number(name).and_then(without_number);
+        cluster.is_some() && cluster == without_number(&self.prefix)
+    }
+}
+
+fn without_number(name: &str) -> Option<&str> {
+    let (rest, number) = name.rsplit_once('-')?;
+    number.parse::<u64>().is_ok().then_some(rest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_generated_name_is_recognised_by_every_broker_of_its_cluster() {
+        let names = ProducerNames::new("eu-1-7");
+        assert!(names.is_generated(&ProducerNames::new("eu-1-3").next()));
+        assert!(
+            !["importer", "eu-1", "eu-1-7", "worker-1-2"].into_iter().any(|name| names.is_generated(name))
+        );
+    }
 }

@@ -12,7 +12,8 @@ use super::encryption::Encryption;
 use super::holding::Held;
 use super::interruption::Interruption;
 use super::joining::stored_epoch;
-use super::progress::ClientTraits;
+use super::names::ProducerNames;
+use super::progress::{ClientTraits, IdReuse};
 use crate::client::{Attached, Client, ConnectionId};
 use crate::departed::RemovedClient;
 use crate::error::{Holder, TopicError};
@@ -99,12 +100,20 @@ impl Producer {
         request: AddProducer,
         origin: Origin,
         name: String,
+        names: &ProducerNames,
         now: std::time::Duration,
         now_ms: u64,
     ) -> Self {
         let is_go = ["Pulsar-Go", "Pulsar Go"].iter().any(|name| request.client.version().starts_with(name));
+        let id_reuse = match request.client.version() {
+            version if version.starts_with("Pulsar-CPP") => IdReuse::AfterReconnect,
+            version if version.starts_with("pulsar-rs") && !names.is_generated(&name) => {
+                IdReuse::ByEachProducer
+            }
+            _ => IdReuse::Never,
+        };
         Producer {
-            traits: ClientTraits { is_reconnected: request.epoch > 0, reorders: is_go },
+            traits: ClientTraits { is_reconnected: request.epoch > 0, reorders: is_go, id_reuse },
             encryption: Encryption::of(&request, origin),
             key: request.key,
             name: Arc::from(name),

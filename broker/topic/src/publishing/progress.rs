@@ -35,6 +35,9 @@ pub(super) struct Progress {
     /// send a delayed message at once, ahead of the batch that they are still filling.
     #[prost(uint64, optional, tag = "7")]
     overtaken_from: Option<u64>,
+    /// The latest entries of a producer, by which a resent entry differs from a new one with a reused id.
+    #[prost(message, optional, tag = "8")]
+    latest: Option<Latest>,
 }
 
 /// Properties of a producer's client that affect deduplication and are not stored in the log.
@@ -45,6 +48,49 @@ pub(super) struct ClientTraits {
     pub is_reconnected: bool,
     /// Whether the client library may send sequence ids out of order; see [`Gaps`].
     pub reorders: bool,
+    pub id_reuse: IdReuse,
+}
+
+/// The way in which a client library gives a new message a sequence id that its producer's name has already used.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum IdReuse {
+    #[default]
+    Never,
+    /// The C++ and Python clients restart their numbering if they reconnect before their first receipt. They resend their
+    /// pending entries unchanged.
+    AfterReconnect,
+    /// The Rust client starts each producer at 0, and gives a resent entry a new publish time. Nothing tells that entry from
+    /// a new one of the next producer with the same name.
+    ByEachProducer,
+}
+
+/// Maximum number of checksums in [`Latest`]. A further entry with that publish time counts as new if it is resent.
+const CHECKSUMS_MAX: usize = 256;
+
+/// The highest publish time of a sender, and the checksums of its entries with that time.
+#[derive(Clone, PartialEq, Message)]
+struct Latest {
+    #[prost(uint64, tag = "1")]
+    publish_ms: u64,
+    #[prost(fixed32, repeated, tag = "2")]
+    checksums: Vec<u32>,
+}
+
+impl Latest {
+    fn contains(&self, entry: &Identity) -> bool {
+        entry.publish_ms == self.publish_ms
+            && entry.checksum.is_some_and(|checksum| self.checksums.contains(&checksum))
+    }
+
+    fn record(&mut self, entry: &Identity) {
+        if entry.publish_ms > self.publish_ms {
+            self.publish_ms = entry.publish_ms;
+            self.checksums.clear();
+        }
+        if entry.publish_ms == self.publish_ms && self.checksums.len() < CHECKSUMS_MAX {
+            self.checksums.extend(entry.checksum);
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -84,6 +130,24 @@ impl Progress {
     /// Returns whether the entry is a duplicate. `highest_in_batch` is expensive, and is called only for a
     /// batch that an application resends.
     pub(super) fn contains(
+        &self,
+        entry: &Identity,
+        client: ClientTraits,
+        highest_in_batch: impl FnOnce() -> Option<u64>,
+    ) -> bool {
+        match client.id_reuse {
+            // A new entry with a reused id is not older than the latest ones.
+            IdReuse::AfterReconnect if client.is_reconnected => self.latest.as_ref().is_some_and(|latest| {
+                latest.contains(entry)
+                    || (entry.publish_ms < latest.publish_ms
+                        && self.contains_id(entry, client, highest_in_batch))
+            }),
+            IdReuse::Never | IdReuse::AfterReconnect => self.contains_id(entry, client, highest_in_batch),
+            IdReuse::ByEachProducer => false,
+        }
+    }
+
+    fn contains_id(
         &self,
         entry: &Identity,
         client: ClientTraits,
@@ -144,6 +208,11 @@ impl Progress {
         !self.source_ledgers.is_empty()
     }
 
+    /// Returns whether a snapshot without this progress could cost duplicates at most.
+    pub(super) fn has_only_latest(&self) -> bool {
+        Progress { latest: None, ..self.clone() } == Progress::default()
+    }
+
     pub(super) fn last_source_position(&self) -> Option<(u64, u64)> {
         self.source_ledgers.last().map(|last| (last.id, last.last_entry))
     }
@@ -152,6 +221,9 @@ impl Progress {
     pub(super) fn record(&mut self, entry: &Identity) {
         let publish_ms = entry.publish_ms;
         self.track_overtaking(entry);
+        if !matches!(entry.place, Place::Replicated { .. }) {
+            self.latest.get_or_insert_default().record(entry);
+        }
         match entry.place {
             Place::Message { sequence_id } => {
                 self.track_gaps(sequence_id);

@@ -15,6 +15,7 @@ mod inquiry;
 mod joining;
 mod positions;
 mod report;
+mod resends;
 mod snapshot;
 mod storage;
 mod table;
@@ -32,6 +33,7 @@ pub use contract::{
 };
 pub(crate) use positions::PositionSet;
 pub use report::{OpenTransaction, PendingAckStats, TransactionStats};
+pub(crate) use resends::Fingerprint;
 pub(crate) use storage::{ACKS_PROPERTY, CURSOR, SINCE_PROPERTY};
 pub(crate) use table::{FirstEntry, Table};
 

@@ -10,7 +10,7 @@ use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use prost::Message;
 
 use super::table::FirstEntry;
-use super::{PositionSet, ProducerEpoch, Table, TransactionId};
+use super::{Fingerprint, PositionSet, ProducerEpoch, Table, TransactionId};
 
 const VERSION: u32 = 1;
 
@@ -42,6 +42,8 @@ struct StoredOpen {
     producer_id: Option<i64>,
     #[prost(int32, tag = "6")]
     epoch: i32,
+    #[prost(fixed64, repeated, tag = "7")]
+    fingerprints: Vec<u64>,
 }
 
 /// Encodes the table, to which exactly the entries up to `last` have been applied.
@@ -56,6 +58,7 @@ pub(super) fn encode(table: &Table, last: Position) -> Bytes {
             first_index: open.first.and_then(|first| first.index),
             producer_id: producer.map(|producer| producer.producer_id),
             epoch: producer.map_or(0, |producer| producer.epoch.into()),
+            fingerprints: open.recent.up_to(last).map(|fingerprint| fingerprint.0).collect(),
         }
     });
     let snapshot = Snapshot {
@@ -83,12 +86,21 @@ pub(super) fn restore(table: &mut Table, encoded: &[u8]) -> io::Result<Position>
         let producer =
             stored.producer_id.map(|producer_id| ProducerEpoch { producer_id, epoch: stored.epoch as i16 });
         let id = TransactionId { coordinator: stored.coordinator, number: stored.number };
-        open.push((id, FirstEntry { position, index: stored.first_index, producer }, entries));
+        open.push((
+            id,
+            FirstEntry { position, index: stored.first_index, producer },
+            entries,
+            stored.fingerprints,
+        ));
     }
     table.aborted = Arc::new(aborted);
-    for (id, first, entries) in open {
+    let last = Position::new(LedgerId(snapshot.last_ledger_id), EntryId(snapshot.last_entry_id));
+    for (id, first, entries, fingerprints) in open {
         table.note_entry(id, first);
         table.open.entry(id).or_default().entries = entries;
+        for fingerprint in fingerprints {
+            table.note_fingerprint(id, last, Fingerprint(fingerprint));
+        }
     }
-    Ok(Position::new(LedgerId(snapshot.last_ledger_id), EntryId(snapshot.last_entry_id)))
+    Ok(last)
 }

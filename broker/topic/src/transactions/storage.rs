@@ -15,7 +15,7 @@ use magnetar_proto_pulsar::stamp::Stamp;
 use magnetar_proto_pulsar::transaction_stamp::TransactionStamp;
 
 use super::table::FirstEntry;
-use super::{Outcome, ProducerEpoch, Table, TransactionId, Transactions, snapshot};
+use super::{Fingerprint, Outcome, ProducerEpoch, Table, TransactionId, Transactions, snapshot};
 use crate::actor::Topic;
 use crate::base::Base;
 use crate::error::TopicError;
@@ -306,12 +306,15 @@ fn replay(table: &mut Table, position: Position, stored: bytes::Bytes) {
         let outcome = if is_committed { Outcome::Committed } else { Outcome::Aborted };
         return table.confirm_marker(id, outcome, Some(position));
     }
+    let is_indexed = Stamp::of(&stored).is_some_and(|stamp| stamp.index.is_some());
+    let entry = parse(position, stored);
     if !table.has_entries(id) {
-        let is_indexed = Stamp::of(&stored).is_some_and(|stamp| stamp.index.is_some());
-        let entry = parse(position, stored);
         let header = Header::read(&entry.bytes).ok().filter(|_| entry.format == Format::Kafka);
         let producer = header.as_ref().and_then(ProducerEpoch::of);
         table.note_entry(id, FirstEntry { position, index: is_indexed.then_some(entry.index), producer });
+    }
+    if let Some(fingerprint) = Fingerprint::of(&entry.bytes, &entry.summary) {
+        table.note_fingerprint(id, position, fingerprint);
     }
     table.confirm_entry(id, position);
 }

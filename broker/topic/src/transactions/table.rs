@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use magnetar_proto_base::ids::{LedgerId, Position};
 
+use super::resends::{Fingerprint, RecentEntries};
 use super::{Claim, Outcome, PositionSet, ProducerEpoch, TransactionId, TransactionInfo};
 use crate::mailbox::Reply;
 use crate::request::Name;
@@ -38,6 +39,7 @@ pub(super) struct Open {
     pub(super) first: Option<FirstEntry>,
     /// The durable entries.
     pub(super) entries: PositionSet,
+    pub(super) recent: RecentEntries,
     /// The subscriptions whose stored cursors may have pending acknowledgements of the transaction.
     pub(super) subscriptions: BTreeSet<Name>,
     pub(super) ending: Option<Ending>,
@@ -119,6 +121,21 @@ impl Table {
             open.first = Some(entry);
             self.firsts.insert(entry.position, id);
         }
+    }
+
+    /// Remembers an entry of an open transaction, so that a resent copy is recognised.
+    pub(crate) fn note_fingerprint(
+        &mut self,
+        id: TransactionId,
+        position: Position,
+        fingerprint: Fingerprint,
+    ) {
+        let open = self.open.get_mut(&id).expect("an entry is noted before its fingerprint");
+        open.recent.push(position, fingerprint);
+    }
+
+    pub(crate) fn has_fingerprint(&self, id: TransactionId, fingerprint: Fingerprint) -> bool {
+        self.open.get(&id).is_some_and(|open| open.recent.contains(fingerprint))
     }
 
     /// Records that an entry of the transaction is durable.

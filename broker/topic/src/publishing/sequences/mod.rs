@@ -167,7 +167,9 @@ impl Sequences {
                 detailed.push((Reverse(sender.active_ms), name, rest));
             }
         }
-        detailed.sort_by_key(|(recency, name, rest)| (!rest.is_cluster(), *recency, *name));
+        detailed.sort_by_cached_key(|(recency, name, rest)| {
+            (!rest.is_cluster(), rest.has_only_latest(), *recency, *name)
+        });
         let mut bytes = 0;
         for (_, name, rest) in detailed {
             bytes += name.len() + rest.encoded_len();

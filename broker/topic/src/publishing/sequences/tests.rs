@@ -7,6 +7,7 @@ use magnetar_proto_pulsar::{batch, entry};
 use proptest::prelude::*;
 
 use super::*;
+use crate::publishing::progress::IdReuse;
 
 const REPLICATOR: &str = "pulsar.repl.a-->b";
 
@@ -267,6 +268,34 @@ proptest! {
         topic.crash();
     }
 
+    /// The C++ client reconnects before its first receipt, and numbers new messages from the id that the broker reports.
+    #[test]
+    fn a_new_message_with_a_reused_id_is_stored_and_a_resent_one_is_not(
+        stored in 0..6_u64,
+        pending in 1..6_u64,
+        messages_per_ms in 1..20_u64,
+        is_batched: bool,
+    ) {
+        let ids = (0..stored + pending).chain(stored..stored + pending + 2);
+        let sends = Vec::from_iter(ids.zip(0_u64..).map(|(id, number)| {
+            let num_messages_in_batch = is_batched.then_some(1);
+            let metadata = MessageMetadata { num_messages_in_batch, ..metadata("p", id, number / messages_per_ms) };
+            sent(metadata, &number.to_be_bytes())
+        }));
+        let mut topic = Topic::default();
+        topic.client.id_reuse = IdReuse::AfterReconnect;
+        for (number, send) in sends.iter().enumerate() {
+            topic.client.is_reconnected = number as u64 >= stored;
+            prop_assert!(topic.store(send), "send {number} is new");
+            if number % 2 == 0 {
+                topic.take_snapshot();
+            }
+            topic.crash();
+            topic.client.is_reconnected = true;
+            prop_assert!(sends[..=number].iter().all(|again| !topic.store(again)), "resent up to {number}");
+        }
+    }
+
     /// The application restarts from an earlier id, and its client splits the messages into different
     /// batches.
     #[test]
@@ -303,6 +332,16 @@ fn an_id_is_appended_once_and_reported_when_it_is_durable() {
     assert_eq!(topic.table.stored("p"), None);
     topic.confirm(1);
     assert_eq!(topic.table.stored("p"), Some(0));
+}
+
+#[test]
+fn a_producer_that_always_starts_at_zero_loses_nothing_to_its_predecessor() {
+    let mut topic = Topic::default();
+    topic.client.id_reuse = IdReuse::ByEachProducer;
+    // The successor's clock is behind.
+    assert!(
+        [(0, 9), (1, 9), (0, 5), (1, 5)].into_iter().all(|(id, time)| topic.store(&single("p", id, time)))
+    );
 }
 
 #[test]

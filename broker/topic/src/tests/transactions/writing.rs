@@ -26,6 +26,27 @@ async fn a_message_behind_its_marker_is_refused_and_holds_up_nobody() {
 }
 
 #[tokio::test]
+async fn a_message_that_is_resent_within_its_transaction_is_stored_once() {
+    for is_crash in [None, Some(false), Some(true)] {
+        let mut stage = Stage::start().await;
+        stage.write(1, "a").await;
+        stage.write(1, "b").await;
+        if let Some(is_crash) = is_crash {
+            stage.reload(is_crash).await;
+        }
+        stage.producer = Peer::new(&stage.topic);
+        stage.topic.add_producer(AddProducer { epoch: 1, ..stage.producer.add_producer(0) }).await.unwrap();
+        // The last message has the text of the first, but a new sequence id.
+        for text in ["a", "b", "a"] {
+            stage.send_in(1, text, keyed("key"));
+            stage.producer.receipt().await;
+        }
+        stage.end(1, Committed).await;
+        assert_eq!(stage.read_all(false).await, ["a", "b", "a"], "{is_crash:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_late_message_whose_entry_does_not_name_its_transaction_is_not_stored_as_a_plain_one() {
     let mut stage = Stage::start().await;
     stage.end(1, Aborted).await;

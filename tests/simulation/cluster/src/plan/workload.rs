@@ -9,7 +9,7 @@ use magnetar_test_history::{
 
 use super::{
     Action, CLOCK_SKEW_MAX, CompactionPlan, ConsumeMode, Plan, ProducerClient, ProducerPlan, PulsarProducer,
-    ReaderClient, Recovery, RetentionPlan, TopicKind, TopicPlan,
+    ReaderClient, Recovery, RetentionPlan, StepId, TopicKind, TopicPlan,
 };
 
 /// The time for which a new cluster keeps the messages that nobody has consumed.
@@ -19,7 +19,10 @@ impl Plan {
     pub(crate) fn workload(&self) -> Workload {
         Workload {
             topics: self.topics.iter().map(topic).collect(),
-            producers: self.producers().map(|(step, producer)| (step, self.producer(producer))).collect(),
+            producers: self
+                .producers()
+                .map(|(step, producer)| (step, self.producer(step, producer)))
+                .collect(),
             readers: self
                 .steps
                 .iter()
@@ -34,8 +37,12 @@ impl Plan {
         }
     }
 
-    fn producer(&self, plan: &ProducerPlan) -> Producer {
+    fn producer(&self, id: StepId, plan: &ProducerPlan) -> Producer {
         let topic = &self.topics[plan.topic];
+        let is_transactional = self.steps.iter().any(|step| match &step.action {
+            Action::Transact(transactor) => transactor.producers_of(step.id).any(|(known, _)| known == id),
+            _ => false,
+        });
         let duplicates = match plan.client {
             ProducerClient::Kafka { is_idempotent: true, .. } => Duplicates::OnNewTopic,
             ProducerClient::Kafka { .. }
@@ -45,7 +52,7 @@ impl Plan {
             | ProducerClient::Pulsar(PulsarProducer { recovery: Recovery::Replay, .. }) => {
                 Duplicates::AnyTime
             }
-            ProducerClient::Pulsar(_) if topic.deduplication => Duplicates::Never,
+            ProducerClient::Pulsar(_) if topic.deduplication || is_transactional => Duplicates::Never,
             ProducerClient::Pulsar(_) => Duplicates::UntilReceipt,
         };
         Producer {
