@@ -205,9 +205,26 @@ class Actions(unittest.TestCase):
             self.assertEqual(stored("backlogQuotaMap")["destination_storage"]["limitSize"], 1000 << 10)
             self.act("Grant permissions", {"Role": "app", "consume": True})
             self.assertEqual(stored("permissions"), {"app": ["consume"]})
+            self.act("Grant permissions", {"Role": "app", "produce": True})
+            self.assertCountEqual(stored("permissions")["app"], ["consume", "produce"])
             self.page.screenshot(path=ROOT / "target/console/settings.png", full_page=True)
             self.act("Revoke: app")
             self.assertEqual(stored("permissions"), {})
+
+    def test_a_form_saves_nothing_that_was_not_edited_or_has_changed_meanwhile(self):
+        on = self.on
+        on.admin("namespaces create shop/forms")
+        policies = on.admin("namespaces policies shop/forms")
+        for title in ("Retention of acknowledged messages", "Deduplication", "Backlog quota"):
+            self.open("settings", namespace="shop/forms")
+            self.fill(title, {}, None).click()
+            expect(self.notice).to_contain_text("Nothing was edited")
+        self.assertEqual(on.admin("namespaces policies shop/forms"), policies)
+        button = self.fill("Retention of acknowledged messages", {"Time": "3"}, None)
+        on.admin("namespaces set-retention shop/forms --time 1h --size 1G")
+        button.click()
+        expect(self.notice).to_contain_text("has changed meanwhile")
+        self.assertEqual(on.admin("namespaces get-retention shop/forms"), {"retentionTimeInMinutes": 60, "retentionSizeInMB": 1024})
 
     def test_a_harmful_setting_shows_its_plan_and_declining_changes_nothing(self):
         on, topic = self.on, "shop/eu/planned"

@@ -5,6 +5,7 @@
 
 use magnetar_common::topic_name::encode;
 use maud::{Markup, html};
+use serde::Serialize;
 
 /// A form that stays folded until it is needed.
 pub(super) struct Action {
@@ -19,6 +20,8 @@ pub(super) struct Action {
     next: Option<String>,
     /// The name of the script's function that builds the call, if the fields do not map to it directly.
     builder: Option<&'static str>,
+    /// The JSON of the value that the form replaces, as the page has read it.
+    shown: Option<String>,
 }
 
 impl Action {
@@ -28,7 +31,16 @@ impl Action {
         url: String,
         done: &'static str,
     ) -> Self {
-        Action { title: title.into(), method, url, done, question: None, next: None, builder: None }
+        Action {
+            title: title.into(),
+            method,
+            url,
+            done,
+            question: None,
+            next: None,
+            builder: None,
+            shown: None,
+        }
     }
 
     pub(super) fn destructive(self, question: String) -> Self {
@@ -43,11 +55,16 @@ impl Action {
         Action { builder: Some(builder), ..self }
     }
 
+    /// Makes the form an editor of this value. It is sent only after an edit, and only if the value has not changed meanwhile.
+    pub(super) fn editing(self, shown: &impl Serialize) -> Self {
+        Action { shown: serde_json::to_string(shown).ok(), ..self }
+    }
+
     /// Renders the form alone. Its button is named `verb`.
     pub(super) fn form(&self, verb: &str, fields: Markup) -> Markup {
         html! {
             form.fields aria-label=(self.title) data-method=(self.method) data-url=(self.url) data-done=(self.done)
-                data-question=[&self.question] data-next=[&self.next] data-builder=[self.builder] {
+                data-question=[&self.question] data-next=[&self.next] data-builder=[self.builder] data-shown=[&self.shown] {
                 (fields)
                 button.danger[self.question.is_some()] { (verb) }
             }

@@ -163,7 +163,8 @@ async fn policy(visit: &PageRequest, subject: &Subject, editor: &Editor) -> Cont
             format!("Change this policy of {}? Messages that it no longer keeps are deleted.", subject.name);
         if editor.can_delete_messages { action.destructive(question) } else { action }
     };
-    let set = action(editor.title.into(), "POST", "The policy was saved.").form("Save", fields);
+    let set =
+        action(editor.title.into(), "POST", "The policy was saved.").editing(&value).form("Save", fields);
     let remove = action(format!("Remove: {}", editor.title), "DELETE", "The policy was removed.");
     Ok(row(editor.title, state, set, is_own.then_some(remove)))
 }
@@ -191,7 +192,7 @@ async fn backlog_quota(visit: &PageRequest, subject: &Subject) -> Content {
     let remove = Action::new("Remove: Backlog quota", "DELETE", url, "The policy was removed.");
     let effect = choices.iter().find(|(policy, _)| *policy == chosen).map_or(chosen, |(_, effect)| effect);
     let state = quota.is_object().then(|| format!("{}, above it: {effect}", QUOTA_SIZE.describe(quota)));
-    Ok(row("Backlog quota", state, set.form("Save", fields), is_own.then_some(remove)))
+    Ok(row("Backlog quota", state, set.editing(quota).form("Save", fields), is_own.then_some(remove)))
 }
 
 fn other_policy(subject: &Subject) -> Markup {
@@ -228,6 +229,6 @@ fn permissions(subject: &Subject, grants: &BTreeMap<String, Vec<String>>) -> Mar
                 }
             }
         }
-        div.actions { (grant.built_by("grant").folded("Grant", fields)) }
+        div.actions { (grant.editing(grants).built_by("grant").folded("Grant", fields)) }
     }
 }

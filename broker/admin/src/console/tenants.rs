@@ -135,7 +135,7 @@ pub(super) async fn show(visit: PageRequest) -> Content {
         p.facts { span { "Administrators" (names(&info.admin_roles)) } span { "Allowed clusters" (names(&info.allowed_clusters)) } }
         div.actions {
             (create.folded("Create", text("Name", "name", "orders")))
-            (edit.built_by("tenant").folded("Save", tenant_fields(&info, &clusters)))
+            (edit.editing(&info).built_by("tenant").folded("Save", tenant_fields(&info, &clusters)))
             (delete.folded("Delete the tenant", html! { p { "Only a tenant without namespaces can be deleted." } }))
         }
         @if namespaces.is_empty() { p.empty { "The tenant has no namespace yet. Create one for its topics." } }

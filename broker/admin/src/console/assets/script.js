@@ -136,9 +136,12 @@ const builders = {
     return { body: JSON.stringify(chosen.length ? record : fail("Select at least one cluster.")) };
   },
 
-  grant(values) {
-    const actions = ["produce", "consume"].filter((action) => values[action]);
-    return { body: JSON.stringify(actions.length ? actions : fail("Select at least one permission.")) };
+  // The REST API replaces a role's permissions, so those that it has are sent too.
+  grant(values, _, shown) {
+    const added = ["produce", "consume"].filter((action) => values[action]);
+    if (!added.length) fail("Select at least one permission.");
+    const held = new Map(Object.entries(JSON.parse(shown))).get(values.role) ?? [];
+    return { body: JSON.stringify([...new Set([...held, ...added])]) };
   },
 };
 
@@ -193,7 +196,7 @@ function callOf(form) {
   const url = fill(form.dataset.url);
   const properties = Object.entries(values).filter(([name]) => name.startsWith("."));
   const body = properties.length ? JSON.stringify(values["."] ?? Object.fromEntries(properties.map(([name, value]) => [name.slice(1), value]))) : undefined;
-  const built = { url, body, next: fill(form.dataset.next) ?? location.href, ...builders[form.dataset.builder]?.(values, url) };
+  const built = { url, body, next: fill(form.dataset.next) ?? location.href, ...builders[form.dataset.builder]?.(values, url, form.dataset.shown) };
   // The browser would resolve such a name, and call the path of something else.
   if (/\/(\.|%2e){1,2}(\/|\?|$)/i.test(built.url)) fail("A name that consists of dots cannot be used here; use the command line.");
   return built;
@@ -210,7 +213,18 @@ async function questionOf(form, { url, body }) {
   return [...(plan.effects ?? []), ...warnings, form.dataset.question ?? "Apply the change?"].join("\n\n");
 }
 
+// Returns the reason not to send a form that replaces a value: somebody has changed it since the page was loaded.
+async function conflictOf(form) {
+  if (!("shown" in form.dataset)) return null;
+  const page = await load(location.href);
+  const fresh = [...page.forms].find(({ ariaLabel }) => ariaLabel === form.ariaLabel);
+  if (!fresh) return page.getElementById("reason")?.textContent ?? "The present value cannot be read, so nothing was changed.";
+  return fresh.dataset.shown === form.dataset.shown ? null : "The value has changed meanwhile, so nothing was saved. Reload the page.";
+}
+
 async function act(form) {
+  // Empty fields would turn a policy that is not set into an unlimited one.
+  if ("shown" in form.dataset && !form.querySelector("[data-changed]")) return showNotice("Nothing was edited, so nothing was saved.");
   let built;
   try {
     built = callOf(form);
@@ -222,6 +236,8 @@ async function act(form) {
   try {
     const question = await questionOf(form, built);
     if (question && !confirm(question)) return showNotice("");
+    const conflict = await conflictOf(form);
+    if (conflict) return showNotice(conflict);
     const response = await call(built.url, { method: form.dataset.method, body: built.body });
     const outcome = await outcomeOf(response);
     const failure = failureOf(response, outcome);
