@@ -17,6 +17,7 @@ use crate::restore;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use magnetar_common::layout;
+use magnetar_common::metadata::MetadataError;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::entry::Digest;
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
@@ -147,10 +148,20 @@ async fn allocate(client: &Client) -> Result<LedgerId, LedgerError> {
     if was_checked {
         return Ok(id);
     }
+    // The turn is taken in a task of its own. A caller that stopped polling would otherwise hold up every new ledger.
+    let checked = tokio::spawn(check_counter(client.clone(), id, attempts)).await;
+    checked.map_err(|error| {
+        MetadataError::Unavailable(format!("the check of the ledger ids has ended: {error}"))
+    })?
+}
+
+/// Checks the counter that gave out `id`, unless another call has tried that since there were `attempts`. Returns the id to use.
+async fn check_counter(client: Client, id: LedgerId, attempts: u64) -> Result<LedgerId, LedgerError> {
+    let state = client.reused_ids();
     let turn = state.counter_turn.acquire().await;
     // If no bookie has responded to an attempt since this call began, another one would only add its timeout.
     if state.counter_attempts.load(Ordering::SeqCst) == attempts {
-        let is_reset = is_counter_reset(client, id).await?;
+        let is_reset = is_counter_reset(&client, id).await?;
         if is_reset == Some(true) {
             client.ids().start_new_range(id).await?;
         }

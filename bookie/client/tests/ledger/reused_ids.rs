@@ -264,3 +264,19 @@ async fn a_burst_of_first_ledgers_checks_the_counter_once() {
     }
     assert!(reads[1] < 2 * reads[0], "{reads:?}");
 }
+
+/// A closing topic waits for the writes of its cursors one by one, and polls no other meanwhile.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_first_creation_that_is_no_longer_polled_holds_up_no_other() {
+    let cluster = Cluster::start(3).await;
+    let proxy = cluster.proxy(0).await;
+    let client = Cluster::client(&cluster.metadata).await;
+    let before = proxy.faults.seen(READ);
+    let mut first = Box::pin(client.create(options()));
+    while proxy.faults.seen(READ) == before {
+        assert!(futures::poll!(&mut first).is_pending(), "the counter is checked before a ledger is created");
+        tokio::task::yield_now().await;
+    }
+    let second = tokio::time::timeout(Duration::from_secs(20), client.create(options())).await;
+    second.expect("the creation should not wait for the first one").expect("a ledger");
+}

@@ -54,6 +54,15 @@ impl Login {
 
     /// Logs in, unless another caller has done so since the login count was `count`.
     pub(super) async fn relogin(&self, count: u64) -> Result<(), Error> {
+        // The lock is taken in a task of its own. A caller that stopped polling would otherwise hold up every request.
+        let login = self.clone();
+        let outcome = tokio::spawn(async move { login.log_in_once(count).await }).await;
+        outcome.unwrap_or_else(|error| {
+            Err(tonic::Status::unavailable(format!("the login has ended: {error}")).into())
+        })
+    }
+
+    async fn log_in_once(&self, count: u64) -> Result<(), Error> {
         let mut refused = self.refused.lock().await;
         if self.count() != count {
             return Ok(());
