@@ -108,6 +108,53 @@ pub fn decode(bytes: &[u8]) -> Option<Cow<'_, str>> {
     }
 }
 
+/// Returns whether a character is hard to see, or to tell from a space.
+fn is_invisible(letter: char) -> bool {
+    is_terminal_control(letter)
+        || (letter.is_whitespace() && letter != ' ')
+        || matches!(letter, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}'..='\u{2064}' | '\u{feff}')
+}
+
+/// Names the first invisible character in a text, apart from tabs and line ends.
+pub fn invisible_character(text: &str) -> Option<String> {
+    let letter = text.chars().find(|letter| is_invisible(*letter) && !"\t\r\n".contains(*letter))?;
+    let kind = if letter == '\u{a0}' { "a no-break space" } else { "an invisible character" };
+    Some(format!("{kind} (U+{:04X})", u32::from(letter)))
+}
+
+/// The reason why a file has no usable password. It never shows the password.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PasswordFileError {
+    /// The file is in an unknown encoding.
+    #[error("unsupported text encoding; save the file as UTF-8")]
+    Encoding,
+    /// The first line is empty.
+    #[error("its first line is empty")]
+    Empty,
+    /// Nobody would type the space, but it may be part of the password.
+    #[error(
+        "its first line begins or ends with a space or a tab; remove that, or choose a password without it"
+    )]
+    OuterSpace,
+    /// The line has a character that [`invisible_character`] names.
+    #[error("its first line contains {0}; type the password anew")]
+    Invisible(String),
+}
+
+/// Returns the password or other secret in the first line of a file.
+pub fn password(file: &[u8]) -> Result<String, PasswordFileError> {
+    let text = decode(file).filter(|text| !text.contains('\0')).ok_or(PasswordFileError::Encoding)?;
+    let line =
+        text.split(['\r', '\n']).next().filter(|line| !line.is_empty()).ok_or(PasswordFileError::Empty)?;
+    if let Some(character) = invisible_character(line) {
+        return Err(PasswordFileError::Invisible(character));
+    }
+    if line.trim() != line {
+        return Err(PasswordFileError::OuterSpace);
+    }
+    Ok(line.to_owned())
+}
+
 /// Encodes bytes as lower-case hexadecimal.
 pub fn hex(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(2 * bytes.len());
@@ -136,6 +183,24 @@ mod tests {
         let known = ["orders-eu", "payments", "Orders", "orders", "ordres"];
         assert_eq!(similar("orders", known), ["Orders", "ordres", "orders-eu"]);
         assert_eq!(did_you_mean("zebra", known), None);
+    }
+
+    #[test]
+    fn a_password_is_read_as_it_looks_or_refused_with_the_cause() {
+        for file in ["two words", "\u{feff}two words\r\n", "two words\r", "two words\n\na comment "] {
+            assert_eq!(password(file.as_bytes()).as_deref(), Ok("two words"), "{file:?}");
+        }
+        for (file, cause) in [
+            ("secret \n", "ends with a space"),
+            ("\tsecret", "begins or ends"),
+            ("secret\u{a0}\n", "a no-break space (U+00A0)"),
+            ("sec\u{200b}ret", "an invisible character (U+200B)"),
+            ("\nsecret", "empty"),
+            ("s\0e\0", "encoding"),
+        ] {
+            let error = password(file.as_bytes()).unwrap_err().to_string();
+            assert!(error.contains(cause) && !error.contains("secret"), "{file:?}: {error}");
+        }
     }
 
     #[test]

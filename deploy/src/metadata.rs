@@ -3,7 +3,7 @@
 //! The broker and bookie processes and the cluster tools use this module. It does not know which keys they
 //! store.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use magnetar_common::backoff::Backoff;
 use magnetar_common::format_version::FormatVersion;
 use magnetar_common::metadata::{EtcdConfig, EtcdStore, EtcdTls, EtcdUser, MetadataError, SharedMetadata};
 use magnetar_common::net::tls::{TlsClientConfig, TlsIdentity};
-use magnetar_common::{Environment, cluster, format_version, text};
+use magnetar_common::{Environment, cluster, format_version};
 
 use crate::credentials::Folder;
-use crate::open_etcd;
+use crate::{open_etcd, text_file};
 
 /// Delay between two attempts of a server that waits for the metadata store.
 const WAIT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(2));
@@ -87,13 +87,9 @@ impl Settings {
         let user = match (&self.user, &self.password_file) {
             (None, None) => None,
             (Some(name), Some(file)) => {
-                let bytes = read(file)?;
-                let password =
-                    text::decode(&bytes).context("--metadata-password-file does not contain valid text")?;
-                Some(EtcdUser {
-                    name: name.clone(),
-                    password: password.trim_end_matches(['\r', '\n']).to_owned(),
-                })
+                let password = text_file::password(file)
+                    .with_context(|| format!("cannot use --metadata-password-file {}", file.display()))?;
+                Some(EtcdUser { name: name.clone(), password })
             }
             _ => anyhow::bail!("--metadata-user and --metadata-password-file must be given together"),
         };
@@ -200,10 +196,6 @@ async fn open(
 fn is_outage(error: &MetadataError) -> bool {
     let MetadataError::Unavailable(reason) = error else { return false };
     !WRONG_SETTINGS.iter().any(|part| reason.contains(part))
-}
-
-fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
-    std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))
 }
 
 #[cfg(test)]

@@ -120,11 +120,8 @@ impl CredentialsFrom {
                 Credentials::Token(tokens::strip_wrapping(line).to_owned())
             }
             Self::PasswordFile(user, path) => {
-                let file = File::read(path)?;
-                let text = file.text()?;
-                let line = text.lines().next().filter(|line| !line.is_empty());
-                let password = line
-                    .ok_or_else(|| ConfigError::new(path, "the first line of the password file is empty"))?;
+                let password = text::password(&File::read(path)?.bytes)
+                    .map_err(|error| ConfigError::new(path, error.to_string()))?;
                 Credentials::Basic(format!("{user}:{password}").into())
             }
         })

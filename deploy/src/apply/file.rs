@@ -24,7 +24,9 @@ pub(super) fn read(path: &Path) -> Result<Objects> {
         |offset: usize| format!("{}, line {}", path.display(), text[..offset].matches('\n').count() + 1);
     let tables: toml::Table = text.parse().map_err(|error: toml::de::Error| {
         let hint = r#"the file must be TOML, with headers such as [topics."shop/orders/placed"]"#;
-        anyhow!("{}: {}; {hint}", place(error.span().map_or(0, |span| span.start)), error.message())
+        let offset = error.span().map_or(0, |span| span.start);
+        let hint = text_file::invisible_cause(&text, offset).unwrap_or_else(|| hint.to_owned());
+        anyhow!("{}: {}; {hint}", place(offset), error.message())
     })?;
     let objects = objects(&tables).map_err(|Mistake { path, message }| {
         let keys = Vec::from_iter(path.iter().map(|key| export::key(key)));

@@ -95,7 +95,7 @@ async fn create_if_missing(broker: &Broker, settings: &Settings) -> Result<Strin
 }
 
 fn read_or_generate(path: &Path, random: &SharedRandom) -> io::Result<String> {
-    match text_file::first_line(path) {
+    match text_file::password(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         read => return read,
     }

@@ -139,7 +139,7 @@ impl Folder {
 
     pub(crate) fn host(&self) -> Result<Host> {
         let path = self.0.join(HOST);
-        let read = || anyhow::Ok(text_file::first_line(&path)?.trim().parse()?);
+        let read = || anyhow::Ok(text_file::read(&path)?.trim().parse()?);
         read().with_context(|| format!("cannot read {}", path.display()))
     }
 

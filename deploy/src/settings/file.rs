@@ -33,9 +33,11 @@ impl File {
             anyhow!("{name}, line {line}: unsupported text encoding; save the file as UTF-8")
         })?;
         let tables = text.parse().map_err(|error: toml::de::Error| {
-            let line = line_at(text.as_bytes(), error.span().map_or(0, |span| span.start));
+            let offset = error.span().map_or(0, |span| span.start);
+            let line = line_at(text.as_bytes(), offset);
             let hint = "the file must be TOML: a table header such as [standalone], followed by lines such as \
                  name = \"text\" or name = 1";
+            let hint = crate::text_file::invisible_cause(&text, offset).unwrap_or_else(|| hint.to_owned());
             anyhow!("{name}, line {line}: {}; {hint}", error.message())
         })?;
         Ok(File { path, text, tables })

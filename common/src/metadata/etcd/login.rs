@@ -94,12 +94,12 @@ impl Login {
         outcome
     }
 
-    /// Returns the current content of the password file, or the configured password if there is no readable
+    /// Returns the current content of the password file, or the configured password if there is no usable
     /// file.
     fn password(&self, user: &EtcdUser) -> String {
         let file = self.password_file.as_ref();
         let written = file.and_then(|file| std::fs::read(file).ok());
-        let written = written.as_deref().and_then(crate::text::decode);
-        written.map_or_else(|| user.password.clone(), |text| text.trim_end_matches(['\r', '\n']).to_owned())
+        let password = written.and_then(|bytes| crate::text::password(&bytes).ok());
+        password.unwrap_or_else(|| user.password.clone())
     }
 }

@@ -24,7 +24,7 @@ const ORDINARY: Arg =
 
 fn first_line(values: &Values, argument: Arg) -> Result<Option<String>> {
     let Some(path) = values.find(argument.name) else { return Ok(None) };
-    text_file::first_line(path)
+    text_file::password(path)
         .map(Some)
         .map_err(|error| anyhow!("cannot read --{} {path}: {error}", argument.name))
 }
