@@ -24,6 +24,8 @@ pub mod crash_points;
 mod environment;
 #[doc(hidden)]
 pub mod format_version;
+#[doc(hidden)]
+pub mod guards;
 pub mod identity;
 mod key_files;
 pub mod layout;
