@@ -611,7 +611,7 @@ async fn bind(
 }
 
 /// Checks every `interval` that the data directories still exist and have enough free space, and less often that
-/// the entry logs do. Runs until the task is aborted.
+/// the entry logs do. Also records how far the journal is synced. Runs until the task is aborted.
 async fn watch_disks(engine: Shard, shards: usize, clock: SharedClock, interval: Duration) {
     let mut logs_checked = clock.now();
     loop {
@@ -629,6 +629,7 @@ async fn watch_disks(engine: Shard, shards: usize, clock: SharedClock, interval:
                 return;
             }
             engine.check_shared_space(shards as u64);
+            engine.mark_synced();
             if checks_logs {
                 engine.check_log_files();
             }

@@ -18,6 +18,8 @@ mod files;
 pub mod fuzzing;
 #[cfg(test)]
 mod golden_tests;
+#[doc(hidden)]
+pub mod guards;
 mod identity;
 mod index;
 mod journal;

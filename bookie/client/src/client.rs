@@ -226,6 +226,25 @@ impl Client {
         info::disk_space(self.pool().context(), address).await.ok()
     }
 
+    /// Returns the sum of the disk space of the running bookies that report it, and their number. Cancel-safe.
+    #[doc(hidden)]
+    #[magnetar_common::boxed]
+    pub async fn space_of_all(&self) -> Option<(DiskSpace, u64)> {
+        let bookies = self.directory().now();
+        let addresses =
+            Vec::from_iter(bookies.writable().chain(bookies.read_only()).map(|(_, info)| info.address()));
+        let reports =
+            futures::future::join_all(addresses.iter().map(|address| self.disk_space(address))).await;
+        let mut sum = DiskSpace { free_bytes: 0, total_bytes: 0 };
+        let mut count = 0;
+        for space in reports.into_iter().flatten().filter(|space| space.total_bytes > 0) {
+            sum.free_bytes = sum.free_bytes.saturating_add(space.free_bytes);
+            sum.total_bytes = sum.total_bytes.saturating_add(space.total_bytes);
+            count += 1;
+        }
+        (count > 0).then_some((sum, count))
+    }
+
     /// Returns the writable bookie that accepts the least, with the size of its largest entry. Any writable bookie may come to
     /// replace one of a ledger's own.
     #[doc(hidden)]

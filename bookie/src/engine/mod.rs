@@ -39,13 +39,14 @@ mod space_report_tests;
 mod space_tests;
 #[cfg(test)]
 mod sync_failure_tests;
+mod synced_mark;
 #[cfg(test)]
 mod tests;
 mod turn;
 mod waiters;
 
 use std::collections::HashMap;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -124,6 +125,8 @@ pub(crate) struct Engine<T> {
     limits: Limits,
     state: Mutex<State>,
     journal: Journal<T>,
+    /// The journal sequence number that was last written to the mark in a ledger directory.
+    marked_sequence: AtomicU64,
     cache_permits: Arc<Semaphore>,
     reads: Arc<ReadCache>,
     /// Number of read-ahead jobs that are reading from the disk.

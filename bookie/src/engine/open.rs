@@ -59,13 +59,16 @@ impl<T: Send + 'static> Engine<T> {
         let dirs = Dirs::open(&*disk.storage, &disk.ledger_dirs);
         let mut loader = Loader::new(&disk, &dirs, limits, cache_permits.clone());
         let from = loader.load_checkpoint()?;
-        let replayed = journal::replay(
+        let mut replayed = journal::replay(
             &disk.storage,
             &disk.journal_dir,
             disk.instance,
             from,
             &mut |sequence, record| loader.apply(sequence, record),
         )?;
+        if let Some(synced) = disk.read_synced_mark() {
+            replayed.expect_up_to(synced);
+        }
         for damage in &replayed.damage {
             tracing::error!(
                 %damage,
@@ -104,6 +107,7 @@ impl<T: Send + 'static> Engine<T> {
             limits,
             state: Mutex::new(state),
             journal,
+            marked_sequence: Default::default(),
             cache_permits,
             reads: Arc::new(ReadCache::new(limits.read_cache_bytes)),
             reads_ahead: Default::default(),

@@ -159,13 +159,17 @@ impl<T: Send + 'static> Engine<T> {
         self.change_mode(&mut state, mode);
     }
 
-    /// Returns the free bytes and the total bytes, summed over the usable ledger directories. Blocks on disk
-    /// I/O.
+    /// Returns the free bytes and the total bytes, summed over the file systems of the usable ledger directories. Blocks on
+    /// disk I/O.
     pub(crate) fn space(&self) -> io::Result<(u64, u64)> {
         let mut sum = (0, 0);
+        let mut devices = std::collections::BTreeSet::new();
         for dir in self.dirs.usable() {
-            let space = self.disk.storage.space(self.dirs.path(dir))?;
-            sum = (sum.0 + space.free, sum.1 + space.total);
+            let path = self.dirs.path(dir);
+            if devices.insert(self.disk.storage.identity(path)?.device) {
+                let space = self.disk.storage.space(path)?;
+                sum = (sum.0 + space.free, sum.1 + space.total);
+            }
         }
         Ok(sum)
     }

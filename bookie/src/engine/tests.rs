@@ -101,6 +101,27 @@ fn new() -> (Arc<dyn Storage>, Running) {
 }
 
 #[test]
+fn a_journal_that_ends_before_its_synced_mark_is_known_to_be_incomplete() {
+    for is_cut in [false, true] {
+        let (storage, running) = new();
+        running.add(1, 0..3);
+        let segment = Path::new(JOURNAL).join(crate::journal::segment::file_name(1));
+        let earlier = content(&storage, &segment);
+        running.add(1, 3..6);
+        running.engine.mark_synced();
+        running.engine.abandon();
+        drop(running);
+        if is_cut {
+            overwrite(&storage, &segment, &earlier);
+        }
+        let running = open(&storage).unwrap();
+        running.holds(1, 0..3);
+        assert_eq!(running.engine.is_incomplete(), is_cut);
+        assert_eq!(matches!(running.lookup(1, Some(5)), Lookup::Unknown), is_cut);
+    }
+}
+
+#[test]
 fn an_accepted_entry_is_read_back_from_the_cache_and_from_a_log() {
     let (_, running) = new();
     running.add(1, 0..5);

@@ -11,6 +11,7 @@ use magnetar_proto_base::ids::{EntryId, LedgerId};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{Engine, Lookup, State, is_entry};
+use crate::guards;
 use crate::index::Ledger;
 use crate::journal::Submission;
 use crate::journal::record::{ENTRY_BODY_BYTES_MIN, Record};
@@ -98,12 +99,12 @@ impl<'a, T: Send + 'static> Turn<'a, T> {
         }
         let Add { ledger, entry, body, .. } = add;
         let known = self.admit(ledger, &add.master_key)?;
-        if known.deleted_ms().is_some() || (known.fenced().is_some() && !add.recovery) {
+        let is_fenced = known.fenced().is_some() && !add.recovery;
+        if known.deleted_ms().is_some() || guards::FENCED_LEDGER_REFUSES_ADDS.stops(is_fenced) {
             return Err(WriteRejected::Fenced);
         }
         known.note_entry(entry);
         known.note_last_add_confirmed(add.last_add_confirmed);
-        assert!(known.fenced().is_none() || add.recovery, "a fenced ledger must accept only recovery adds");
         let lac = known.last_add_confirmed();
         self.state.waiters.advanced(ledger, lac);
         self.state.cache.active.insert(ledger, entry, body.clone());

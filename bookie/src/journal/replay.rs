@@ -10,6 +10,7 @@ use super::damage::Damage;
 use super::files::Segment;
 use super::record::Record;
 use super::walk::{ReplayFrom, SegmentFile, SegmentStatus, WalkEvent, list, walk};
+use crate::guards;
 use crate::identity::InstanceId;
 
 /// The journal's state after replay, from which writing continues.
@@ -91,6 +92,14 @@ pub(crate) fn replay<E: From<ReplayError>>(
 }
 
 impl Replayed {
+    /// Records the damage if the journal ends before a record that is known to have been synced.
+    pub(crate) fn expect_up_to(&mut self, synced: u64) {
+        if guards::CUT_JOURNAL_IS_DAMAGE.stops(self.next_sequence <= synced) {
+            let first = std::mem::replace(&mut self.next_sequence, synced + 1);
+            self.damage.push(Damage { segment: self.last_segment + 1, offset: 0, first, end: synced + 1 });
+        }
+    }
+
     /// Updates the replay state for a walk event other than a record, such as a segment header or a damaged
     /// range.
     fn take(&mut self, file: &SegmentFile, event: WalkEvent, covered: u64) -> Result<(), ReplayError> {
