@@ -45,6 +45,9 @@ impl Context {
         }
         self.service.count_outside_consumers(&name, &topic).await;
         self.outbound.forget_chunks(command.consumer_id);
+        if !command.durable() {
+            self.outbound.note_reader(command.consumer_id);
+        }
         *entered = Some(topic.clone());
         let mut probed = false;
         loop {
@@ -64,6 +67,7 @@ impl Context {
                 Err(error) if !probed && self.holder_is_gone(&topic, &error).await => probed = true,
                 Err(error) => {
                     *entered = None;
+                    self.outbound.forget_chunks(command.consumer_id);
                     return Err(error.into());
                 }
             }

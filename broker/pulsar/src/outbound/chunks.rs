@@ -1,12 +1,13 @@
 //! Splits an entry that is larger than a client's frames into Pulsar's chunks, which the client joins again.
 //!
 //! Another protocol may have a higher size limit than the one in CONNECTED, and the Java and Go clients cannot read past a
-//! larger frame. All chunks have the entry's message id, so the topic sees one message.
+//! larger frame. All chunks have the entry's message id, so the topic sees one message. Some clients acknowledge
+//! the chunks of a message that they never got whole, so their subscriptions get that id only with the last chunk.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use magnetar_proto_base::checksum::crc32c_parts;
 use magnetar_proto_base::ids::Position;
-use magnetar_proto_pulsar::api::{CompressionType, MessageMetadata};
+use magnetar_proto_pulsar::api::{CompressionType, MessageIdData, MessageMetadata};
 use magnetar_proto_pulsar::entry::{self, MAGIC_CHECKSUM};
 use magnetar_proto_pulsar::frame::FRAME_PADDING;
 use prost::Message;
@@ -19,6 +20,20 @@ const METADATA_BYTES_MAX: usize = CHUNK_BYTES - (1 << 10);
 
 /// Number of bytes that a frame needs for a MESSAGE command.
 const COMMAND_BYTES: usize = 1 << 10;
+
+/// The bit that distinguishes the entry id of an earlier chunk from that of its message. No ledger has so many entries.
+const EARLIER_CHUNK: u64 = 1 << 62;
+
+/// Returns the id of the chunks before the last one of a message.
+pub(super) fn earlier_chunk_id(message: &MessageIdData) -> MessageIdData {
+    MessageIdData { entry_id: message.entry_id | EARLIER_CHUNK, ..message.clone() }
+}
+
+/// Returns the entry id of the message, if `entry_id` is that of its earlier chunks.
+pub(crate) fn entry_of_earlier_chunk(entry_id: u64) -> Option<u64> {
+    // `Long.MAX_VALUE` means the latest message.
+    (EARLIER_CHUNK..EARLIER_CHUNK + (1 << 61)).contains(&entry_id).then(|| entry_id - EARLIER_CHUNK)
+}
 
 /// One chunk, as the bytes up to the end of its metadata and a slice of the entry's payload.
 pub(super) struct Chunk {

@@ -132,6 +132,9 @@ impl Client for Connection {
     /// Sends CLOSE_PRODUCER or CLOSE_CONSUMER. Clients that support PIP-307 reconnect directly to the `next`
     /// broker. A client that ignores CLOSE_PRODUCER is disconnected instead.
     fn detach(&self, attached: Attached, next: Option<&str>) {
+        if let Attached::Consumer(consumer_id) = attached {
+            self.queue().readers.remove(&consumer_id);
+        }
         // `next` is a plaintext address, so TLS clients do not get it and look the topic up instead.
         let assigned_broker_service_url = next.filter(|_| !self.client().is_encrypted).map(str::to_owned);
         self.send(match attached {
@@ -164,8 +167,16 @@ impl Connection {
             {
                 *self.queue().chunk_permits.entry(command.consumer_id).or_default() +=
                     chunks.len() as u64 - 1;
-                for chunk in chunks {
-                    let frame = Part::of_pieces(command.clone().into(), &chunk.head, chunk.payload);
+                // The Go client and all readers compare the first chunk's id with those of other messages.
+                let mut earlier = command.clone();
+                if self.client().acknowledges_incomplete_chunks()
+                    && !self.queue().readers.contains(&command.consumer_id)
+                {
+                    earlier.message_id = chunks::earlier_chunk_id(&command.message_id);
+                }
+                let commands = std::iter::repeat_n(earlier, chunks.len() - 1).chain([command]);
+                for (chunk, command) in chunks.into_iter().zip(commands) {
+                    let frame = Part::of_pieces(command.into(), &chunk.head, chunk.payload);
                     self.push_large(Queued::Part(frame));
                 }
                 return;
@@ -193,7 +204,14 @@ impl Connection {
 
     /// Forgets the chunks that were sent to a consumer, because its permits start again.
     pub(crate) fn forget_chunks(&self, consumer_id: u64) {
-        self.queue().chunk_permits.remove(&consumer_id);
+        let mut queue = self.queue();
+        queue.chunk_permits.remove(&consumer_id);
+        queue.readers.remove(&consumer_id);
+    }
+
+    /// Notes that a consumer has no durable subscription, until [`Self::forget_chunks`].
+    pub(crate) fn note_reader(&self, consumer_id: u64) {
+        self.queue().readers.insert(consumer_id);
     }
 }
 
@@ -302,6 +320,44 @@ mod tests {
         assert_eq!(outbound.message_permits(2, 100), 100);
         let permits = [100, 100, 100].map(|permits| outbound.message_permits(1, permits));
         assert_eq!(permits, [0, 71, 100]);
+    }
+
+    #[tokio::test]
+    async fn only_the_acknowledgement_of_its_last_chunk_removes_a_message() {
+        assert_eq!(acknowledged_by_each_chunk(of("Pulsar-CPP-v3.7.0")).await, [0, 0, 1]);
+    }
+
+    #[tokio::test]
+    async fn readers_and_the_go_client_get_the_id_of_the_message_with_every_chunk() {
+        let reader = of("Pulsar-Java-v4.0.0");
+        reader.note_reader(0);
+        for outbound in [reader, of("Pulsar-Go-v0.16.0")] {
+            assert_eq!(acknowledged_by_each_chunk(outbound).await, [1, 1, 1]);
+        }
+    }
+
+    /// Delivers a message in three chunks, and returns the number of entries that each chunk's id acknowledges.
+    async fn acknowledged_by_each_chunk(outbound: Outbound) -> Vec<usize> {
+        use crate::wire::values;
+        outbound.message_bytes_max.set(1 << 20).expect("the limit is set once");
+        let entry = entry::build(&api::MessageMetadata::default(), &vec![0; 3 << 19]);
+        let position = Position::new(LedgerId(1), EntryId(4));
+        let command = api::CommandMessage { message_id: message_id(position, None), ..Default::default() };
+        outbound.deliver_large(command, entry, position);
+        let mut acknowledged = Vec::new();
+        while outbound.queued_bytes() > 0 && acknowledged.len() < 3 {
+            let mut queued = VecDeque::new();
+            outbound.take(&mut queued).await.expect("chunks");
+            for queued in queued {
+                let Queued::Part(part) = queued else { panic!("a chunk") };
+                let frame = Decoder::new(1 << 20).decode(&mut part.to_bytes()).unwrap().unwrap();
+                let Command::Message(chunk) = frame.command else { panic!("a message") };
+                assert_eq!(values::position(&chunk.message_id), Some(position));
+                let ack = api::CommandAck { message_id: vec![chunk.message_id], ..Default::default() };
+                acknowledged.push(values::acks(&ack).entries.len());
+            }
+        }
+        acknowledged
     }
 
     #[tokio::test]

@@ -5,7 +5,7 @@
 //! ([`Connection::is_writable`]); responses, receipts and errors are always queued. The hard cap bounds the
 //! queue: a client that lets the queue grow beyond it is not reading, and is disconnected.
 
-mod chunks;
+pub(crate) mod chunks;
 pub(crate) mod client;
 pub(crate) mod frames;
 pub(crate) mod writer;
@@ -81,6 +81,11 @@ impl ClientInfo {
         ["Pulsar-Java", "Pulsar-CPP", "Pulsar-Go", "Pulsar Go"]
             .iter()
             .any(|name| self.version.starts_with(name))
+    }
+
+    /// Returns whether the client by default acknowledges the chunks of a message that it has not got whole in time.
+    pub(crate) fn acknowledges_incomplete_chunks(&self) -> bool {
+        ["Pulsar-Java", "Pulsar-CPP"].iter().any(|name| self.version.starts_with(name))
     }
 
     /// Returns whether the client ignores CLOSE_PRODUCER, as the Rust crate does. Its producers reconnect
@@ -169,6 +174,8 @@ struct Queue {
     large_bytes_taken: usize,
     /// Number of permits that each consumer will return for chunks, and that its topic has not spent.
     chunk_permits: BTreeMap<u64, u64>,
+    /// The consumers without a durable subscription, whose acknowledgements remove nothing.
+    readers: std::collections::BTreeSet<u64>,
 }
 
 /// The lifecycle state of a connection. It only moves forward.

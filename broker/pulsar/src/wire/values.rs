@@ -6,6 +6,8 @@ use magnetar_proto_pulsar::api;
 use magnetar_proto_pulsar::api::command_ack::AckType;
 use magnetar_proto_pulsar::api::command_subscribe::SubType;
 
+use crate::outbound::chunks::entry_of_earlier_chunk;
+
 pub fn access_mode(mode: api::ProducerAccessMode) -> AccessMode {
     match mode {
         api::ProducerAccessMode::Shared => AccessMode::Shared,
@@ -38,14 +40,18 @@ pub(crate) fn message_id(position: Position, partition: Option<i32>) -> api::Mes
 /// Converts a message id to a position. Returns `None` if its ledger id or entry id is negative.
 pub(crate) fn position(id: &api::MessageIdData) -> Option<Position> {
     let ledger_id = LedgerId::from_wire(id.ledger_id as i64)?;
-    let entry_id = EntryId::from_wire(id.entry_id as i64)?;
+    let entry_id = EntryId::from_wire(entry_of(id))?;
     Some(Position { ledger_id, entry_id })
+}
+
+fn entry_of(id: &api::MessageIdData) -> i64 {
+    entry_of_earlier_chunk(id.entry_id).unwrap_or(id.entry_id).cast_signed()
 }
 
 /// Converts a message id to a start position. A chunked message starts at its first chunk.
 pub(crate) fn start(id: &api::MessageIdData) -> StartPosition {
     let first = id.first_chunk_message_id.as_deref().unwrap_or(id);
-    StartPosition::of_id(first.ledger_id.cast_signed(), first.entry_id.cast_signed(), ack_set(&id.ack_set))
+    StartPosition::of_id(first.ledger_id.cast_signed(), entry_of(first), ack_set(&id.ack_set))
 }
 
 pub(crate) fn acks(command: &api::CommandAck) -> Acks {
@@ -54,6 +60,9 @@ pub(crate) fn acks(command: &api::CommandAck) -> Acks {
 }
 
 fn acked(id: &api::MessageIdData) -> Option<Acked> {
+    if entry_of_earlier_chunk(id.entry_id).is_some() {
+        return None;
+    }
     let is_whole = id.ack_set.iter().all(|word| *word == 0);
     Some(Acked {
         position: position(id)?,
