@@ -319,6 +319,13 @@ impl Context {
             }
             let topic = self.described(name, Operation::AlterConfigs, Duration::ZERO).await?.name;
             let (mut own, inherited) = self.policies_of(&topic).await?;
+            // A tool sends the unchanged settings of a topic again, which an earlier release may have accepted.
+            let current = magnetar_broker_topic::policies::cleanup::stored(&own);
+            for (_, name, value) in &changes {
+                if let Some(value) = value.as_ref().filter(|value| current.get(name) != Some(value)) {
+                    self.check_in_sync(&topic, name, value).await?;
+                }
+            }
             let change = |own: &mut Map<String, Value>| {
                 settings::change(own, inherited, |configs| {
                     changes.iter().try_for_each(|change| apply(configs, change.clone()))?;
@@ -330,7 +337,6 @@ impl Context {
                 // Each attempt starts from the record that it replaces, so that no concurrent change is lost.
                 self.service.store.update_topic_policies(&topic, |own| outcome = change(own)).await?;
                 self.service.confirm_policies().await?;
-                self.warn_of_durability(&topic).await;
             }
             outcome
         };

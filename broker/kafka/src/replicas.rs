@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
+use magnetar_broker_log::managed_ledger::Quorums;
 use magnetar_broker_topic::policies::RequestedReplicas;
 use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
 use magnetar_common::topic_name::TopicName;
@@ -39,6 +40,8 @@ use super::state::TopicDescription;
 /// The name of the only log directory. It stands for the bookies.
 const LOG_DIRECTORY: &str = "/bookies";
 
+const RAISE_QUORUMS: &str = "ask for less, or raise the quorums with `magnetar admin namespaces set-persistence`, which needs that many bookies";
+
 pub(super) fn check_factor(factor: i64) -> Result<usize, KafkaError> {
     let max = RequestedReplicas::FACTOR_MAX;
     usize::try_from(factor).ok().filter(|factor| (1..=max).contains(factor)).ok_or_else(|| {
@@ -57,13 +60,41 @@ pub(super) fn describe_quorum(version: i16) -> DescribeQuorumResponseData {
 }
 
 impl Context {
-    /// Logs a warning if a topic is less durable than its Kafka settings say.
-    pub(super) async fn warn_of_durability(&self, topic: &TopicName) {
-        if let Ok(durability) = self.service.catalog.durability(topic, &self.service.config).await
-            && let Some(reason) = durability.warning
-        {
-            tracing::warn!(%topic, reason, "a topic has fewer copies than requested");
+    async fn quorums(&self, topic: &TopicName) -> Result<Quorums, KafkaError> {
+        let own = self.service.policies.of(topic).await?.quorums;
+        Ok(own.unwrap_or(self.service.config.managed_ledgers().quorums))
+    }
+
+    /// Fails unless the topic's entries are stored at least `factor` times.
+    pub(super) async fn check_copies(&self, topic: &TopicName, factor: usize) -> Result<(), KafkaError> {
+        if factor <= 1 {
+            return Ok(());
         }
+        let copies = self.quorums(topic).await?.write;
+        if factor > copies as usize {
+            let reason =
+                format!("replication factor {factor} is above the write quorum of {copies}; {RAISE_QUORUMS}");
+            return Err(KafkaError::new(Code::InvalidReplicationFactor, reason));
+        }
+        Ok(())
+    }
+
+    /// Fails if a setting asks for more synced copies before an acknowledgement than the topic's entries get.
+    pub(super) async fn check_in_sync(
+        &self,
+        topic: &TopicName,
+        name: &str,
+        value: &str,
+    ) -> Result<(), KafkaError> {
+        let wanted =
+            value.trim().parse::<u32>().ok().filter(|copies| name == "min.insync.replicas" && *copies > 1);
+        let Some(wanted) = wanted else { return Ok(()) };
+        let copies = self.quorums(topic).await?.ack;
+        if wanted > copies {
+            let reason = format!("{name} {wanted} is above the ack quorum of {copies}; {RAISE_QUORUMS}");
+            return Err(KafkaError::new(Code::InvalidConfig, reason));
+        }
+        Ok(())
     }
 
     /// Returns a topic whose replicas the client may change, which Kafka decides for the whole cluster.
@@ -121,7 +152,12 @@ impl Context {
         let mut assignments = BTreeMap::new();
         let mut outcomes = Vec::new();
         for partition in &requested.partitions {
-            let checked = check_assignment(&topic, partition, &live, may_change_factor);
+            let mut checked = check_assignment(&topic, partition, &live, may_change_factor);
+            if let Ok(ids) = &checked
+                && ids.len() > topic.replicas.factor_of(partition.partition_index)
+            {
+                checked = self.check_copies(&topic.name, ids.len()).await.and(checked);
+            }
             outcomes.push(checked.map(|ids| drop(assignments.insert(partition.partition_index, ids))));
         }
         if !assignments.is_empty() {
@@ -131,7 +167,6 @@ impl Context {
                 replicas.store(own.entry(OWN_PROPERTY).or_insert_with(|| json!({})));
             });
             store.await?;
-            self.warn_of_durability(&topic.name).await;
         }
         Ok(outcomes)
     }

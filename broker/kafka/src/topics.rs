@@ -71,11 +71,7 @@ impl Context {
     ) -> Result<Option<u128>, KafkaError> {
         let mut own = json!({});
         replicas.store(&mut own);
-        let id = create_topic(&self.service, topic, partitions, configs, own).await?;
-        if id.is_some() && (replicas.highest_factor() > 1 || !configs.is_empty()) {
-            self.warn_of_durability(topic).await;
-        }
-        Ok(id)
+        create_topic(&self.service, topic, partitions, configs, own).await
     }
 
     /// Creates a topic on first use, if its namespace allows automatic creation. Any of Pulsar's grants on the topic
@@ -162,9 +158,16 @@ impl Context {
         };
         let id = match self.service.topics.partitions_for_use(&topic, false).await {
             Ok(_) => return Err(exists()),
-            Err(LoadError::NotFound(_)) if validate_only => 0,
             Err(LoadError::NotFound(_)) => {
-                self.create(&topic, partitions, &configs, &replicas).await?.ok_or_else(exists)?
+                self.check_copies(&topic, replicas.highest_factor()).await?;
+                for (name, value) in &configs {
+                    self.check_in_sync(&topic, name, value).await?;
+                }
+                if validate_only {
+                    0
+                } else {
+                    self.create(&topic, partitions, &configs, &replicas).await?.ok_or_else(exists)?
+                }
             }
             // The error is not UNKNOWN_TOPIC_OR_PARTITION, because clients would retry on that code.
             Err(error @ LoadError::UnknownNamespace(_)) => {

@@ -13,7 +13,7 @@ IS_OLD = "3." in os.path.basename(os.environ["MAGNETAR_KAFKA"])
 class Java(Case):
     def test_topics_and_their_configuration_are_administered(self):
         tool = self.on.tool
-        tool("topics", "--create --topic made --partitions 2 --replication-factor 3 --config retention.ms=1234567")
+        tool("topics", "--create --topic made --partitions 2 --replication-factor 1 --config retention.ms=1234567")
         tool("topics", "--alter --topic made --partitions 3")
         configs = "kafka.admin.ConfigCommand" if IS_OLD else "org.apache.kafka.tools.ConfigCommand"
         tool(configs, "--alter --topic made --add-config max.message.bytes=2000000")

@@ -23,7 +23,7 @@ def plan(on, topic):
     return [len(partition.replicas) for partition in partitions], configs
 
 
-class Replicas:
+class Cluster(unittest.TestCase):
     def test_a_second_plan_finds_no_change_and_the_factor_changes_in_place(self):
         on, settings = self.on, {"min.insync.replicas": "2", "retention.ms": "86400000", "segment.ms": "20000"}
         on.kafka_admin().create_topics([NewTopic("planned", 2, 3, config=settings)])["planned"].result(SOON)
@@ -38,8 +38,6 @@ class Replicas:
         self.assertEqual(plan(on, "planned"), ([len(brokers)] * 2, settings))
         self.assertEqual(values(on.read("planned")), ["kept"])
 
-
-class Cluster(Replicas, unittest.TestCase):
     def setUp(self):
         self.on = on = self.enterContext(Site())
         etcd = on.etcd()
@@ -50,11 +48,18 @@ class Cluster(Replicas, unittest.TestCase):
         wait_for(lambda: len(on.kafka_admin().list_topics(timeout=SOON).brokers) == 2)
 
 
-class Standalone(Replicas, Case):
-    def test_the_real_durability_is_shown_with_a_warning(self):
-        self.on.kafka_admin().create_topics([NewTopic("hopeful", 1, 3)])["hopeful"].result(SOON)
+class Standalone(Case):
+    def test_a_topic_cannot_ask_for_more_copies_than_are_stored(self):
+        for topic, cause in (
+            (NewTopic("hopeful", 1, 3), "INVALID_REPLICATION_FACTOR.*write quorum of 1"),
+            (NewTopic("hopeful", 1, 1, config={"min.insync.replicas": "2"}), "INVALID_CONFIG.*ack quorum of 1"),
+        ):
+            with self.assertRaisesRegex(rdkafka.KafkaException, cause):
+                self.on.kafka_admin().create_topics([topic])["hopeful"].result(SOON)
         self.on.create("modest")
-        self.assertIn("asked for 3 replicas", self.on.admin("topics durability hopeful")["warning"])
+        with self.assertRaisesRegex(rdkafka.KafkaException, "ack quorum of 1"):
+            resource = ConfigResource("topic", "modest", {"min.insync.replicas": "2"})
+            self.on.kafka_admin().alter_configs([resource])[resource].result(SOON)
         self.assertNotIn("warning", self.on.admin("topics durability modest"))
 
     def test_each_tool_works_or_says_why_it_does_not_apply(self):
