@@ -152,6 +152,20 @@ class Migration(unittest.TestCase):
         wait_for(lambda: "the last message of" in on.attempt(f"migrate finish {flags} --timeout 1s").stderr)
         self.assertIn("clients can move", on.run(f"migrate finish {flags} --skip-comparison"))
 
+    def test_messages_of_a_third_cluster_are_noticed_between_those_of_the_source(self):
+        first, source, on = (self.enterContext(Stage()).broker(f"standalone --cluster {name}") for name in ("first", "old", "new"))
+        moving.prepare(source, "old")
+        moving.prepare(first, "first")
+        for verb in ("start", "finish"):
+            source.run(f"migrate {verb} --from {first.http} --namespace shop/eu")
+        first.process.kill()
+        source.admin("namespaces unload shop/eu")
+        for topic in (TOPIC, *(f"{moving.SPREAD}-partition-{number}" for number in range(3))):
+            source.send(topic, ["local"])
+        flags = f"--from {source.http} --namespace shop/eu"
+        self.assertNotIn("received from cluster", on.run(f"migrate start {flags}"))
+        self.assertIn("received from cluster first", on.attempt(f"migrate finish {flags}").stderr)
+
     def test_messages_that_the_source_has_received_from_a_third_cluster_keep_the_migration_from_finishing(self):
         first, source, on = (self.enterContext(Stage()).broker(f"standalone --cluster {name}") for name in ("first", "old", "new"))
         moving.prepare(first, "first")

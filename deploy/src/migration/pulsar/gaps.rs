@@ -26,6 +26,8 @@ pub(super) enum Comparison {
     /// The search has stopped early.
     Partial,
     Missing(SourcePosition),
+    /// The source has a message from this third cluster, which it never passes on.
+    Foreign(String),
 }
 
 /// The entries of a partition in the target, which are numbered from 0.
@@ -87,20 +89,37 @@ fn position_of(partition: &Partition, mut number: u64) -> SourcePosition {
     END
 }
 
-/// Returns whether an entry of the source is a readable message that was published there.
-fn is_own_message(source: &Rest, partition: &Partition, (ledger, entry): SourcePosition) -> Result<bool> {
-    for name in ["x-pulsar-marker-type", "x-pulsar-txn-aborted", "x-pulsar-replicated-from"] {
-        let path = format!("{}/ledger/{ledger}/entry/{entry}", partition.path);
-        let Some(header) = Refused::tolerate(404, source.header(path, name))? else { return Ok(false) };
-        if header.is_some_and(|value| value != "false") {
-            return Ok(false);
+/// The kind of an entry that the source has not sent.
+enum Unsent {
+    OwnMessage,
+    /// A message that the source has received from this cluster.
+    Replicated(String),
+    /// A marker, an aborted message, or an entry that has been deleted.
+    NoMessage,
+}
+
+fn examine(source: &Rest, partition: &Partition, (ledger, entry): SourcePosition) -> Result<Unsent> {
+    let path = format!("{}/ledger/{ledger}/entry/{entry}", partition.path);
+    let header = |name| Refused::tolerate(404, source.header(path.clone(), name));
+    for name in ["x-pulsar-marker-type", "x-pulsar-txn-aborted"] {
+        if header(name)?.is_none_or(|found| found.is_some_and(|value| value != "false")) {
+            return Ok(Unsent::NoMessage);
         }
     }
-    Ok(true)
+    Ok(match header("x-pulsar-replicated-from")? {
+        None => Unsent::NoMessage,
+        Some(None) => Unsent::OwnMessage,
+        Some(Some(origin)) => Unsent::Replicated(origin),
+    })
 }
 
 /// Compares a partition with its copy, which must not have been trimmed.
-pub(super) fn compare(source: &Rest, target: &Rest, partition: &Partition) -> Result<Comparison> {
+pub(super) fn compare(
+    source: &Rest,
+    target: &Rest,
+    target_name: &str,
+    partition: &Partition,
+) -> Result<Comparison> {
     let internal: Value = target.get(&format!("{}/internalStats", partition.path))?;
     let count = internal["numberOfEntries"].as_u64().unwrap_or(0);
     let copies = Copies { target, path: &partition.path, count };
@@ -114,15 +133,25 @@ pub(super) fn compare(source: &Rest, target: &Rest, partition: &Partition) -> Re
         let wanted = position_of(partition, there);
         here = bisect(here..count, |number| Ok(copies.next_origin(number)? >= wanted))?;
         if here == count {
-            return Ok(Comparison::Complete);
+            let last = match examine(source, partition, wanted)? {
+                Unsent::Replicated(origin) if origin != target_name => Comparison::Foreign(origin),
+                _ => Comparison::Complete,
+            };
+            return Ok(last);
         }
         let run = bisect(0..stored - there, |step| {
             Ok(copies.next_origin(here + step)? > position_of(partition, there + step))
         })?;
-        if run == 0 && is_own_message(source, partition, wanted)? {
-            // The entry may be the copy, with properties that are too large for a header.
-            let is_certain = copies.origin(here)?.is_some();
-            return Ok(if is_certain { Comparison::Missing(wanted) } else { Comparison::Partial });
+        if run == 0 {
+            match examine(source, partition, wanted)? {
+                // The entry may be the copy, with properties that are too large for a header.
+                Unsent::OwnMessage if copies.origin(here)?.is_none() => return Ok(Comparison::Partial),
+                Unsent::OwnMessage => return Ok(Comparison::Missing(wanted)),
+                Unsent::Replicated(origin) if origin != target_name => {
+                    return Ok(Comparison::Foreign(origin));
+                }
+                Unsent::Replicated(_) | Unsent::NoMessage => {}
+            }
         }
         there += run.max(1);
         here += run;

@@ -96,6 +96,13 @@ fn urls_of(record: &Value) -> Value {
     )
 }
 
+fn not_passed_on(partition: &str, origin: &str) -> String {
+    format!(
+        "the source does not pass on the messages of {partition} that it has received from cluster {origin}; migrate from \
+         that cluster too, and then finish with --skip-comparison"
+    )
+}
+
 fn unlimited_retention() -> Value {
     json!({ "retentionTimeInMinutes": -1, "retentionSizeInMB": -1 })
 }
@@ -226,10 +233,7 @@ impl PulsarSource {
     fn other_origin(&self, survey: &Survey) -> Result<Option<String>> {
         for partition in survey.partitions() {
             if let Some(origin) = partition.other_origin(&self.source.rest, &self.target.name)? {
-                return Ok(Some(format!(
-                    "the source does not pass on the messages of {} that it has received from cluster {origin}; migrate from that cluster too, and then finish with --skip-comparison",
-                    partition.name
-                )));
+                return Ok(Some(not_passed_on(&partition.name, &origin)));
             }
         }
         Ok(None)
@@ -354,7 +358,7 @@ impl PulsarSource {
             let comparison = if partition.is_compacted || retention != unlimited_retention() {
                 Comparison::Partial
             } else {
-                gaps::compare(&self.source.rest, &self.target.rest, partition)
+                gaps::compare(&self.source.rest, &self.target.rest, &self.target.name, partition)
                     .with_context(|| format!("cannot compare {name}; see --skip-comparison"))?
             };
             match comparison {
@@ -362,6 +366,7 @@ impl PulsarSource {
                 Comparison::Partial => {
                     notes.push(format!("{name} was not fully searched for skipped messages"))
                 }
+                Comparison::Foreign(origin) => bail!(not_passed_on(name, &origin)),
                 Comparison::Missing((ledger, entry)) => bail!(
                     "the source has skipped message {ledger}:{entry} of {name}, as a TTL or a backlog quota does; \
                      remove the cause and migrate anew, or accept the loss with --skip-comparison"
