@@ -1,6 +1,8 @@
 //! Chooses the partition for a key as each family of clients does, and recognises which of them writes to a topic.
 
+use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Json;
 use magnetar_broker_core::service::BrokerService;
@@ -10,6 +12,7 @@ use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
 use magnetar_common::topic_name::{Domain, TopicName};
 use magnetar_proto_base::checksum::crc32;
 use magnetar_proto_pulsar::message::decode_base64;
+use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -27,6 +30,14 @@ const SAMPLED_ENTRIES: usize = 8;
 const ENTRY_BYTES_MAX: u32 = 1 << 20;
 const SAMPLED_KEYS: usize = 16;
 const KEY_BYTES_MAX: usize = 1_024;
+
+/// Time for which a recognised partitioner is used without a new sample, and the number of topics that are remembered.
+const RECOGNISED_LIFETIME: Duration = Duration::from_secs(10);
+const RECOGNISED_MAX: usize = 1_024;
+
+/// The partitioners that were recognised lately, each with the time at which it expires.
+#[derive(Default)]
+struct Recognised(Mutex<HashMap<TopicName, (Partitioner, Duration)>>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Partitioner {
@@ -54,7 +65,7 @@ const NAMED: [(&str, Partitioner); 6] = [
 ];
 
 impl Partitioner {
-    /// Returns the partitioner with this name. For `auto`, it is the one that explains most of the topic's newest keys.
+    /// Returns the partitioner with this name. For `auto`, it is the one that explains the topic's newest keys.
     pub(crate) async fn choose(
         service: &Arc<BrokerService>,
         topic: &TopicName,
@@ -118,6 +129,11 @@ async fn detect(
     topic: &TopicName,
     partitions: u32,
 ) -> AdminResult<Partitioner> {
+    let recognised = &service.features.state::<Recognised>().0;
+    let now = service.clock.now();
+    if let Some((partitioner, _)) = recognised.lock().get(topic).filter(|(_, expiry)| now < *expiry) {
+        return Ok(*partitioner);
+    }
     let mut samples = Vec::new();
     for partition in targets::used(service, topic).await?.into_iter().take(SAMPLED_PARTITIONS) {
         let keys: Vec<Vec<u8>> = at_owner(service, &partition, Work::Keys).await?;
@@ -130,9 +146,20 @@ async fn detect(
         service.store.topic_policies(topic).await?.is_some_and(|own| own.contains_key(OWN_PROPERTY));
     let mut best = if is_of_kafka { Partitioner::Murmur2 } else { Partitioner::Murmur3 };
     for (_, candidate) in NAMED {
-        if matches(candidate) > matches(best) {
+        // Keys that an unknown hash has placed fit each candidate by chance, and must not make the choice waver.
+        if matches(candidate) > matches(best) && 4 * matches(candidate) >= 3 * samples.len() {
             best = candidate;
         }
+    }
+    // A choice that the sample does not single out may be wrong for the next key, so it is not remembered.
+    let is_clear = NAMED.iter().all(|(_, other)| *other == best || matches(*other) < samples.len())
+        || samples.len() >= SAMPLED_ENTRIES;
+    if is_clear {
+        let mut recognised = recognised.lock();
+        if recognised.len() >= RECOGNISED_MAX {
+            recognised.clear();
+        }
+        recognised.insert(topic.clone(), (best, now + RECOGNISED_LIFETIME));
     }
     Ok(best)
 }

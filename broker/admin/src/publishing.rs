@@ -248,9 +248,8 @@ async fn publish(
     }
     service.check_plaintext_allowed(topic).await?;
     let mut partitioner = Partitioner::Murmur3;
-    if let Some(name) =
-        partitioner_name.filter(|_| batch.messages.iter().any(|message| message.key.is_some()))
-    {
+    if partition.is_none() && batch.messages.iter().any(|message| message.key.is_some()) {
+        let name = partitioner_name.unwrap_or("auto");
         partitioner = Partitioner::choose(service, topic, partitions, name).await?;
     }
     let (version, of) = schema(service, caller, topic, &batch).await?;

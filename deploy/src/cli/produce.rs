@@ -46,7 +46,7 @@ pub(super) struct Args {
     #[arg(short, long)]
     key: Option<String>,
     /// Hash that chooses the key's partition: auto for that of the topic's producers, or murmur3, java, murmur2, crc32,
-    /// fnv1a or rocketmq. This uses the REST API [default: murmur3]
+    /// fnv1a or rocketmq. All but murmur3 use the REST API [default: auto]
     #[arg(long, value_name = "NAME", requires = "key")]
     partitioner: Option<String>,
     #[command(flatten)]
@@ -72,10 +72,13 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     let input = payloads(&args)?;
     let mut partitions = client.partitions(&args.topic).await?;
-    if let (Some(key), Some(partitioner)) = (&args.key, &args.partitioner)
+    let partitioner = args.partitioner.as_deref().unwrap_or("auto");
+    if let Some(key) = &args.key
         && partitions.len() > 1
+        && partitioner != "murmur3"
     {
-        let number = block_in_place(|| ask_for_partition(&rest(&args.at)?, &args.topic, key, partitioner))?;
+        let number = block_in_place(|| ask_for_partition(&rest(&args.at)?, &args.topic, key, partitioner))
+            .context("cannot find the key's partition (--partitioner murmur3 needs no REST API)")?;
         ensure!(number < partitions.len(), "the topic has got more partitions meanwhile; try again");
         partitions = vec![partitions.swap_remove(number)];
     }
