@@ -77,7 +77,10 @@ pub fn run_command_line(commit: Option<&'static str>) -> ExitCode {
     let code = match outcome {
         Ok(code) => code,
         Err(error) if error.is::<output::Closed>() => ExitCode::SUCCESS,
-        Err(error) => cli::fail(&error),
+        Err(error) => match error.downcast_ref::<plan::Foreseen>() {
+            Some(foreseen) => ExitCode::from(*foreseen as u8),
+            None => cli::fail(&error),
+        },
     };
     telemetry::flush();
     code

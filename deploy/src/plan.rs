@@ -8,6 +8,7 @@ use anyhow::{Result, bail, ensure};
 pub(crate) use magnetar_broker_admin::plan::Plan;
 use magnetar_common::text::printable;
 
+use crate::admin::Output;
 use crate::output;
 
 /// The flags of a command that plans its change.
@@ -19,6 +20,36 @@ pub(crate) struct Approval {
     /// Apply a change that deletes messages or stops producers without asking; a script needs this if that is a side effect
     #[arg(long, global = true)]
     pub(crate) yes: bool,
+    /// With --dry-run, exit with 0 if nothing would change, with 4 for a change, and with 5 for a change with a warning
+    #[arg(long, global = true)]
+    pub(crate) detailed_exit_code: bool,
+    #[arg(skip)]
+    pub(crate) prints_json: bool,
+}
+
+/// The flags of a command that plans its change, and has no `--output` for anything else.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct PlanFlags {
+    #[command(flatten)]
+    approval: Approval,
+    /// Output format of --dry-run
+    #[arg(long, default_value = "table")]
+    output: Output,
+}
+
+impl PlanFlags {
+    pub(crate) fn approval(self) -> Approval {
+        self.approval.printing(self.output)
+    }
+}
+
+/// The end of a dry run whose exit code is not 0. It is passed on as an error, but nothing is printed for it.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(crate) enum Foreseen {
+    #[error("the command would change something")]
+    Change = 4,
+    #[error("the command would do harm")]
+    Harm = 5,
 }
 
 impl Approval {
@@ -27,19 +58,32 @@ impl Approval {
         !self.yes && io::stdin().is_terminal() && io::stderr().is_terminal()
     }
 
+    /// Returns these flags for a command with this output format.
+    pub(crate) fn printing(self, output: Output) -> Approval {
+        Approval { prints_json: matches!(output, Output::Json), ..self }
+    }
+
+    /// Fails with [`Foreseen`] if a dry run with this plan must not exit with 0.
+    pub(crate) fn end_dry_run(self, plan: &Plan) -> Result<()> {
+        if !self.detailed_exit_code || plan.changes_nothing {
+            return Ok(());
+        }
+        Err(if plan.is_harmful() { Foreseen::Harm } else { Foreseen::Change }.into())
+    }
+
     /// Shows the plan, and returns whether to apply it. Fails if the user declines it, or if a script lacks consent.
     pub(crate) async fn review(self, plan: &Plan) -> Result<bool> {
+        ensure!(
+            self.dry_run || !self.detailed_exit_code,
+            "--detailed-exit-code needs --dry-run; nothing was changed"
+        );
         if self.dry_run {
-            let mut lines = lines(plan);
-            if !plan.is_harmful() {
-                lines.push(
-                    "The change deletes no unread message, and does not keep the cluster from writing."
-                        .to_owned(),
-                );
-            }
-            lines.push("This was a dry run, so nothing was changed.".to_owned());
-            output::print(&lines.join("\n"))?;
-            return Ok(false);
+            output::print(&if self.prints_json {
+                serde_json::to_string_pretty(plan)?
+            } else {
+                dry_run_text(plan)
+            })?;
+            return self.end_dry_run(plan).map(|()| false);
         }
         if !plan.is_harmful() {
             return Ok(true);
@@ -55,6 +99,17 @@ impl Approval {
         }
         Ok(true)
     }
+}
+
+fn dry_run_text(plan: &Plan) -> String {
+    let mut lines = lines(plan);
+    if !plan.is_harmful() {
+        lines.push(
+            "The change deletes no unread message, and does not keep the cluster from writing.".to_owned(),
+        );
+    }
+    lines.push("This was a dry run, so nothing was changed.".to_owned());
+    lines.join("\n")
 }
 
 fn lines(plan: &Plan) -> Vec<String> {

@@ -5,8 +5,10 @@
 
 use crate::{checker, http};
 use anyhow::{Context, Result, bail, ensure};
+use bytes::BytesMut;
 use magnetar_proto_pulsar::entry;
-use magnetar_proto_pulsar::message::summarize_entry;
+use magnetar_proto_pulsar::message::{Summary, summarize_entry};
+use magnetar_proto_pulsar::stamp::{Count, Stamp};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -98,11 +100,13 @@ async fn counters_from_log(
 ) -> Result<Counters> {
     let mut found = Counters::default();
     found.backlogs.extend(known.iter().map(|known| Backlog { unacked: known.unacked, ..Backlog::default() }));
-    checker::read_each(address, topic, |_, entry| {
+    let mut stamp = Stamp::default();
+    checker::read_each(address, topic, |(_, entry_id), entry| {
         let summary = summarize_entry(entry)?;
+        let stored_bytes = (next_stamp(&mut stamp, entry_id, &summary) + entry.len()) as u64;
         let parts = entry::split(entry)?;
         found.entries += 1;
-        found.bytes += entry.len() as u64;
+        found.bytes += stored_bytes;
         for (backlog, known) in found.backlogs.iter_mut().zip(known) {
             if (known.is_unacked)(&parts.payload) {
                 if backlog.entries == 0 {
@@ -111,7 +115,7 @@ async fn counters_from_log(
                 backlog.entries += 1;
             }
             if backlog.entries > 0 {
-                backlog.bytes += entry.len() as u64;
+                backlog.bytes += stored_bytes;
             }
         }
         Ok(())
@@ -119,6 +123,22 @@ async fn counters_from_log(
     .await?;
     found.backlog_bytes = found.backlogs.iter().map(|backlog| backlog.bytes).max().unwrap_or(0);
     Ok(found)
+}
+
+/// Turns the stamp of the previous entry into that of the next one, and returns its size. A reader does not get it.
+fn next_stamp(stamp: &mut Stamp, entry_id: u64, summary: &Summary) -> usize {
+    /// Every time from 1971 to 2109 has the same size.
+    const ANY_TIME_MS: u64 = 1 << 40;
+    if entry_id == 0 {
+        *stamp = Stamp { stored_ms: ANY_TIME_MS, ..Stamp::default() };
+    }
+    let count = stamp.count().unwrap_or_default() + Count::of(summary);
+    stamp.messages = Some(count.messages);
+    stamp.others = count.others;
+    stamp.time_max_ms = stamp.time_max_ms.max(Some(summary.publish_time));
+    let mut bytes = BytesMut::new();
+    stamp.write(&mut bytes);
+    bytes.len()
 }
 
 fn counters_from_stats(http_url: &str, topic: &str, known: &[ExpectedSubscription<'_>]) -> Result<Counters> {

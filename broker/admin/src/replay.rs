@@ -13,7 +13,7 @@ use magnetar_broker_core::calls::routes;
 use magnetar_broker_core::client::{BatchWriter, EntrySchema, ProducerOptions};
 use magnetar_broker_message::Expansion;
 use magnetar_broker_topic::{Acked, Handle, History, Returned, returned_within};
-use magnetar_common::topic_name::TopicName;
+use magnetar_common::topic_name::{Domain, TopicName};
 use magnetar_proto_base::ids::Position;
 use parking_lot::Mutex;
 use schemars::JsonSchema;
@@ -70,8 +70,8 @@ struct ReplayRequest {
 struct ReplayResult {
     /// Number of entries, or selected messages, that were replayed to their original topics.
     entries: u64,
-    /// Number of entries that stay in the backlog, because they name no original topic that the caller may
-    /// produce to.
+    /// Number of entries that stay in the backlog, because they name no original topic that exists and that the
+    /// caller may produce to.
     left: u64,
 }
 
@@ -160,7 +160,13 @@ impl<'a> Replay<'a> {
             None => self.all().await,
         };
         self.writer.close().await;
-        replayed.map(|()| self.done)
+        match (replayed, self.done.entries) {
+            (Ok(()), _) => Ok(self.done),
+            (Err(error), 0) => Err(error),
+            (Err(error), entries) => {
+                Err(error.with_hint(format!("{entries} entries of {} were replayed before that", self.topic)))
+            }
+        }
     }
 
     async fn all(&mut self) -> AdminResult<()> {
@@ -245,11 +251,17 @@ impl<'a> Replay<'a> {
                 Err(Denied::Forbidden { .. }) => is_allowed = false,
                 checked => checked?,
             }
+            // A replay would create a deleted topic or queue again, without the readers that it had.
+            if is_allowed && topic.domain() == Domain::Persistent {
+                is_allowed = service.store.topic_exists(topic).await?
+                    || service.store.partitions(&topic.without_partition()).await?.is_some();
+            }
         }
         let Some(letters) = letters.filter(|_| is_allowed) else {
             self.done.left += 1;
             return Ok(());
         };
+        let letters = self.send_to_queues(letters).await?;
         let topics: Vec<_> = letters.iter().map(|(topic, _)| topic.clone()).collect();
         for (topic, outcome) in topics.iter().zip(self.writer.write_to_any_partition(letters).await) {
             outcome.map_err(|error| {
@@ -260,6 +272,24 @@ impl<'a> Replay<'a> {
         self.handle.skip_messages(self.subscription, vec![acked]).await?;
         self.done.entries += 1;
         Ok(())
+    }
+
+    /// Publishes the letters whose topics belong to queues, and returns the others.
+    async fn send_to_queues(&self, letters: Returned) -> AdminResult<Returned> {
+        let service = &self.browser.service;
+        let mut others = Returned::new();
+        for (topic, entry) in letters {
+            let mut is_sent = false;
+            for protocol in &service.protocols {
+                if let Some(inspection) = protocol.inspection().filter(|_| !is_sent) {
+                    is_sent = inspection.return_to_queue(service, &topic, entry.clone()).await?;
+                }
+            }
+            if !is_sent {
+                others.push((topic, entry));
+            }
+        }
+        Ok(others)
     }
 }
 

@@ -15,7 +15,7 @@ const DEATHS: &str = "x-death";
 
 fn name_of(exit: Exit) -> &'static str {
     match exit {
-        Exit::Rejected => "rejected",
+        Exit::Rejected | Exit::Poisoned => "rejected",
         Exit::Expired => "expired",
         Exit::Dropped => "maxlen",
         Exit::Exhausted => "delivery_limit",
@@ -48,6 +48,18 @@ fn list<'a>(headers: &'a BTreeMap<ShortString, Value>, name: &str) -> &'a [Value
         Some(Value::FieldArray(items)) => items.as_slice(),
         _ => &[],
     }
+}
+
+/// Gives a dead letter the exchange and the routing key back with which it last came to this queue. Returns `None` if it
+/// has never left that queue.
+pub(crate) fn as_published(letter: &Message, headers: &Table, queue: &str) -> Option<Message> {
+    let death = list(headers.inner(), DEATHS).iter().find(|death| text_of(death, "queue") == Some(queue))?;
+    let Value::FieldArray(keys) = field(death, "routing-keys")? else { return None };
+    Some(Message {
+        exchange: text_of(death, "exchange")?.to_owned(),
+        routing_key: table::as_text(keys.as_slice().first()?)?.to_owned(),
+        ..letter.clone()
+    })
 }
 
 impl DeadLetter {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::FutureExt;
 use magnetar_broker_core::access::{Caller, Permission, Scope};
 use magnetar_broker_core::inspection::{Clients, Inspected, Inspection, InspectionError, PropertyDecoder};
@@ -46,6 +47,20 @@ impl Inspection for AmqpProtocol {
         .boxed()
     }
 
+    fn return_to_queue<'a>(
+        &'a self,
+        service: &'a Arc<BrokerService>,
+        topic: &'a TopicName,
+        entry: Bytes,
+    ) -> Inspected<'a, bool> {
+        async move {
+            let amqp = self.on(service);
+            let Some(queue) = amqp.queue_on(topic) else { return Ok(false) };
+            amqp.replay(&queue, entry).await.map(|()| true)
+        }
+        .boxed()
+    }
+
     fn property_decoder(&self) -> Option<PropertyDecoder> {
         Some(message::add_readable_properties)
     }
@@ -58,7 +73,7 @@ impl Amqp {
         queue.is_stored().then_some(queue)
     }
 
-    async fn count(&self, queue: &Arc<Queue>) -> Result<Counts, InspectionError> {
+    pub(crate) async fn count(&self, queue: &Arc<Queue>) -> Result<Counts, InspectionError> {
         let asked = self.within(COUNT_TIMEOUT, self.ask(queue, Request::Count { is_use: false })).await;
         match asked.unwrap_or_else(|| Err(queue.timed_out().into())) {
             Ok(reply) => Ok(reply.counts()),

@@ -25,6 +25,7 @@ mod names;
 mod publication;
 mod queues;
 mod registration;
+mod replaying;
 mod replies;
 mod topology;
 

@@ -98,9 +98,7 @@ impl Amqp {
 
     /// Routes a message through its queue's dead-letter exchange.
     async fn route_letter(&self, unrouted: UnroutedLetter<'_>) -> Result<RoutedLetter, String> {
-        let UnroutedLetter { source, entry, index, exit, converter } = unrouted;
-        let target =
-            source.settings.dead_letters.as_ref().expect("only a queue with a target has dead letters");
+        let UnroutedLetter { source, target, entry, index, exit, converter } = unrouted;
         let queue = Arc::clone(source);
         let decode =
             move |entry: &Bytes, expansion: &mut Expansion| message::decode(entry, queue.name(), expansion);
@@ -109,7 +107,7 @@ impl Amqp {
             return Ok(RoutedLetter { entry: Bytes::new(), queues: Vec::new() });
         };
         let namespace = source.namespace();
-        if source.settings.uses_jms_dead_letter_queue() {
+        if source.settings.uses_jms_dead_letter_queue() || source.settings.dead_letters.is_none() {
             self.create_jms_dead_letter_queue(namespace).await.map_err(|error| error.reason)?;
         }
         let now_ms = self.service.clock.unix_ms();

@@ -56,7 +56,7 @@ pub(super) enum Part {
     Log {
         earlier: Option<String>,
     },
-    /// The ledgers that the topic reads from a backup are copied to its own objects. No image is written.
+    /// The ledgers that the topic reads from a backup are copied to its own objects, or to the bookies. No image is written.
     BorrowedLedgers,
 }
 
@@ -258,12 +258,9 @@ async fn copy(
             return Ok(Stage::Done);
         }
         Part::BorrowedLedgers => {
-            let policies = job.service.policies.of(topic).await?;
-            let store = job.tier.for_offloading(policies.offload().store.as_deref());
-            let store = store.map_err(|error| BackupError::Refused(error.to_string()))?;
-            while let Some(copy) = capture.copy_borrowed(&job.tier, store).await? {
-                progress(copy.bytes, true);
-                handle.use_own_copy(copy).await.map_err(BackupError::failed)?;
+            for ledger in capture.borrowed_ledgers() {
+                super::detach::copy_ledger(job, topic, &handle, &capture, ledger).await?;
+                progress(ledger.bytes(), true);
             }
             return Ok(Stage::Done);
         }

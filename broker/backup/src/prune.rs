@@ -12,6 +12,7 @@ use super::catalog::{Contents, MANIFESTS, Manifest, PARTS, RESTORED, contents_na
 use super::error::BackupError;
 use super::job::{CONCURRENCY, Job};
 use super::schedule::note_deleted_backups;
+use crate::guards;
 
 /// The backups that pruning keeps. The rules apply separately to the backups of each cluster and of each namespace.
 #[derive(Clone, Debug)]
@@ -84,9 +85,9 @@ async fn prune_locked(job: &Job, keep: Keep) -> Result<Pruned, BackupError> {
     let mut ids = job.ids(MANIFESTS).await?;
     if let Some(id) = &keep.all_but {
         let id = job.candidates(id).await?.swap_remove(0);
-        if keep.restored && restored.contains(&id) {
+        if guards::RESTORED_BACKUP_IS_KEPT.stops(keep.restored && restored.contains(&id)) {
             let reason = "the backup was restored, and a cluster may still read from it; run `magnetar backup detach` there, \
-                 which needs a store that accepts offloading, or pass --force";
+                 or pass --force";
             return Err(BackupError::Refused(reason.into()));
         }
         // Its manifest is not read, so that a damaged backup can be deleted.
@@ -105,7 +106,7 @@ async fn prune_locked(job: &Job, keep: Keep) -> Result<Pruned, BackupError> {
         let newer = backups[at + 1..].iter().filter(is_alike).filter(supersedes).count();
         let may_delete = keep.all_but.is_none() && !(keep.foreign && backup.instance != instance);
         let is_old = may_delete && newer >= keep.newest && backup.started_ms <= since_ms;
-        if is_old && !(keep.restored && restored.contains(&backup.id)) {
+        if is_old && !guards::RESTORED_BACKUP_IS_KEPT.stops(keep.restored && restored.contains(&backup.id)) {
             pruned.deleted.push(backup.id.clone());
             continue;
         }

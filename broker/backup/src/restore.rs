@@ -116,6 +116,7 @@ async fn restore_locked(job: &Job, id: &str, selection: &Selection) -> Result<Ma
             format!("the store has no notice of this restore, so pruning may delete the backup: {error}");
         manifest.warnings.push(warning);
     }
+    super::detach::request(job).await?;
     let ledgers = log_env(service)?.ledgers;
     ledgers.skip_ids_up_to(LedgerId(manifest.ledger_ids_below)).await.map_err(BackupError::failed)?;
     // The policies come first, because a topic that is loaded without its retention deletes its messages.

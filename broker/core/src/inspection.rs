@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{self, BoxFuture};
 use magnetar_common::topic_name::TopicName;
@@ -79,6 +80,17 @@ pub trait Inspection: Send + Sync {
         _topic: &'a TopicName,
     ) -> Inspected<'a, ()> {
         future::ok(()).boxed()
+    }
+
+    /// Publishes a replayed dead letter to the queue that this topic stores, within that queue's limits. Returns false if
+    /// the topic has no queue.
+    fn return_to_queue<'a>(
+        &'a self,
+        _service: &'a Arc<BrokerService>,
+        _topic: &'a TopicName,
+        _entry: Bytes,
+    ) -> Inspected<'a, bool> {
+        future::ok(false).boxed()
     }
 
     fn property_decoder(&self) -> Option<PropertyDecoder> {

@@ -19,6 +19,7 @@ pub mod coordinator;
 pub mod deletion;
 pub mod features;
 pub mod fitness;
+pub mod guards;
 pub mod inspection;
 pub mod jobs;
 pub mod keyed_locks;

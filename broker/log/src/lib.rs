@@ -8,5 +8,6 @@
 
 pub mod cursor;
 pub mod failure_log;
+pub mod guards;
 pub mod managed_ledger;
 pub mod offload;

@@ -82,6 +82,17 @@ pub struct DeadLetterTarget {
     pub is_at_least_once: bool,
 }
 
+impl DeadLetterTarget {
+    /// Returns the target that stands for [`JMS_DEAD_LETTER_QUEUE`].
+    pub fn of_jms() -> DeadLetterTarget {
+        DeadLetterTarget {
+            destination: String::new(),
+            routing_key: Some(JMS_DEAD_LETTER_QUEUE.into()),
+            is_at_least_once: true,
+        }
+    }
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
     pub kind: QueueKind,
@@ -111,12 +122,7 @@ impl Settings {
     /// Adds what JMS's applications expect of every queue. A target for dead letters that is set already stays.
     #[must_use]
     pub fn with_jms_defaults(self, has_dead_letters: bool) -> Settings {
-        let shared_queue = || DeadLetterTarget {
-            destination: String::new(),
-            routing_key: Some(JMS_DEAD_LETTER_QUEUE.into()),
-            is_at_least_once: true,
-        };
-        let dead_letters = self.dead_letters.or_else(|| has_dead_letters.then(shared_queue));
+        let dead_letters = self.dead_letters.or_else(|| has_dead_letters.then(DeadLetterTarget::of_jms));
         Settings { follows_jms: true, priority_max: 9, has_groups: true, dead_letters, ..self }
     }
 
@@ -159,6 +165,14 @@ impl Queue {
 
     pub fn is_stored(&self) -> bool {
         !matches!(self.home, Home::Memory(_))
+    }
+
+    /// Returns whether the queue has no target for dead letters, but a client of JMS expects one for poisoned messages.
+    pub(crate) fn lacks_jms_dead_letters(&self) -> bool {
+        self.settings.dead_letters.is_none()
+            && !self.settings.follows_jms
+            && (self.is_stored() || self.is_declared())
+            && self.name != JMS_DEAD_LETTER_QUEUE
     }
 
     /// Returns whether the queue has messages for consumers to take.

@@ -11,7 +11,7 @@ use magnetar_proto_pulsar::api::KeyValue;
 
 use crate::catalog::Declaration;
 use crate::contract::Message;
-use crate::definition::Queue;
+use crate::definition::{DeadLetterTarget, Queue};
 use crate::error::QueueError;
 
 pub trait Handler: Send + Sync + 'static {
@@ -79,6 +79,7 @@ pub enum Mark {
 /// A message that leaves its queue without an acknowledgement.
 pub struct UnroutedLetter<'a> {
     pub source: &'a Arc<Queue>,
+    pub target: &'a DeadLetterTarget,
     pub entry: &'a Bytes,
     /// The message's index in its entry.
     pub index: usize,

@@ -20,6 +20,7 @@ mod commits;
 mod contract;
 mod definition;
 mod error;
+pub mod guards;
 mod handler;
 mod links;
 pub mod neutral;

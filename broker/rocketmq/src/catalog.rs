@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use magnetar_broker_core::keyed_locks::KeyedLocks;
 use magnetar_broker_core::namespace::{LoadError, StoreError};
+use magnetar_broker_topic::policies::DEFAULT_RETENTION;
 use magnetar_common::topic_name::TopicName;
 use serde_json::{Map, Value, json};
 
@@ -106,7 +107,8 @@ impl Rocket {
     async fn first_policies(&self, topic: &TopicName) -> Outcome<Map<String, Value>> {
         let keeps_nothing = self.service.policies.of(topic).await?.retention.time == Some(Duration::ZERO);
         let retention = json!({ "retentionTimeInMinutes": RETENTION_MINUTES, "retentionSizeInMB": -1 });
-        Ok(keeps_nothing.then(|| ("retention_policies".to_owned(), retention)).into_iter().collect())
+        let properties = ["retention_policies", DEFAULT_RETENTION].into_iter().filter(|_| keeps_nothing);
+        Ok(properties.map(|property| (property.to_owned(), retention.clone())).collect())
     }
 
     /// Creates an implicit topic or a holding log on this broker, which must own it.

@@ -23,7 +23,7 @@ use magnetar_broker_core::service::{
     BrokerService, EntryStore, balancing, clients, group_lag, group_rates, history, idle, message_sizes,
     object_sweep, policy_store, tenant_limits,
 };
-use magnetar_broker_core::storage_quotas::{MeasureStorage, ReportStorage};
+use magnetar_broker_core::storage_quotas::{DivideDisks, FollowDiskShares, MeasureStorage, ReportStorage};
 use magnetar_broker_core::transactions;
 use magnetar_broker_core::{fitness, unloaded};
 use magnetar_broker_kafka::KafkaProtocol;
@@ -279,6 +279,7 @@ impl Broker {
         if service.tier.is_some() {
             jobs::spawn(&service, stop, object_sweep::SweepObjects);
             jobs::spawn(&service, stop, magnetar_broker_backup::ScheduledBackups::default());
+            jobs::spawn(&service, stop, magnetar_broker_backup::DetachRestored::default());
         }
         if !service.config.secret_keys.is_empty() {
             jobs::spawn(&service, stop, secrets::SealSecrets);
@@ -290,6 +291,8 @@ impl Broker {
         }
         jobs::spawn(&service, stop, unloaded::Maintenance::default());
         jobs::spawn(&service, stop, RegisterOlderReaders::default());
+        jobs::spawn(&service, stop, DivideDisks::default());
+        jobs::spawn(&service, stop, FollowDiskShares::new(&service));
         jobs::spawn(&service, stop, MeasureStorage::default());
         jobs::spawn(&service, stop, ReportStorage::new(&service));
         jobs::spawn_until(stop, Arc::clone(&service).forget_deleted_namespaces());

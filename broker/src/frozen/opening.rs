@@ -75,7 +75,7 @@ pub trait StoreElsewhere: Send + Sync + 'static {
 }
 
 impl inner::DeadLetterWriter for Adapter<dyn StoreElsewhere> {
-    fn store(&self, topic: TopicName, entry: Bytes) -> BoxFuture<'static, Result<(), String>> {
+    fn store(&self, topic: TopicName, entry: Bytes, _: bool) -> BoxFuture<'static, Result<(), String>> {
         self.0.store(topic, entry)
     }
 }

@@ -1,7 +1,6 @@
 //! Runs the topic's task: an event loop that owns the topic's state and routes each event to the responsible
 //! module. The loop drives all IO at once, and no handler waits.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::channel::mpsc;
@@ -19,7 +18,6 @@ use super::compaction::{self, Compacted, Compaction};
 use super::error::TopicError;
 use super::event::Event;
 use super::gauges::GaugeWriter;
-use super::index::LedgerIndexes;
 use super::mailbox::{Mailbox, Message};
 use super::operation::Requester;
 use super::publishing::{DEDUPLICATION_CURSOR, Publishing};
@@ -39,9 +37,6 @@ pub(crate) struct Topic {
     pub(super) subscriptions: Subscriptions,
     /// Compaction state. `None` if the topic was never compacted and no policy requires compaction.
     pub(super) compaction: Option<Box<Compaction>>,
-    /// Lock that is held while the stored messages are counted to build the index. It holds the counts that a
-    /// compaction waits for.
-    pub(super) counting: Arc<tokio::sync::Mutex<LedgerIndexes>>,
     /// Whether the topic has an index that its clients may not use yet.
     pub(super) is_indexing: bool,
     pub(super) upkeep: Upkeep,

@@ -89,10 +89,12 @@ fn retention_time(policies: &mut TopicPolicies) -> Option<&mut Duration> {
 }
 
 impl Handle {
-    /// Durably makes a restored topic read a ledger from its own copy.
+    /// Durably records the copy of a ledger that a restored topic reads from its backup.
     #[magnetar_common::boxed]
     pub async fn use_own_copy(&self, copy: OwnCopy) -> Result<(), TopicError> {
-        self.run_sync(move |topic| topic.base.log.stored_mut().map(|ml| copy.apply(ml))).await?;
+        if !self.run_sync(move |topic| topic.base.log.stored_mut().map(|ml| copy.apply(ml))).await? {
+            return Err(TopicError::NotReady("another job is copying the same ledger".into()));
+        }
         // The check first waits until the record is written.
         self.check_owner().await
     }

@@ -4,10 +4,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use magnetar_broker_log::managed_ledger::Quorums;
+use magnetar_broker_message::Entry;
 use magnetar_proto_base::ids::Position;
 
 use super::compaction::Compaction;
 use super::converter::Converter;
+use super::counting::Counts;
 use super::delivery::{SharedReads, Source, TailCache};
 use super::event::Events;
 use super::index::Index;
@@ -43,6 +45,7 @@ pub(super) struct Base {
     /// The broker's default quorums, used if no policy overrides them.
     pub(super) quorums: Quorums,
     pub(super) log: Log,
+    pub(super) counts: Counts,
     /// The message index. `None` until a client has read or written by index (Kafka offset).
     pub(super) index: Option<Box<Index>>,
     /// The state of transactions. `None` until a transaction has used the topic.
@@ -105,6 +108,14 @@ impl Base {
 
     pub(super) fn now_ms(&self) -> u64 {
         self.env.environment.clock.unix_ms()
+    }
+
+    /// Returns the time at which an entry was stored. If that is not recorded, the result is never much too early.
+    pub(super) fn stored_ms_of(&self, entry: &Entry) -> u64 {
+        match entry.stored_ms {
+            0 => self.ages.span(self.log.ledgers(), entry.position, self.now_ms()).time_of(entry),
+            stored_ms => stored_ms,
+        }
     }
 
     pub(super) fn converter(&self) -> &Converter {

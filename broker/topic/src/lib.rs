@@ -19,6 +19,7 @@ mod client;
 mod closing;
 mod compaction;
 mod converter;
+mod counting;
 mod cut_off;
 mod delivery;
 mod departed;
@@ -26,6 +27,7 @@ mod error;
 mod event;
 mod following;
 mod gauges;
+pub mod guards;
 mod handle;
 mod in_process;
 mod index;
@@ -71,6 +73,7 @@ pub use compaction::{
     CURSOR as COMPACTION_CURSOR, CompactionState, CompactionStatus, Summary as CompactionSummary,
 };
 pub use converter::Converter;
+pub use counting::MessageCount;
 pub use delivery::{Backlog, History, TailBudget};
 pub use departed::Departed;
 pub use error::{Holder, TopicError};

@@ -3,7 +3,7 @@
 use std::future::pending;
 
 use bytes::Bytes;
-use magnetar_broker_log::managed_ledger::{AppendRefused, LedgerList, LedgerState, ManagedLedger, MlEvent};
+use magnetar_broker_log::managed_ledger::{LedgerList, LedgerState, ManagedLedger, MlEvent};
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
 use super::error::TopicError;
@@ -28,6 +28,27 @@ pub(super) struct NonPersistentLog {
     kept: Option<MemoryLog>,
     /// Position of the last appended entry, until `Log::next` reports it to the topic as confirmed.
     unreported: Option<Position>,
+}
+
+impl NonPersistentLog {
+    pub(super) fn append(&mut self, entry: Bytes) -> Position {
+        if self.next.entry_id.0 == DUMMY_LEDGER_ENTRIES {
+            let full = self.next.ledger_id;
+            self.list.set_state(
+                full,
+                LedgerState::Closed { entries: DUMMY_LEDGER_ENTRIES, size: 0, closed_at_ms: 0 },
+            );
+            self.next = Position::new(LedgerId(full.0 + 1), EntryId::ZERO);
+            self.list.push_open(self.next.ledger_id);
+        }
+        let position = self.next;
+        self.next.entry_id = position.entry_id.next();
+        if let Some(log) = &self.kept {
+            log.push(position, entry);
+        }
+        self.unreported = Some(position);
+        position
+    }
 }
 
 impl Log {
@@ -94,30 +115,6 @@ impl Log {
     /// Returns the end of the log. Readers may see entries only up to `Base::readable_up_to`.
     pub(super) fn last_confirmed(&self) -> Option<Position> {
         self.ledgers().last_confirmed()
-    }
-
-    pub(super) fn append(&mut self, entry: Bytes) -> Result<Position, AppendRefused> {
-        match self {
-            Log::Stored(ml) => ml.append(entry),
-            Log::Nothing(passing) => {
-                if passing.next.entry_id.0 == DUMMY_LEDGER_ENTRIES {
-                    let full = passing.next.ledger_id;
-                    passing.list.set_state(
-                        full,
-                        LedgerState::Closed { entries: DUMMY_LEDGER_ENTRIES, size: 0, closed_at_ms: 0 },
-                    );
-                    passing.next = Position::new(LedgerId(full.0 + 1), EntryId::ZERO);
-                    passing.list.push_open(passing.next.ledger_id);
-                }
-                let position = passing.next;
-                passing.next.entry_id = position.entry_id.next();
-                if let Some(log) = &passing.kept {
-                    log.push(position, entry);
-                }
-                passing.unreported = Some(position);
-                Ok(position)
-            }
-        }
     }
 
     /// Waits for the log's next event. Cancel-safe.

@@ -204,6 +204,16 @@ impl Handle {
         Ok(self.peek_as(subscription, n, Form::Pulsar).await?.map(peeked))
     }
 
+    /// Returns the last entry that a skip of this many entries would acknowledge.
+    pub async fn last_skipped(
+        &self,
+        subscription: &str,
+        entries: u64,
+    ) -> Result<Option<Position>, TopicError> {
+        let name = subscription.to_owned();
+        self.run_sync(move |topic| topic.subscriptions.nth_unacked(&name, entries, &topic.base)).await
+    }
+
     /// Returns the n-th entry of the backlog like [`Self::peek`], converted to the given form.
     #[magnetar_common::boxed]
     pub async fn peek_as(&self, subscription: &str, n: u64, form: Form) -> Result<Option<Entry>, TopicError> {

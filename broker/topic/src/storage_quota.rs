@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
 use crate::error::TopicError;
+use crate::guards;
 use crate::handle::Handle;
 use crate::mailbox::Message;
 use crate::operation::{Operation, Subject};
@@ -34,11 +35,18 @@ pub struct StorageLimits {
     /// The cluster's quota for each tenant. A tenant has the lower of this one and its own.
     pub per_tenant: Option<u64>,
     pub by_account: BTreeMap<String, u64>,
+    /// The default share of the disks, for each tenant that is close to it. A quota that an operator has set replaces it.
+    pub disk_shares: BTreeMap<String, u64>,
 }
 
 impl StorageLimits {
     pub fn is_empty(&self) -> bool {
-        self.per_tenant.is_none() && self.by_account.is_empty()
+        self.per_tenant.is_none() && self.named_accounts().next().is_none()
+    }
+
+    /// Returns the accounts that have a quota or a share of their own.
+    pub fn named_accounts(&self) -> impl Iterator<Item = &String> {
+        self.by_account.keys().chain(self.disk_shares.keys())
     }
 
     /// Returns the quota of an account. The system's tenant has none, because consumers need its topics.
@@ -47,7 +55,8 @@ impl StorageLimits {
             return None;
         }
         let of_cluster = self.per_tenant.filter(|_| !account.contains('/'));
-        self.by_account.get(account).copied().into_iter().chain(of_cluster).min()
+        let chosen = self.by_account.get(account).copied().into_iter().chain(of_cluster).min();
+        chosen.or_else(|| self.disk_shares.get(account).copied())
     }
 }
 
@@ -188,7 +197,7 @@ impl StorageQuotas {
         if limits == *self.limits.borrow() {
             return;
         }
-        for account in limits.by_account.keys() {
+        for account in limits.named_accounts() {
             state.allowances.entry(account.clone()).or_insert_with(|| new_allowance(account));
         }
         for allowance in state.allowances.values() {
@@ -266,7 +275,9 @@ impl StorageQuotas {
         let mut state = self.state.lock();
         let limits = self.limits.borrow();
         state.allowances.retain(|account, allowance| {
-            is_known(account) || limits.by_account.contains_key(account) || Arc::strong_count(allowance) > 1
+            is_known(account)
+                || limits.named_accounts().any(|named| named == account)
+                || Arc::strong_count(allowance) > 1
         });
     }
 
@@ -396,7 +407,7 @@ impl Handle {
             if let Ok(ml) = topic.base.log.stored_mut() {
                 ml.roll_over();
             }
-            if topic.base.policies.compacts() && topic.base.has_current_policies() && !topic.has_compaction_work() {
+            if topic.base.policies.compacts() && topic.base.has_current_policies(guards::CLEANING_NEEDS_CURRENT_POLICIES) && !topic.has_compaction_work() {
                 let work = async |operation: Operation| operation.compact().await;
                 topic.base.start_operation(Subject::Compaction, work, |topic, outcome| {
                     if let Err(error) = outcome {

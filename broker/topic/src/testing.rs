@@ -32,6 +32,7 @@ impl DeadLetterWriter for NoOtherTopics {
         &self,
         topic: magnetar_common::topic_name::TopicName,
         _: Bytes,
+        _: bool,
     ) -> futures::future::BoxFuture<'static, Result<(), String>> {
         Box::pin(std::future::ready(Err(format!("there is no topic {topic} in this test"))))
     }

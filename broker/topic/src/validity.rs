@@ -3,9 +3,11 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use magnetar_common::guards::Guard;
 use tokio::sync::Notify;
 
 use crate::base::Base;
+use crate::guards;
 
 /// Delay before work that removes messages is retried, after the policies were found to be too old.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -64,12 +66,12 @@ impl Validity {
 impl Base {
     /// Returns whether a policy may remove messages or subscriptions now. It may not while a change that was confirmed
     /// through another broker could be missing from the topic's policies.
-    pub(crate) fn has_current_policies(&self) -> bool {
-        self.env.policies_validity.holds_at(self.now())
+    pub(crate) fn has_current_policies(&self, guard: Guard) -> bool {
+        !guard.stops(!self.env.policies_validity.holds_at(self.now()))
     }
 
     /// Returns whether ledgers that retention has released may be deleted now.
     pub(crate) fn may_trim(&self) -> bool {
-        self.has_current_policies() && !self.is_held_for_backup()
+        self.has_current_policies(guards::TRIM_NEEDS_CURRENT_POLICIES) && !self.is_held_for_backup()
     }
 }

@@ -21,10 +21,11 @@ pub(crate) enum Planned {
 }
 
 impl Call {
-    /// Returns the plan to review. A change that has no plan stays possible, because it may be the one that repairs the cluster.
+    /// Returns the plan to review. A change that has no plan stays possible with consent, because it may be the one that repairs the cluster.
     pub(crate) fn plan(&self, rest: &Rest, approval: Approval) -> Result<Plan> {
         let unplanned = |error: anyhow::Error| Plan {
             warnings: vec![format!("The change could not be planned: {error}.")],
+            needs_consent: true,
             ..Plan::default()
         };
         let mut plan = match rest.plan(self)? {

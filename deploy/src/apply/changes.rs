@@ -13,7 +13,7 @@ use super::objects::{Kind, Name, Objects, Values};
 use super::settings::{self, ALLOWED_CLUSTERS, CLUSTERS, PARTITIONS, Place, Setting};
 use super::shape::Shape;
 use super::step::{Stage, Step};
-use super::{deletions, queue_policies};
+use super::{deletions, marks, queue_policies};
 use crate::admin::{Call, encode};
 
 /// The arguments of a stream that delete messages.
@@ -124,11 +124,13 @@ impl Object<'_> {
             (false, true) => format!("The {name} is created"),
             (false, false) => format!("The {name} is created with {list}"),
         };
+        let is_own = !self.exists() || self.cluster.created.contains(name);
+        let body = if is_own && name.kind > Kind::Topic { marks::marked(body) } else { body };
         let step = match name.kind {
             Kind::ResourceGroup => Step::put(Stage::Tenants, effect, name.path(), Some(body)),
             Kind::Tenant if self.exists() => Step::post(Stage::Tenants, effect, name.path(), body),
             Kind::Tenant => Step::put(Stage::Tenants, effect, name.path(), Some(body)),
-            Kind::Namespace => Step::put(Stage::Namespaces, effect, name.path(), None),
+            Kind::Namespace => Step::put(Stage::Namespaces, effect, name.path(), Some(marks::properties())),
             Kind::Topic => return self.topic(effect, body[PARTITIONS].as_u64().unwrap_or(0)),
             Kind::Exchange | Kind::Queue if self.exists() => {
                 bail!(
@@ -162,10 +164,12 @@ impl Object<'_> {
                 partitions > current,
                 "the {name} has {current} partitions, and cannot have fewer; write partitions = {current}"
             );
+            let effect = format!("{effect}, so keys move to other partitions");
             return Ok(Some(Step::post(Stage::Topics, effect, path, partitions.into())));
         }
         if partitions > 0 {
-            return Ok(Some(Step::put(Stage::Topics, effect, path, Some(partitions.into()))));
+            let body = json!({ PARTITIONS: partitions, "properties": marks::properties() });
+            return Ok(Some(Step::put(Stage::Topics, effect, path, Some(body))));
         }
         let queue = Name::new(
             Kind::Queue,
@@ -173,9 +177,8 @@ impl Object<'_> {
         );
         let by_queue =
             self.file.contains_key(&queue) || self.file.contains_key(&Name::new(Kind::Queue, &name.text));
-        // A broker deletes an unused topic that has no state at all. The property keeps it.
-        let step =
-            Step::put(Stage::Topics, effect, name.path(), Some(json!({"createdBy": "magnetar apply"})));
+        // A broker deletes an unused topic that has no state at all. The mark keeps it.
+        let step = Step::put(Stage::Topics, effect, name.path(), Some(marks::properties()));
         Ok(Some(Step { done_status: by_queue.then_some(409), ..step }))
     }
 
@@ -353,9 +356,12 @@ impl Object<'_> {
                     let stage = if item["effect"] == "deny" { Stage::Denials } else { Stage::Grants };
                     Step::post(stage, effect("rule"), format!("{}/rules", name.path()), item.clone())
                 }
-                Place::Bindings => {
-                    Step::post(Stage::Bindings, effect("binding"), self.binding_path(item), item.clone())
-                }
+                Place::Bindings => Step::post(
+                    Stage::Bindings,
+                    effect("binding"),
+                    self.binding_path(item),
+                    marks::marked(item.clone()),
+                ),
                 _ => {
                     let path = format!("{}/subscription/{}", name.path(), segment(item));
                     Step {
@@ -377,11 +383,11 @@ impl Object<'_> {
                         format!("{}/rules/{}", name.path(), segment(&item["id"])),
                     ));
                 }
-                Place::Bindings => {
+                Place::Bindings if marks::is_marked(item) => {
                     let path = format!("{}/{}", self.binding_path(item), segment(&item["properties_key"]));
                     steps.push(Step::delete(Stage::RemovedBindings, effect("binding"), path));
                 }
-                // Consumers create subscriptions, so a file need not list them all.
+                // Clients create subscriptions and bindings, so a file need not list them all.
                 _ => {}
             }
         }

@@ -20,6 +20,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::file::QUEUE_TYPE;
+use super::marks;
 use super::objects::{Kind, Name, Objects, RESERVED_PREFIX, Values, is_of_limits};
 use super::settings::{self, BACKLOG_QUOTAS, PARTITIONS, Place};
 use crate::admin::{Refused, Rest, encode};
@@ -31,6 +32,10 @@ pub(super) struct Cluster {
     pub(super) objects: Objects,
     /// The objects that a file cannot describe, such as scalable topics. They are never exported, changed or deleted.
     pub(super) unmanaged: BTreeSet<Name>,
+    /// The objects that `apply` has created.
+    pub(super) created: BTreeSet<Name>,
+    /// For some namespaces and exchanges, something of a client that their deletion would take along.
+    pub(super) foreign_parts: BTreeMap<Name, String>,
     pub(super) queues_by_topic: BTreeMap<Name, QueueOfTopic>,
     /// The namespaces that are the home of a user.
     pub(super) homes: BTreeSet<String>,
@@ -59,6 +64,8 @@ struct Export {
 
 #[derive(Deserialize)]
 struct StoredTopic {
+    #[serde(default)]
+    properties: Value,
     /// The properties of each subscription.
     subscriptions: BTreeMap<String, Map<String, Value>>,
 }
@@ -149,6 +156,7 @@ impl Cluster {
             ("subscription-permissions", subscription_restrictions(grants).into()),
             ("rules", rest.get(&format!("{}/rules", name.path()))?),
         ];
+        self.note_creator(&name, marks::is_in_properties(&record));
         self.add(name, &record, others);
         if self.has_amqp {
             self.read_queues(rest, namespace)?;
@@ -158,6 +166,9 @@ impl Cluster {
             if is_user_key(&format!("{ROUTING}/{namespace}/{key}")) {
                 self.homes.insert(namespace.to_string());
                 self.leave_out("users", record["name"].as_str().unwrap_or(key));
+            } else if key.starts_with("registry-subjects/") {
+                let name = Name::new(Kind::Namespace, namespace.as_str());
+                self.foreign_parts.insert(name, "subjects in the schema registry".to_owned());
             }
         }
         if export.below(&format!("{SCHEMAS}/{namespace}")).next().is_some() {
@@ -189,6 +200,11 @@ impl Cluster {
                 continue;
             }
             let name = Name::of_topic(topic);
+            let properties = match export.topics.get(topic.as_str()) {
+                Some(stored) => &stored.properties,
+                None => &export.record(&layout::partitioned_topic(topic))["properties"],
+            };
+            self.note_creator(&name, marks::is_in_properties(properties));
             let others = [
                 (PARTITIONS, json!(count)),
                 ("subscriptions", json!(export.subscriptions(topic, *count))),
@@ -240,6 +256,7 @@ impl Cluster {
         {
             for item in list(title) {
                 let name = name_of(kind, &item["name"]);
+                self.note_creator(&name, marks::is_marked(item));
                 let mut item = item.clone();
                 if let Some(arguments) =
                     item.get_mut("arguments").and_then(Value::as_object_mut).filter(|_| kind == Kind::Queue)
@@ -257,6 +274,9 @@ impl Cluster {
             let kind = if binding["destination_type"] == "exchange" { Kind::Exchange } else { Kind::Queue };
             let source = name_of(Kind::Exchange, &binding["source"]);
             let destination = name_of(kind, &binding["destination"]);
+            if !marks::is_marked(binding) {
+                self.foreign_parts.insert(source.clone(), format!("binding to the {destination}"));
+            }
             let is_managed = source.local().starts_with(RESERVED_PREFIX) || !self.unmanaged.contains(&source);
             match self
                 .objects
@@ -325,6 +345,12 @@ impl Cluster {
         }
         if record[OWN_PROPERTY].as_object().is_some_and(|kafka| kafka.keys().any(|key| key != "id")) {
             self.leave_out("Kafka's settings, such as cleanup.policy", name);
+        }
+    }
+
+    fn note_creator(&mut self, name: &Name, is_marked: bool) {
+        if is_marked {
+            self.created.insert(name.clone());
         }
     }
 

@@ -1,4 +1,5 @@
-//! Finds the objects that `--prune` deletes: those that the file lacks, inside the tenants and namespaces that it lists.
+//! Finds the objects that `--prune` deletes: those that `apply` has created and the file lacks, inside the tenants and
+//! namespaces that the file lists.
 
 use std::collections::BTreeMap;
 
@@ -16,17 +17,28 @@ pub(super) fn find(file: &Objects, cluster: &Cluster) -> Result<Vec<Step>> {
     let mut steps = Vec::new();
     for (name, values) in cluster.objects.iter().filter(|(name, _)| !file.contains_key(name)) {
         let Some(parent) = name.parent() else { continue };
-        let is_namespace_deleted =
-            file.contains_key(&Name::new(Kind::Tenant, name.tenant())) && !uses(file, name.namespace());
+        let is_namespace_deleted = file.contains_key(&Name::new(Kind::Tenant, name.tenant()))
+            && !uses(file, name.namespace())
+            && cluster.created.contains(&Name::new(Kind::Namespace, name.namespace()));
         if !is_namespace_deleted && (name.kind == Kind::Namespace || !file.contains_key(&parent)) {
             continue;
         }
-        if cluster.unmanaged.contains(name) {
+        // A queue's own topic has no mark, and goes with the queue.
+        let owner = cluster.queues_by_topic.get(name).filter(|stored| stored.is_owner);
+        if cluster.unmanaged.contains(name)
+            || !cluster.created.contains(owner.map_or(name, |stored| &stored.queue))
+        {
             ensure!(
                 !is_namespace_deleted,
-                "--prune would delete the {parent}, but never deletes its {name}; delete that first"
+                "--prune would delete the {parent}, but never deletes its {name}, which `apply` has not created; delete \
+                 that first"
             );
             continue;
+        }
+        if let Some(part) = cluster.foreign_parts.get(name) {
+            bail!(
+                "--prune would delete the {name}, but never deletes its {part}, which `apply` has not created; delete that first"
+            );
         }
         let delete = |stage, path| Step::delete(stage, format!("The {name} is deleted"), path);
         steps.push(match name.kind {
@@ -36,7 +48,7 @@ pub(super) fn find(file: &Objects, cluster: &Cluster) -> Result<Vec<Step>> {
             Kind::Namespace => delete(Stage::RemovedNamespaces, name.path()),
             Kind::Topic => {
                 let queue = cluster.queues_by_topic.get(name);
-                if queue.is_some_and(|stored| file.contains_key(&stored.queue)) {
+                if queue.is_some_and(|stored| file.contains_key(&stored.queue) || !cluster.created.contains(&stored.queue)) {
                     continue;
                 }
                 let suffix = if values.get(PARTITIONS).is_some_and(|count| count != 0) { "/partitions" } else { "" };
@@ -51,7 +63,8 @@ pub(super) fn find(file: &Objects, cluster: &Cluster) -> Result<Vec<Step>> {
                     "--prune would delete the {name} with its topic, which the file lists; list both or neither"
                 );
                 // If the topic is deleted too, its plan counts the messages.
-                let is_planned = kept_topic.is_some() || !topics.contains_key(name);
+                let is_deleted = |topic: &&Name| cluster.queues_by_topic[topic].is_owner || cluster.created.contains(topic);
+                let is_planned = kept_topic.is_some() || !topics.get(name).is_some_and(is_deleted);
                 delete(Stage::RemovedQueues, format!("{}?if-unused=true", name.path())).planned_if(is_planned)
             }
             Kind::Exchange => delete(Stage::RemovedExchanges, name.path()),

@@ -9,6 +9,7 @@ mod cluster;
 mod deletions;
 mod export;
 mod file;
+mod marks;
 mod objects;
 mod queue_policies;
 mod settings;
@@ -52,8 +53,8 @@ impl Changes {
     /// Combines the plans of all requests. Fails if a broker refuses one or cannot plan it. Blocks.
     pub(crate) fn plan(&self, rest: &Rest) -> Result<Plan> {
         // A dry run reports a refusal at once, and does not leave it to the change.
-        let strict = Approval { dry_run: true, yes: false };
-        let mut plan = Plan::default();
+        let strict = Approval { dry_run: true, ..Approval::default() };
+        let mut plan = Plan { changes_nothing: self.is_empty(), ..Plan::default() };
         for step in &self.steps {
             plan.effects.push(format!("{}.", step.effect));
             plan.warnings.extend(step.warning.clone());
@@ -64,7 +65,7 @@ impl Changes {
             plan.warnings.extend(own.warnings);
             plan.unread_messages.add(own.unread_messages);
             plan.stops_writes |= own.stops_writes;
-            plan.needs_consent |= own.needs_consent || own.unread_messages.is_estimate;
+            plan.needs_consent |= own.needs_consent || own.unread_messages.is_incomplete;
         }
         // A file names no deletion, so each harm is a side effect.
         plan.needs_consent |= plan.stops_writes

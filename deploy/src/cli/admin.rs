@@ -78,9 +78,5 @@ async fn is_approved(
     output: Output,
 ) -> anyhow::Result<bool> {
     let Some(plan) = output::waiting(move || request.plan(&rest, approval)).await? else { return Ok(true) };
-    if approval.dry_run && matches!(output, Output::Json) {
-        output::print(&serde_json::to_string_pretty(&plan)?)?;
-        return Ok(false);
-    }
-    approval.review(&plan).await
+    approval.printing(output).review(&plan).await
 }

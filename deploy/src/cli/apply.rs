@@ -9,7 +9,7 @@ use super::admin::AdminUrl;
 use crate::apply::{self, Changes};
 use crate::login::Login;
 use crate::output;
-use crate::plan::Approval;
+use crate::plan::PlanFlags;
 
 #[derive(Debug, clap::Args)]
 #[group(id = "apply")]
@@ -20,14 +20,14 @@ pub(crate) struct Args {
     /// TOML file with tenants, namespaces, topics, queues, policies, quotas and rules
     #[arg(long, short, value_name = "FILE", required_unless_present = "export")]
     file: Option<PathBuf>,
-    /// Also delete what the file lacks, inside the tenants and namespaces that it lists
+    /// Also delete what an earlier run has created and the file lacks, inside the tenants and namespaces that it lists
     #[arg(long)]
     prune: bool,
     /// Print the cluster, or one tenant or namespace, as such a file, and change nothing
     #[arg(long, value_name = "NAME", conflicts_with_all = ["file", "prune"])]
     export: Option<Option<String>>,
     #[command(flatten)]
-    approval: Approval,
+    plan: PlanFlags,
     #[command(flatten)]
     at: AdminUrl,
     #[command(flatten)]
@@ -51,10 +51,10 @@ pub(crate) async fn run(args: Args) -> Result<()> {
             apply::changes(changes.prunable)
         ));
     }
-    if changes.is_empty() {
+    if changes.is_empty() && !(args.plan.approval().dry_run && args.plan.approval().prints_json) {
         return output::print("The cluster has everything that the file defines, so nothing was changed.");
     }
-    if args.approval.review(&plan).await? {
+    if args.plan.approval().review(&plan).await? {
         block_in_place(|| changes.apply(&rest))?;
     }
     Ok(())

@@ -17,7 +17,7 @@ use super::units;
 use crate::admin::{Call, Method, Output, Rest, encode};
 use crate::login::Login;
 use crate::output::{self, Status};
-use crate::plan::Approval;
+use crate::plan::{Approval, Plan};
 
 const BACKUPS: &str = "/admin/v2/backups";
 const DEFINITIONS: &str = "/admin/v2/definitions";
@@ -141,13 +141,30 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
     if let Some((path, approval)) = deletion(&args.verb) {
         let call = Call { method: Method::Post, path, body: None };
         let rest = rest.clone();
-        if !approval.review(&output::waiting(move || call.plan(&rest, approval)).await?).await? {
+        if !approval
+            .printing(args.output)
+            .review(&output::waiting(move || call.plan(&rest, approval)).await?)
+            .await?
+        {
             return Ok(ExitCode::SUCCESS);
         }
     }
-    let (text, is_partial) = tokio::task::spawn_blocking(move || perform(&rest, args)).await??;
+    let dry_prune = match args.verb {
+        Verb::Prune { approval, .. } if approval.dry_run => Some(approval),
+        _ => None,
+    };
+    let (text, result) = tokio::task::spawn_blocking(move || perform(&rest, args)).await??;
     output::print(&text)?;
-    Ok(if is_partial { ExitCode::from(PARTIAL_EXIT_CODE) } else { ExitCode::SUCCESS })
+    if let Some(approval) = dry_prune
+        && result["deleted"].get(0).is_some()
+    {
+        approval.end_dry_run(&Plan { warnings: vec![text], ..Plan::default() })?;
+    }
+    Ok(if result["problems"].get(0).is_some() {
+        ExitCode::from(PARTIAL_EXIT_CODE)
+    } else {
+        ExitCode::SUCCESS
+    })
 }
 
 /// Returns the path by which a deletion is planned. The dry run of a prune is a job of its own, which names the backups.
@@ -163,8 +180,8 @@ fn deletion(verb: &Verb) -> Option<(String, Approval)> {
     }
 }
 
-/// Returns the output, and whether the job has left topics out.
-fn perform(rest: &Rest, args: Args) -> Result<(String, bool)> {
+/// Returns the output, and the result that it describes.
+fn perform(rest: &Rest, args: Args) -> Result<(String, Value)> {
     let path = |base: &str, options: &[(&str, Option<String>)]| {
         let options = options.iter().map(|(name, value)| (*name, value)).chain([("store", &args.store)]);
         let query = options.filter_map(|(name, value)| Some(format!("{name}={}", encode(value.as_ref()?))));
@@ -185,8 +202,8 @@ fn perform(rest: &Rest, args: Args) -> Result<(String, bool)> {
             let options = [("id", Some(id)), ("namespace", namespace), ("topic", topic), ("as", new_name)];
             (job("/restore", &options)?, |backup| {
                 format!(
-                    "restored {}; keep the backup, because the topics read from it. If the brokers have a store that accepts \
-                     offloading, `magnetar backup detach` copies their messages there",
+                    "restored {}; the topics read from the backup until their messages are copied in the background, and \
+                     `magnetar backup detach` waits for that",
                     scope(backup)
                 )
             })
@@ -237,7 +254,7 @@ fn perform(rest: &Rest, args: Args) -> Result<(String, bool)> {
     } else {
         describe(&result) + &warnings(&result)
     };
-    Ok((text, result["problems"].get(0).is_some()))
+    Ok((text, result))
 }
 
 /// Returns a line for each warning of a job, and for each topic that it has left out.

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use super::PARTIAL_EXIT_CODE;
 use crate::local::{Cluster, Role};
-use crate::plan::Approval;
+use crate::plan::PlanFlags;
 
 /// Flags of `magnetar local`.
 #[derive(Debug, clap::Args)]
@@ -53,7 +53,7 @@ enum Verb {
         /// Number of the process, such as 2 for broker-2 [default: the highest]
         number: Option<u16>,
         #[command(flatten)]
-        approval: Approval,
+        plan: PlanFlags,
     },
     /// Stop all processes, and keep the data
     Stop,
@@ -72,7 +72,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         }
         Verb::Watch => cluster.watch().await?,
         Verb::Add { role } => cluster.add(role).await?,
-        Verb::Remove { role, number, approval } => cluster.remove(role, number, approval).await?,
+        Verb::Remove { role, number, plan } => cluster.remove(role, number, plan.approval()).await?,
         Verb::Stop => cluster.stop().await?,
     }
     Ok(ExitCode::SUCCESS)

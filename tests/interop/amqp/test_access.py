@@ -144,12 +144,14 @@ class Administration(Case):
         on.admin(f"rules remove shop/eu {rules[-1]['id']}")
         self.assertEqual([is_refused(effect) for effect in ("allow", "deny", "deny")], [True, False, True])
 
-    def test_a_policy_changes_the_ttl_and_the_dead_letters_of_a_queue_that_holds_messages(self):
+    def test_a_policy_changes_the_ttl_of_new_messages_only(self):
         channel = self.channel()
         queue, letters = self.queue(channel), channel.queue_declare("letters", durable=True).method.queue
         self.send(channel, queue, "ab")
         self.policy(f"^{queue}$", {"message-ttl": 1, "dead-letter-exchange": "", "dead-letter-routing-key": letters})
-        self.assertEqual(Inbox(channel, letters).bodies(2), ["a", "b"])
+        self.send(channel, queue, "xy")
+        self.assertEqual([channel.basic_get(queue, auto_ack=True)[2] for _ in "ab"], [b"a", b"b"])
+        self.assertEqual(Inbox(channel, letters).bodies(2), ["x", "y"])
         self.assertEqual(self.on.call("owner", "GET", f"/api/queues/%2F/{queue}")[1]["policy"], "p")
         self.on.call("owner", "DELETE", "/api/policies/%2F/p")
         self.send(channel, queue, "c")
@@ -163,8 +165,9 @@ class Administration(Case):
         self.on.process.kill()
         self.on.process.wait()
         self.on.broker("standalone --auth-admin-password admin.txt --amqp-port 0")
-        self.policy(f"^{queue}$", {"message-ttl": 1, "dead-letter-exchange": "", "dead-letter-routing-key": letters})
-        self.assertEqual(Inbox(self.channel(self.url_for("owner")), letters).bodies(2), ["a", "b"])
+        self.policy(f"^{queue}$", {"max-length": 1, "message-ttl": 1, "dead-letter-exchange": "", "dead-letter-routing-key": letters})
+        channel = self.channel(self.url_for("owner"))
+        self.assertEqual([Inbox(channel, name).bodies(1) for name in (letters, queue)], [["a"], ["b"]])
 
     def test_a_policy_gives_an_exchange_an_alternate(self):
         channel = self.channel()
@@ -246,6 +249,26 @@ class Administration(Case):
         users = [{"name": name, "password": "long enough", "tags": ""} for name in ("first", "admin")]
         self.assertEqual(self.on.call("owner", "POST", "/api/definitions", {"users": users})[0], 400)
         self.assertEqual(self.listed("users", "name"), [("owner",)])
+
+    def test_an_import_that_fails_at_its_last_object_changes_nothing(self):
+        self.channel().queue_declare("taken", durable=True)
+        self.on.admin("topics create-partitioned-topic shop/eu/spread -p 2")
+        first = {"name": "first", "vhost": "/"}
+        binding = {"vhost": "/", "source": "first", "destination": "first", "destination_type": "queue"}
+        good = {"vhosts": [{"name": "new"}], "exchanges": [{**first, "type": "headers"}], "queues": [first], "bindings": [binding]}
+        for section, last in (
+            ("queues", {"name": "taken", "vhost": "/", "arguments": {"x-max-length": 1}}),
+            ("queues", {**first, "auto_delete": True}),
+            ("queues", {"name": "spread", "vhost": "/"}),
+            ("bindings", {**binding, "destination": "absent"}),
+            ("bindings", {**binding, "vhost": "new"}),
+            ("bindings", {**binding, "arguments": {"x-match": "some"}}),
+        ):
+            body = {**good, section: [*good[section], last]}
+            self.assertIn(self.on.call("owner", "POST", "/api/definitions", body)[0], (400, 404), last)
+            for path in ("vhosts/new", "exchanges/%2F/first", "queues/%2F/first"):
+                self.assertEqual(self.on.call("owner", "GET", f"/api/{path}")[0], 404, last)
+        self.assertEqual(self.on.call("owner", "POST", "/api/definitions", good)[0], 200)
 
     def test_an_import_refuses_a_file_without_definitions(self):
         for body, status in ((None, 400), ({}, 400), ({"name": "a package", "version": "1"}, 400), ({"queues": []}, 200)):

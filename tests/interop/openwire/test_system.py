@@ -40,6 +40,18 @@ class OtherProtocols(unittest.TestCase):
         self.assertEqual(self.jms.ask("receive s"), "text pencil {JMSCorrelationID=c, amount=2, region=us}")
         self.assertEqual(self.jms.ask("receive s"), "bytes raw {}")
 
+    def test_a_poisoned_message_of_a_queue_that_amqp_has_declared_is_kept(self):
+        address = self.on.process.told["amqp"]
+        channel = self.enterContext(pika.BlockingConnection(pika.URLParameters(f"amqp://{address}"))).channel()
+        url = f"{url_of(self.on.process)}?jms.redeliveryPolicy.maximumRedeliveries=0"
+        self.jms.do(f"connect d {url_of(self.on.process)}", f"transact p {url}", "consume d ActiveMQ.DLQ")
+        for queue in ("durable", "transient"):
+            channel.queue_declare(queue, durable=queue == "durable")
+            self.jms.do(f"send s {queue} poison", f"consume p {queue}")
+            self.assertEqual(self.jms.ask("receive p"), "text poison {}")
+            self.jms.do("rollback p")
+            self.assertRegex(self.jms.ask("receive d"), f"^text poison .*{queue}")
+
     def test_a_partitioned_topic_is_the_topic_of_that_name_for_pulsar(self):
         self.on.admin("topics create-partitioned-topic events --partitions 3")
         consumer = self.on.client.subscribe("events", "pulsar")

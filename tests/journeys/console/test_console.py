@@ -118,6 +118,8 @@ class Console(Case):
     def test_letters_are_edited_and_replayed(self):
         consumer = self.on.dead_letters("mail", "abc", batch=3)
         ids = [letter["id"] for letter in self.on.browse("mail-s-DLQ")]
+        self.page.goto("/console/dead-letters")
+        expect(self.page.get_by_role("row", name="mail-s-DLQ").get_by_role("cell").first).to_have_text("3")
         self.page.goto("/console/letters?topic=mail-s-DLQ")
         self.page.locator(".messages summary").nth(1).click()
         self.press(ids[1], "link")

@@ -16,6 +16,16 @@ fn messages_are_edited_and_dead_letters_replayed() -> Result<()> {
 }
 
 #[test]
+fn every_message_is_counted_and_numbered() -> Result<()> {
+    run("messages/counts", Ok(()))
+}
+
+#[test]
+fn a_dead_letter_returns_to_its_queue_or_stays() -> Result<()> {
+    run("messages/queue_replay", Ok(()))
+}
+
+#[test]
 fn why_names_the_cause_that_was_staged() -> Result<()> {
     run("messages/why", Ok(()))
 }

@@ -117,7 +117,7 @@ class Readers(unittest.TestCase):
         self.assertEqual(self.lag("batched", "s"), 30)
 
         on.send("batched", ["x" * 10_000] * 100, batch=5)
-        self.assertTrue(self.reader("batched", "s")["lag"]["isEstimate"])
+        self.assertEqual(self.lag("batched", "s"), 130)
         on.admin("readers delete batched s")
         self.assertEqual(on.admin("topics subscriptions batched"), [])
 
@@ -269,9 +269,9 @@ class Readers(unittest.TestCase):
             keys = [f"key-{zlib.crc32(bytes([number]))}"[: 5 + number % 7] + "é" * (number % 2) for number in range(40)]
             self.produce(partitioner, [{"key": key, "value": "client"} for key in keys], partitioner=partitioner)
             messages = [{"key": key, "payload": "rest"} for key in keys]
-            on.text(f"/topics/persistent/public/default/{partitioner}?partitioner=auto", {"messages": messages})
+            on.text(f"/topics/persistent/public/default/{partitioner}", {"messages": messages})
             for key in keys[:4]:
-                on.run(f"client produce {partitioner} -k {key} -m command --partitioner auto")
+                on.run(f"client produce {partitioner} -k {key} -m command")
             places = {"client": set(), "rest": set(), "command": set()}
             for message in on.browse(partitioner):
                 places[message["payload"]].add((message["key"], message["id"].split(":")[2]))

@@ -201,6 +201,21 @@ class Backups(unittest.TestCase):
             self.assertEqual(records.read(on, topic, (0, 1)), before)
             self.assertEqual(group.committed([rdkafka.TopicPartition(topic, 1)], SOON)[0].offset, 4)
 
+    def test_a_restored_topic_outlives_a_store_that_holds_only_backups(self):
+        folder = self.enterContext(Stage()).folder / "backups"
+        folder.mkdir()
+        on = self.standalone(f"--object-store file://{folder}?offload=false")
+        records.create(on, "t")
+        records.produce(on, "t", VALUES, (0,))
+        before = records.read(on, "t", (0,))
+        backup(on, "create")
+        backup(on, "restore latest --topic t --as copy")
+        self.assertGreater(backup(on, "detach")["bytes"], 0)
+        shutil.rmtree(folder / "backups")
+        on.admin("topics delete-partitioned-topic t --force")
+        on.admin("topics unload copy")
+        self.assertEqual(records.read(on, "copy", (0,)), before)
+
     def test_an_idempotent_producer_goes_on_with_a_restored_topic_and_with_its_copy(self):
         on = self.standalone(f"--object-store {self.enterContext(Stage()).folder}")
         records.create(on, "t")

@@ -1,5 +1,6 @@
 """`magnetar apply` makes a cluster match a file, and deletes only what it is asked to."""
 
+import json
 import os
 import pathlib
 import pty
@@ -125,7 +126,7 @@ class Changes(Applying):
         on = self.on
         text = "[namespaces.'public/mine']\n[topics.'public/mine/listed']\n[topics.'public/theirs/listed']\n"
         on.admin("namespaces create public/theirs")
-        self.applied(text)
+        self.applied(f"{text}[topics.'public/mine/stray']\n[topics.'public/theirs/stray']\n")
         for topic in ("mine/listed", "mine/stray", "theirs/stray"):
             self.backlog(f"public/{topic}")
         on.admin("scalable-topics create public/mine/scalable")
@@ -147,6 +148,33 @@ class Changes(Applying):
             self.assertEqual((done.returncode, self.export("public/mine").count("[topics")), (code, topics))
         self.assertEqual(on.backlog("public/theirs/stray", "billing"), 3)
         self.assertEqual(len(on.admin("scalable-topics list public/mine")), 1)
+
+    def test_prune_spares_what_clients_and_policies_have_created(self):
+        on = self.on
+        text = "[namespaces.'public/shared']\n[topics.'public/shared/orders']\n[exchanges.'public/shared/events']\ntype = 'fanout'\n"
+        self.applied(f"{text}[topics.'public/shared/reused']\n")
+        on.admin("topics delete public/shared/reused")
+        self.backlog("public/shared/reused")
+        on.dead_letters("public/shared/orders", "ab").close()
+        host, port = on.process.told["amqp"].rsplit("/", 1)[-1].split(":")
+        with pika.BlockingConnection(pika.ConnectionParameters(host, int(port), "shared")) as connection:
+            channel = connection.channel()
+            channel.confirm_delivery()
+            channel.queue_declare("tasks", durable=True)
+            channel.queue_bind("tasks", "events")
+            self.applied(text, "--prune --yes")
+            self.assertIn("its binding to", self.apply(text.split("[exchanges")[0], "--prune --yes").stderr)
+            channel.basic_publish("events", "", "task", mandatory=True)
+        self.assertEqual((on.backlog("public/shared/reused", "billing"), on.payloads("public/shared/orders-s-DLQ")), (3, ["a", "b"]))
+
+    def test_a_dry_run_has_json_and_an_exit_code_and_says_that_keys_move(self):
+        text = "[topics.'public/default/growing']\npartitions = 2\n"
+        self.applied(text)
+        flags = "--dry-run --detailed-exit-code --output json"
+        self.assertEqual(self.apply(text, flags).returncode, 0)
+        done = self.apply(text.replace("2", "3"), flags)
+        self.assertIn(done.returncode, (4, 5))
+        self.assertIn("keys move", json.loads(done.stdout)["effects"][0])
 
     def test_prune_counts_a_queues_messages_and_spares_its_consumers_and_a_streams_retention(self):
         on = self.on
@@ -194,6 +222,8 @@ class Secured(Applying):
         exported = on.attempt("apply --export shop")
         self.assertEqual(exported.stdout, '[tenants.shop]\n\n[namespaces."shop/eu"]\n')
         self.assertIn("leaves out users: owner", exported.stderr)
+        self.applied("[namespaces.'shop/us']")
+        on.add_user("clerk", home="shop/us")
         self.assertIn("the home of users", self.apply("[tenants.shop]", "--prune").stderr)
         self.assertIn("no AMQP listener", self.apply("[queues.q]").stderr)
         self.assertIn("superuser", self.apply("[tenants.shop]", "--user owner --password-file owner.txt").stderr)

@@ -9,6 +9,7 @@ import unittest
 
 import confluent_kafka as rdkafka
 import pika
+import pulsar
 from stage import BINARY, SOON, Stage, wait_for
 
 
@@ -137,6 +138,24 @@ class Plans(unittest.TestCase):
         on.run(f"admin topics clear-backlog {topic} -s billing")
         self.assertEqual(self.lag(topic), 0)
 
+    def test_a_dry_run_tells_no_change_a_change_and_harm_apart_by_its_exit_code(self):
+        on = self.on
+        self.backlog("coded")
+        on.admin("topics set-message-ttl coded --messageTTL 10d")
+        for ttl, code in (("10d", 0), ("20d", 4), ("1s", 5)):
+            done = on.attempt(f"admin topics set-message-ttl coded --messageTTL {ttl} --dry-run --detailed-exit-code --output json")
+            self.assertEqual((done.returncode, done.stderr, bool(json.loads(done.stdout)["warnings"])), (code, "", code == 5))
+        self.assertIn("needs --dry-run", on.attempt("admin topics delete-partitioned-topic coded --detailed-exit-code").stderr)
+        self.assertEqual(self.lag("coded"), 20)
+
+    def test_a_script_must_consent_to_a_limit_that_locks_connected_consumers_out(self):
+        on = self.on
+        for _ in range(2):
+            self.addCleanup(on.client.subscribe("crowded", "s", pulsar.ConsumerType.Shared).close)
+        self.assertIn("locked out", on.attempt("admin topics set-max-consumers-per-topic crowded --max 1").stderr)
+        self.assertIsNone(on.admin("topics get-max-consumers-per-topic crowded"))
+        on.run("admin topics set-max-consumers-per-topic crowded --max 2")
+
     def test_no_form_of_topic_hides_its_messages_from_a_plan(self):
         on = self.on
         self.backlog("migrated", 12, partitions=2)
@@ -180,6 +199,8 @@ class Plans(unittest.TestCase):
             channel.basic_publish("", "jobs", "job")
         self.assertEqual([self.loses(f"queues {verb} jobs") for verb in ("purge", "delete")], [3, 3])
         self.assertEqual(channel.queue_declare("jobs", passive=True).method.message_count, 3)
+        channel.basic_get("jobs")
+        self.assertEqual([self.loses(f"queues {verb} jobs") for verb in ("purge", "delete")], [2, 3])
         channel.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
         channel.queue_declare("reminders", durable=True)
         channel.queue_bind("reminders", "later")

@@ -39,7 +39,7 @@ pub(super) async fn overview(visit: PageRequest) -> Content {
             @if summary.topics.is_empty() {
                 p.empty { "No topics yet. Create one: " code { "magnetar client produce greetings -m hello" } }
             } @else {
-                (topic_table(&visit, &summary, "topic"))
+                (topic_table(&visit, &summary))
             }
         }
     })

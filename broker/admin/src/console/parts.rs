@@ -119,15 +119,21 @@ pub(super) fn usage_cells(usage: &Usage) -> Markup {
     }
 }
 
-/// Renders a table of topics in which each name links to the console page `page`.
-pub(super) fn topic_table(visit: &PageRequest, summary: &Summary, page: &str) -> Markup {
+/// Renders a topic's name as a link to the console page `page`.
+pub(super) fn topic_link(visit: &PageRequest, name: &str, page: &str) -> Markup {
+    html! {
+        a href=(visit.link(page, &[("topic", name)])) {
+            @for part in name.trim_start_matches("persistent://").split_inclusive('/') { (part) wbr; }
+        }
+    }
+}
+
+pub(super) fn topic_table(visit: &PageRequest, summary: &Summary) -> Markup {
     let rows = html! {
         @for Row { name, usage } in &summary.topics {
             tr {
                 th scope="row" {
-                    a href=(visit.link(page, &[("topic", name)])) {
-                        @for part in name.trim_start_matches("persistent://").split_inclusive('/') { (part) wbr; }
-                    }
+                    (topic_link(visit, name, "topic"))
                     @if usage.topics > 1 { " " span.chip.muted { (count(usage.topics)) " partitions" } }
                     @if summary.unused.contains(name) { " " span.chip.muted { "never used" } }
                 }

@@ -14,7 +14,7 @@ use super::topics::topics_with_readers;
 use super::visit::{PageError, PageRequest};
 use crate::readers::{Listing, Reader, ReaderKind, Reset};
 
-const CONCURRENT_TOPICS: usize = 8;
+pub(super) const CONCURRENT_TOPICS: usize = 8;
 const ROWS_MAX: usize = 200;
 const TARGET_PARAMETERS: [&str; 4] = ["to", "since", "offset", "partition"];
 
@@ -53,12 +53,15 @@ pub(super) async fn all(visit: PageRequest) -> Content {
         @if readers.is_empty() { p.empty { "No readers were found. After a start, and for a new Kafka group, the list takes some seconds to fill." } }
         @else { (table("Readers", &["Reader", "Lag", "Oldest", "Members", "Kind", "Topic"], rows)) }
         (more(readers.len(), ROWS_MAX))
-        p.muted { "A lag is a number of messages. The sign ≈ marks an estimate." }
+        p.muted { "A lag is a number of messages." }
         (remark)
     })
 }
 
-async fn listing(visit: &PageRequest, topic: TopicName) -> (TopicName, Result<Listing, PageError>) {
+pub(super) async fn listing(
+    visit: &PageRequest,
+    topic: TopicName,
+) -> (TopicName, Result<Listing, PageError>) {
     let readers = visit.get(&format!("{}/readers", topic_path(&topic))).await;
     (topic, readers)
 }

@@ -1,13 +1,16 @@
 //! Renders the console's topic lists.
 
-use magnetar_common::text::{count, size};
+use futures::stream::{self, StreamExt};
+use magnetar_common::text::{age, count, size};
 use magnetar_common::topic_name::{TopicName, encode};
 use maud::{Markup, html};
 
 use super::layout::Content;
-use super::parts::{field, hidden_fields, topic_table};
+use super::parts::{field, hidden_fields, table, topic_link, topic_table};
+use super::readers::{CONCURRENT_TOPICS, listing};
 use super::visit::{PageError, PageRequest};
-use crate::survey::{Sort, Summary};
+use crate::readers::Lag;
+use crate::survey::{Row, Sort, Summary};
 
 const NAMESPACES_SHOWN: usize = 50;
 const SEARCHED_TOPICS: usize = 200;
@@ -70,7 +73,7 @@ pub(super) async fn all(visit: PageRequest) -> Content {
             @for broker in found.brokers.iter().filter(|broker| broker.error.is_some()) {
                 p.alert { "Broker " (broker.id) " is not responding, so its topics are not listed." }
             }
-            @if found.topics.is_empty() { p.empty { "No matching topics." } } @else { (topic_table(&visit, &found, "topic")) }
+            @if found.topics.is_empty() { p.empty { "No matching topics." } } @else { (topic_table(&visit, &found)) }
             p.muted {
                 "Topics and partitions in use: " (count(found.total.topics)) ". They store "
                 (size(found.total.storage_size)) ". Backlogs are counted in entries; a batch is one entry."
@@ -103,7 +106,29 @@ async fn namespaces(visit: &PageRequest) -> Markup {
 }
 
 pub(super) async fn dead_letter_topics(visit: PageRequest) -> Content {
-    let found = summary(&visit, "limit=100&match=DLQ").await?;
+    let found = summary(&visit, "limit=100&sort=backlog&match=DLQ").await?;
+    let asked = found.topics.iter().filter(|row| row.usage.msg_backlog > 0).take(ASKED_TOPICS_MAX);
+    let asked = Vec::from_iter(asked.filter_map(|row| row.name.parse().ok()));
+    let listings = stream::iter(asked).map(|topic| listing(&visit, topic));
+    let listings: Vec<_> = listings.buffered(CONCURRENT_TOPICS).collect().await;
+    let letters = |row: &Row| {
+        let listing = listings.iter().find(|(topic, _)| topic.as_str() == row.name);
+        let readers =
+            listing.into_iter().flat_map(|(_, listing)| listing).flat_map(|listing| &listing.readers);
+        let largest = readers.map(|reader| reader.lag).max_by_key(|lag| lag.messages);
+        largest.unwrap_or(Lag { messages: 0, is_incomplete: row.usage.msg_backlog > 0 })
+    };
+    let rows = html! {
+        @for row in &found.topics {
+            tr {
+                th scope="row" { (topic_link(&visit, &row.name, "letters")) }
+                td { @if row.usage.subscriptions == 0 && row.usage.storage_size > 0 { "no subscription" } @else { (letters(row)) } }
+                td { (size(row.usage.storage_size)) }
+                td { @if row.usage.msg_backlog > 0 { "≈ " (age(row.usage.backlog_age_seconds)) } @else { "–" } }
+                td { (count(row.usage.consumers)) }
+            }
+        }
+    };
     let queues = super::queues::of_dead_letters(&visit).await;
     Ok(html! {
         h1 { "Dead letters" }
@@ -111,7 +136,7 @@ pub(super) async fn dead_letter_topics(visit: PageRequest) -> Content {
             @if found.topics.is_empty() {
                 p.empty { "No topic has DLQ in its name." }
             } @else {
-                (topic_table(&visit, &found, "letters"))
+                (table("Topics", &["Topic", "Messages", "Size", "Oldest", "Consumers"], rows))
             }
         }
         (queues)

@@ -1,13 +1,15 @@
-//! Compares a topic's effective policies before and after a change. This module does no I/O.
+//! Compares a topic's effective policies before and after a change. It asks the topics' own rules what a retention keeps,
+//! and does no I/O.
 
 use std::time::Duration;
 
 use magnetar_broker_log::managed_ledger::Retention;
 use magnetar_broker_topic::policies::{Keeps, QuotaAction, REPLICATOR_PREFIX, TopicPolicies};
+use magnetar_broker_topic::retention::{Decision, ReaderKind as RecordedKind, decide_for_one};
 use magnetar_common::text::size;
 
-use super::unread::{Cut, Kept, Readers};
-use crate::readers::Start;
+use super::unread::{Cut, Readers};
+use crate::readers::{ReaderKind, Start};
 
 /// A plan counts the messages that an age limit deletes within this time, so that it also warns of a very short limit.
 const HORIZON: Duration = Duration::from_secs(60 * 60);
@@ -22,9 +24,19 @@ pub(super) fn tightened<T: Ord>(before: Option<T>, after: Option<T>) -> Option<T
     after.filter(|after| before.is_none_or(|before| *after < before))
 }
 
-/// Returns the retention of a topic that has no reader.
-fn without_readers(policies: &TopicPolicies) -> Retention {
-    policies.unread_retention.filter(|_| !policies.has_retention).unwrap_or(policies.retention)
+/// The readers from which a retention can take unread messages, each with its kind in [`decide_for_one`].
+const READERS: [(Readers, Option<RecordedKind>); 6] = [
+    (Readers::OfKind(ReaderKind::Subscription), Some(RecordedKind::Subscription)),
+    (Readers::OfKind(ReaderKind::Queue), Some(RecordedKind::Queue)),
+    (Readers::OfKind(ReaderKind::KafkaGroup), Some(RecordedKind::KafkaGroup)),
+    (Readers::OfKind(ReaderKind::ShareGroup), Some(RecordedKind::ShareGroup)),
+    (Readers::OfKind(ReaderKind::RocketmqGroup), Some(RecordedKind::RocketMqGroup)),
+    (Readers::Nobody, None),
+];
+
+/// Returns the limits beyond which a message is deleted although the one reader in this decision has not read it.
+fn unread_limits(decision: &Decision) -> Retention {
+    if decision.holders.is_empty() { decision.retention } else { Retention { time: None, size_bytes: None } }
 }
 
 fn storage_limit(policies: &TopicPolicies, evicts: bool) -> Option<u64> {
@@ -38,56 +50,48 @@ fn holding_age(policies: &TopicPolicies) -> Option<Duration> {
     policies.age_quota.filter(|quota| quota.action != QuotaAction::Evict).map(|quota| quota.age)
 }
 
-/// Returns the time without clients after which a topic is deleted although it has messages.
-fn deleted_after(policies: &TopicPolicies) -> Option<Duration> {
-    let rule = policies.inactive.filter(|rule| rule.keeps != Keeps::Anything)?;
-    Some(rule.after.max(policies.retention.time?))
-}
-
 impl Change {
     /// Returns the rules by which the new policies take messages that the old ones have kept.
     pub(super) fn cuts(&self, own_cluster: &str, now_ms: u64) -> Vec<Cut> {
         let Change { before, after } = self;
         let younger_than = |age: Duration| {
             let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-            Kept::From(Start::Time(now_ms.saturating_sub(age_ms)))
+            Start::Time(now_ms.saturating_sub(age_ms))
         };
         let surviving = |age: Duration| match age.checked_sub(HORIZON) {
             Some(age) if !age.is_zero() => younger_than(age),
-            _ => Kept::Nothing,
+            _ => Start::End,
         };
         let mut cuts = Vec::new();
-        let mut delete =
-            |readers: Readers, kept: Option<Kept>| cuts.extend(kept.map(|kept| Cut::deleting(readers, kept)));
+        let mut delete = |readers: Readers, kept: Option<Start>| {
+            cuts.extend(kept.map(|kept| Cut::deleting(readers, kept)))
+        };
 
-        let unlimited = Retention { time: None, size_bytes: None };
-        let of_groups = |policies: &TopicPolicies| policies.retention_limits().unwrap_or(unlimited);
-        for (readers, old, new) in [
-            (Readers::Groups, of_groups(before), of_groups(after)),
-            (Readers::Nobody, without_readers(before), without_readers(after)),
-        ] {
-            delete(readers.clone(), tightened(old.time, new.time).map(surviving));
-            delete(readers, tightened(old.size_bytes, new.size_bytes).map(Kept::NewestBytes));
+        for (readers, kind) in READERS {
+            let [old, new] = [before, after].map(|policies| decide_for_one(policies, kind));
+            let [old_limits, new_limits] = [&old, &new].map(unread_limits);
+            delete(readers.clone(), tightened(old_limits.time, new_limits.time).map(surviving));
+            delete(
+                readers.clone(),
+                tightened(old_limits.size_bytes, new_limits.size_bytes).map(Start::NewestBytes),
+            );
+            delete(readers, tightened(old.inactive_after.ok(), new.inactive_after.ok()).map(|_| Start::End));
         }
         delete(Readers::Cursors, tightened(before.expiry(), after.expiry()).map(surviving));
         delete(
             Readers::Cursors,
-            tightened(storage_limit(before, true), storage_limit(after, true)).map(Kept::NewestBytes),
+            tightened(storage_limit(before, true), storage_limit(after, true)).map(Start::AfterEviction),
         );
         let expires = tightened(before.subscription_expiry, after.subscription_expiry);
-        delete(Readers::IdleSubscriptions, expires.map(|_| Kept::Nothing));
-        delete(
-            Readers::Nobody,
-            tightened(deleted_after(before), deleted_after(after)).map(|_| Kept::Nothing),
-        );
+        delete(Readers::IdleSubscriptions, expires.map(|_| Start::End));
         for cluster in before.remote_clusters(own_cluster) {
             if after.remote_clusters(own_cluster).all(|kept| kept != cluster) {
-                delete(Readers::Cursor(format!("{REPLICATOR_PREFIX}{cluster}")), Some(Kept::Nothing));
+                delete(Readers::Cursor(format!("{REPLICATOR_PREFIX}{cluster}")), Some(Start::End));
             }
         }
 
         let by_size =
-            tightened(storage_limit(before, false), storage_limit(after, false)).map(Kept::NewestBytes);
+            tightened(storage_limit(before, false), storage_limit(after, false)).map(Start::AfterEviction);
         let by_age = tightened(holding_age(before), holding_age(after)).map(younger_than);
         for kept in by_size.into_iter().chain(by_age) {
             cuts.push(Cut { readers: Readers::Cursors, kept, holds_producers: true });
@@ -179,41 +183,35 @@ mod tests {
     fn deleting_policies() -> Vec<(Value, Vec<Cut>)> {
         let deleting = Cut::deleting;
         let holding = |kept| Cut { readers: Readers::Cursors, kept, holds_producers: true };
-        let since = |age_ms| Kept::From(Start::Time(NOW_MS - age_ms));
+        let since = |age_ms| Start::Time(NOW_MS - age_ms);
+        let groups = [ReaderKind::KafkaGroup, ReaderKind::ShareGroup, ReaderKind::RocketmqGroup];
+        let of_groups = |kept| Vec::from(groups.map(|kind| deleting(Readers::OfKind(kind), kept)));
+        let of_all = |kept| [of_groups(kept), vec![deleting(Readers::Nobody, kept)]].concat();
         vec![
-            (
-                keeping(1, -1),
-                vec![deleting(Readers::Groups, Kept::Nothing), deleting(Readers::Nobody, Kept::Nothing)],
-            ),
-            (keeping(30 * 1_440, -1), vec![deleting(Readers::Groups, since(719 * HOUR_MS))]),
-            (
-                keeping(-1, 1),
-                vec![
-                    deleting(Readers::Groups, Kept::NewestBytes(1 << 20)),
-                    deleting(Readers::Nobody, Kept::NewestBytes(1 << 20)),
-                ],
-            ),
+            (keeping(1, -1), of_all(Start::End)),
+            (keeping(30 * 1_440, -1), of_groups(since(719 * HOUR_MS))),
+            (keeping(-1, 1), of_all(Start::NewestBytes(1 << 20))),
             (json!({"message_ttl_in_seconds": 10_800}), vec![deleting(Readers::Cursors, since(2 * HOUR_MS))]),
             (
                 quota("message_age", "limitTime", "consumer_backlog_eviction"),
-                vec![deleting(Readers::Cursors, Kept::Nothing)],
+                vec![deleting(Readers::Cursors, Start::End)],
             ),
             (quota("message_age", "limitTime", "producer_exception"), vec![holding(since(60_000))]),
             (
                 quota("destination_storage", "limitSize", "producer_request_hold"),
-                vec![holding(Kept::NewestBytes(60))],
+                vec![holding(Start::AfterEviction(60))],
             ),
             (
                 quota("destination_storage", "limitSize", "consumer_backlog_eviction"),
-                vec![deleting(Readers::Cursors, Kept::NewestBytes(60))],
+                vec![deleting(Readers::Cursors, Start::AfterEviction(60))],
             ),
             (
                 json!({"subscription_expiration_time_minutes": 5}),
-                vec![deleting(Readers::IdleSubscriptions, Kept::Nothing)],
+                vec![deleting(Readers::IdleSubscriptions, Start::End)],
             ),
             (
                 json!({"inactive_topic_policies": {"deleteWhileInactive": true}}),
-                vec![deleting(Readers::Nobody, Kept::Nothing)],
+                vec![deleting(Readers::Nobody, Start::End)],
             ),
         ]
     }
@@ -237,10 +235,7 @@ mod tests {
     #[test]
     fn removing_an_unlimited_retention_cuts_topics_without_readers() {
         let cuts = change(keeping(-1, -1), json!({})).cuts("here", NOW_MS);
-        assert_eq!(
-            Vec::from_iter(cuts.into_iter().map(|cut| cut.readers)),
-            [Readers::Nobody, Readers::Nobody]
-        );
+        assert_eq!(Vec::from_iter(cuts.into_iter().map(|cut| cut.readers)), [Readers::Nobody]);
         assert_eq!(change(keeping(1, 1), keeping(-1, -1)).cuts("here", NOW_MS), []);
     }
 
@@ -252,7 +247,7 @@ mod tests {
         );
         assert_eq!(
             change.cuts("here", NOW_MS),
-            [Cut::deleting(Readers::Cursor("pulsar.repl.b".into()), Kept::Nothing)]
+            [Cut::deleting(Readers::Cursor("pulsar.repl.b".into()), Start::End)]
         );
     }
 

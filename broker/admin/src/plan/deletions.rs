@@ -12,7 +12,7 @@ use magnetar_broker_topic::{AMQP_SUBSCRIPTION, COMPACTION_CURSOR, StartPosition}
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 use serde_json::Value;
 
-use super::unread::{self, Cut, Kept, Readers};
+use super::unread::{self, Cut, Readers};
 use super::{Plan, Planned, held, no_plan};
 use crate::error::{AdminError, AdminResult};
 use crate::extract::{JsonBody, Last, Namespace, Params, Subscription, Tenant, Topic};
@@ -87,7 +87,7 @@ async fn delete_all(
 ) -> Json<Plan> {
     let mut plan = Plan::with_effect(format!("The {subject} is {effect}."));
     let tally =
-        unread::count_alike(service, caller, topics, &[Cut::deleting(Readers::All, Kept::Nothing)]).await;
+        unread::count_alike(service, caller, topics, &[Cut::deleting(Readers::All, Start::End)]).await;
     let stored = tally.stored;
     tally.report(DELETES, &mut plan);
     if stored.messages.messages > plan.unread_messages.messages {
@@ -95,7 +95,7 @@ async fn delete_all(
             .push(format!("The {subject} loses {} in all.", unread::messages(stored.messages, "stored")));
     }
     if stored.is_compacted {
-        plan.unread_messages.is_estimate = true;
+        plan.unread_messages.is_incomplete = true;
         plan.warnings.push(format!(
             "The {subject} also loses its compacted messages, which were not counted and may be the only copies of their keys."
         ));
@@ -116,7 +116,7 @@ pub(crate) async fn unsubscribe(
         return Ok(Json(Plan { warnings: vec![warning], ..Plan::default() }));
     }
     let Json(mut plan) =
-        skip_in_topic(&service, &caller, &topic, Readers::Cursor(name.clone()), Kept::Nothing).await?;
+        skip_in_topic(&service, &caller, &topic, Readers::Cursor(name.clone()), Start::End).await?;
     plan.effects.push(format!("The subscription {name:?} of {topic} is deleted."));
     Ok(Json(plan))
 }
@@ -127,7 +127,7 @@ pub(crate) async fn skip_all(
     Topic(topic): Topic,
     Subscription(name): Subscription,
 ) -> Planned {
-    skip_in_topic(&service, &caller, &topic, Readers::Cursor(name), Kept::Nothing).await
+    skip_in_topic(&service, &caller, &topic, Readers::Cursor(name), Start::End).await
 }
 
 pub(crate) async fn skip(
@@ -137,7 +137,7 @@ pub(crate) async fn skip(
     Subscription(name): Subscription,
     Last(entries): Last<u64>,
 ) -> Planned {
-    skip_in_topic(&service, &caller, &topic, Readers::Cursor(name), Kept::AllButOldest(entries)).await
+    skip_in_topic(&service, &caller, &topic, Readers::Cursor(name), Start::AfterEntries(entries)).await
 }
 
 pub(crate) async fn reset_to_time(
@@ -147,7 +147,7 @@ pub(crate) async fn reset_to_time(
     Subscription(name): Subscription,
     Last(unix_ms): Last<u64>,
 ) -> Planned {
-    skip_in_topic(&service, &caller, &topic, Readers::Cursor(name), Kept::From(Start::Time(unix_ms))).await
+    skip_in_topic(&service, &caller, &topic, Readers::Cursor(name), Start::Time(unix_ms)).await
 }
 
 pub(crate) async fn seek(
@@ -170,9 +170,9 @@ pub(crate) async fn reset_to_message(
     body: JsonBody<MessageId>,
 ) -> Planned {
     let kept = match body.json()?.start()? {
-        StartPosition::Earliest => Kept::AllButOldest(0),
-        StartPosition::Latest => Kept::Nothing,
-        StartPosition::At { position, .. } => Kept::From(Start::at(position)),
+        StartPosition::Earliest => Start::First,
+        StartPosition::Latest => Start::End,
+        StartPosition::At { position, .. } => Start::at(position),
     };
     skip_in_topic(&service, &caller, &topic, Readers::Cursor(name), kept).await
 }
@@ -185,11 +185,11 @@ pub(crate) async fn expire_up_to(
     body: JsonBody<MessageId>,
 ) -> Planned {
     let kept = match body.json()?.entry()? {
-        None => Kept::AllButOldest(0),
-        Some((last, is_included)) => Kept::From(Start::Entry {
+        None => Start::First,
+        Some((last, is_included)) => Start::Entry {
             ledger: last.ledger_id.0,
             entry: last.entry_id.0.saturating_add(is_included.into()),
-        }),
+        },
     };
     skip_in_topic(&service, &caller, &topic, Readers::Cursor(name), kept).await
 }
@@ -213,8 +213,8 @@ pub(crate) async fn expire_all(
     skip_in_topic(&service, &caller, &topic, Readers::Cursors, younger_than(&service, age_seconds)).await
 }
 
-fn younger_than(service: &BrokerService, age_seconds: u64) -> Kept {
-    Kept::From(Start::Time(service.clock.unix_ms().saturating_sub(age_seconds.saturating_mul(1_000))))
+fn younger_than(service: &BrokerService, age_seconds: u64) -> Start {
+    Start::Time(service.clock.unix_ms().saturating_sub(age_seconds.saturating_mul(1_000)))
 }
 
 async fn skip_in_topic(
@@ -222,7 +222,7 @@ async fn skip_in_topic(
     caller: &Caller,
     topic: &TopicName,
     readers: Readers,
-    kept: Kept,
+    kept: Start,
 ) -> Planned {
     let topics = unread::parts_of(service, topic).await?;
     let tally = unread::count_alike(service, caller, topics, &[Cut::deleting(readers.clone(), kept)]).await;
@@ -263,7 +263,7 @@ async fn skip_everywhere(
     targets::policies(service, &namespace).await?;
     let topics = unread::topics_of(service, &[namespace]).await?;
     let mut plan = Plan::default();
-    unread::count_alike(service, caller, topics, &[Cut::deleting(readers, Kept::Nothing)])
+    unread::count_alike(service, caller, topics, &[Cut::deleting(readers, Start::End)])
         .await
         .report(SKIPS, &mut plan);
     Ok(Json(plan))
@@ -284,7 +284,7 @@ pub(crate) async fn reset_reader(
         let messages = partition.lag_before.messages.saturating_sub(partition.lag_after.messages);
         skipped.add(Lag {
             messages,
-            is_estimate: partition.lag_before.is_estimate || partition.lag_after.is_estimate,
+            is_incomplete: partition.lag_before.is_incomplete || partition.lag_after.is_incomplete,
         });
         lag.add(partition.lag_after);
     }
@@ -323,7 +323,7 @@ pub(crate) async fn delete_backups(params: Params) -> Planned {
 
 fn losing(lead: &str, unread_messages: Lag, reader: &str) -> Plan {
     let mut plan = Plan { unread_messages, ..Plan::default() };
-    if unread_messages.messages > 0 {
+    if unread_messages != Lag::default() {
         plan.warnings.push(format!("{lead} {} of {reader}.", unread::messages(unread_messages, "unread")));
     }
     plan
@@ -357,14 +357,18 @@ pub(super) async fn of_management_api(service: Arc<BrokerService>, request: Requ
         return Ok(Json(Plan { warnings: vec![warning.to_owned()], ..Plan::default() }));
     };
     let reader = format!("the queue {:?}", state["name"].as_str().unwrap_or(queue));
-    let mut lost = Lag { messages, is_estimate: false };
+    let mut lost = Lag { messages, is_incomplete: false };
     let topic = state["topic"].as_str().and_then(|topic| topic.parse::<TopicName>().ok());
     if let Some(topic) = &topic {
         // The backlog includes the delayed messages, which RabbitMQ's figures leave out.
         let backlog = readers::backlog(&service, topic, Some(AMQP_SUBSCRIPTION)).await?;
-        if backlog.messages > lost.messages {
-            lost = backlog;
+        if backlog.messages > lost.messages || backlog.is_incomplete {
+            lost = Lag { messages: backlog.messages.max(lost.messages), ..backlog };
         }
+    }
+    if is_purge {
+        // A purge leaves the messages that consumers hold.
+        lost.messages = lost.messages.saturating_sub(state["messages_unacknowledged"].as_u64().unwrap_or(0));
     }
     let mut plan = losing(DELETES, lost, &reader);
     if let Some(topic) = topic.filter(|_| !is_purge) {

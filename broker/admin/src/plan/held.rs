@@ -23,7 +23,7 @@ pub(super) async fn of_namespaces(
     plan: &mut Plan,
 ) {
     match count(service, namespaces).await {
-        Some(held) if held.messages == 0 => {}
+        Some(held) if held == Lag::default() => {}
         Some(held) => {
             plan.unread_messages.add(held);
             plan.warnings.push(format!("The change deletes {}.", unread::messages(held, HELD)));
@@ -35,7 +35,7 @@ pub(super) async fn of_namespaces(
 /// Warns if held messages may be bound for a topic that is deleted. Only reading all of them would tell.
 pub(super) async fn of_topic(service: &Arc<BrokerService>, topic: &TopicName, plan: &mut Plan) {
     let held = count(service, std::slice::from_ref(topic.namespace())).await;
-    if held.is_none_or(|held| held.messages > 0) {
+    if held.is_none_or(|held| held != Lag::default()) {
         let warning = format!(
             "The {HELD} messages for {topic} are lost too. They wait among those of its namespace, and were not counted."
         );
@@ -44,7 +44,7 @@ pub(super) async fn of_topic(service: &Arc<BrokerService>, topic: &TopicName, pl
 }
 
 fn warn_of_unknown(plan: &mut Plan, warning: String) {
-    plan.unread_messages.is_estimate = true;
+    plan.unread_messages.is_incomplete = true;
     plan.warnings.push(warning);
 }
 

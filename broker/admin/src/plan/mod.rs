@@ -53,6 +53,9 @@ pub struct Plan {
     pub stops_writes: bool,
     /// Whether the change may do harm that its request does not name, so that a script must consent to it too.
     pub needs_consent: bool,
+    /// Whether everything is known to be as the change asks already.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub changes_nothing: bool,
 }
 
 impl Plan {
@@ -72,8 +75,8 @@ impl Plan {
 
     /// Treats the deletions and stops so far as side effects. Messages that were not counted may be among them.
     fn mark_side_effects(&mut self) {
-        let Lag { messages, is_estimate } = self.unread_messages;
-        self.needs_consent = self.is_harmful() && (self.stops_writes || messages > 0 || is_estimate);
+        let Lag { messages, is_incomplete } = self.unread_messages;
+        self.needs_consent |= self.is_harmful() && (self.stops_writes || messages > 0 || is_incomplete);
     }
 }
 

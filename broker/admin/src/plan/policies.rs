@@ -123,6 +123,20 @@ fn cuts(service: &BrokerService, change: &Change) -> Vec<unread::Cut> {
     change.cuts(&service.config.cluster, service.clock.unix_ms())
 }
 
+/// Returns whether a change can take messages from a topic's readers, or lock its clients out.
+fn may_harm(service: &BrokerService, change: &Change) -> bool {
+    !cuts(service, change).is_empty()
+        || writes::client_limits(change).iter().any(|(_, limit)| limit.is_some())
+}
+
+async fn harms(
+    service: &Arc<BrokerService>,
+    topic: &TopicName,
+    change: &Change,
+) -> AdminResult<(Vec<unread::Cut>, Option<String>)> {
+    Ok((cuts(service, change), writes::locked_out(service, topic, change).await?))
+}
+
 async fn plan(service: &Arc<BrokerService>, caller: &Caller, level: &Level, edit: &Edit) -> Planned {
     let settings = service.store.broker_settings().await?;
     let mut plan = Plan::default();
@@ -130,6 +144,7 @@ async fn plan(service: &Arc<BrokerService>, caller: &Caller, level: &Level, edit
         Level::Namespace(name) => {
             let before = targets::policies(service, name).await?;
             let after = policies::edited(&before, |record| edit.apply(service, level, record))?;
+            plan.changes_nothing = after == before;
             let records = Inherited {
                 before: inherited(service, before, &settings)?,
                 after: inherited(service, after, &settings)?,
@@ -137,11 +152,12 @@ async fn plan(service: &Arc<BrokerService>, caller: &Caller, level: &Level, edit
             let change = records.with(&Record::new());
             plan.effects = change.effects(&format!("namespace {name}"));
             // A topic's own policies only take the place of the namespace's, so they cannot add a cut.
-            if !cuts(service, &change).is_empty() {
+            if may_harm(service, &change) {
                 let topics = unread::topics_of(service, std::slice::from_ref(name)).await?;
                 let records = &records;
-                let cuts_of =
-                    |topic| async move { Ok(cuts(service, &records.of_topic(service, &topic).await?)) };
+                let cuts_of = |topic| async move {
+                    harms(service, &topic, &records.of_topic(service, &topic).await?).await
+                };
                 unread::count_each(service, caller, topics, cuts_of).await.report(LEAD, &mut plan);
             }
             change
@@ -150,7 +166,9 @@ async fn plan(service: &Arc<BrokerService>, caller: &Caller, level: &Level, edit
             let shared = inherited(service, targets::policies(service, topic.namespace()).await?, &settings)?;
             let mut own = service.store.topic_policies(topic).await?.unwrap_or_default();
             let before = TopicPolicies::new(&shared, &own).of(topic);
+            let unchanged = own.clone();
             edit.apply(service, level, &mut own);
+            plan.changes_nothing = own == unchanged;
             let change = Change { before, after: TopicPolicies::new(&shared, &own).of(topic) };
             plan.effects = change.effects(&format!("topic {topic}"));
             // A topic can have policies before it exists.
@@ -158,9 +176,9 @@ async fn plan(service: &Arc<BrokerService>, caller: &Caller, level: &Level, edit
                 Err(error) if error.is_not_found() => Vec::new(),
                 topics => topics?,
             };
-            unread::count_alike(service, caller, topics, &cuts(service, &change))
-                .await
-                .report(LEAD, &mut plan);
+            let planned = &change;
+            let cuts_of = |topic| async move { harms(service, &topic, planned).await };
+            unread::count_each(service, caller, topics, cuts_of).await.report(LEAD, &mut plan);
             change
         }
     };
@@ -201,8 +219,9 @@ async fn plan_default(
         Ok::<_, AdminError>(Inherited { before, after: inherited(service, policies, &after)? })
     };
     let change = records_of(Policies::default())?.with(&Record::new());
-    let mut plan = Plan { effects: change.effects("a namespace without its own"), ..Plan::default() };
-    if cuts(service, &change).is_empty() {
+    let effects = change.effects("a namespace without its own");
+    let mut plan = Plan { effects, changes_nothing: after == *before, ..Plan::default() };
+    if !may_harm(service, &change) {
         return Ok(Json(plan));
     }
     let mut namespaces = service.store.all_namespaces().await?;
@@ -211,7 +230,7 @@ async fn plan_default(
     let records_of = &records_of;
     let cuts_of = |topic: TopicName| async move {
         let records = records_of(targets::policies(service, topic.namespace()).await?)?;
-        Ok(cuts(service, &records.of_topic(service, &topic).await?))
+        harms(service, &topic, &records.of_topic(service, &topic).await?).await
     };
     unread::count_each(service, caller, topics, cuts_of).await.report(LEAD, &mut plan);
     plan.mark_side_effects();

@@ -1,6 +1,6 @@
 //! Counts the unread messages that a change takes from the readers of some topics, within a deadline.
 
-use std::cmp::{Reverse, min_by_key};
+use std::cmp::{Reverse, max_by_key};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
@@ -30,7 +30,8 @@ const EXAMPLES_MAX: usize = 5;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Cut {
     pub(super) readers: Readers,
-    pub(super) kept: Kept,
+    /// The place in each partition from which the readers keep their messages.
+    pub(super) kept: Start,
     /// Whether the broker holds the producers instead of deleting what exceeds the limit.
     pub(super) holds_producers: bool,
 }
@@ -41,8 +42,7 @@ pub(super) enum Readers {
     All,
     /// The future readers of the messages that are older than every subscription, in a topic without groups.
     Nobody,
-    /// Kafka's groups, share groups and RocketMQ's groups.
-    Groups,
+    OfKind(ReaderKind),
     /// Every reader that has a cursor, which excludes Kafka's groups.
     Cursors,
     IdleSubscriptions,
@@ -50,17 +50,8 @@ pub(super) enum Readers {
     Cursor(String),
 }
 
-/// The messages of each partition that a reader keeps.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kept {
-    Nothing,
-    From(Start),
-    NewestBytes(u64),
-    AllButOldest(u64),
-}
-
 impl Cut {
-    pub(super) fn deleting(readers: Readers, kept: Kept) -> Cut {
+    pub(super) fn deleting(readers: Readers, kept: Start) -> Cut {
         Cut { readers, kept, holds_producers: false }
     }
 }
@@ -71,7 +62,7 @@ impl Readers {
         match self {
             Readers::All => true,
             Readers::Nobody => false,
-            Readers::Groups => !matches!(reader.kind, ReaderKind::Subscription | ReaderKind::Queue),
+            Readers::OfKind(kind) => reader.kind == *kind,
             Readers::Cursors => has_cursor,
             Readers::IdleSubscriptions => {
                 has_cursor && reader.kind != ReaderKind::Queue && reader.member_count == 0
@@ -88,6 +79,7 @@ pub(super) struct Tally {
     losses: Vec<Loss>,
     /// The topics whose producers are held.
     held: Vec<TopicName>,
+    lockouts: Vec<String>,
     pub(super) stored: Stored,
     /// Whether any cut has applied to a reader.
     pub(super) has_reader: bool,
@@ -150,10 +142,11 @@ pub(super) async fn count_alike(
     topics: Vec<TopicName>,
     cuts: &[Cut],
 ) -> Tally {
-    count_each(service, caller, topics, |_| async { Ok(cuts.to_vec()) }).await
+    count_each(service, caller, topics, |_| async { Ok((cuts.to_vec(), None)) }).await
 }
 
-pub(super) async fn count_each<F: Future<Output = AdminResult<Vec<Cut>>>>(
+/// `cuts_of` returns a topic's cuts, and a warning if the change locks some of its clients out.
+pub(super) async fn count_each<F: Future<Output = AdminResult<(Vec<Cut>, Option<String>)>>>(
     service: &Arc<BrokerService>,
     caller: &Caller,
     topics: Vec<TopicName>,
@@ -162,7 +155,11 @@ pub(super) async fn count_each<F: Future<Output = AdminResult<Vec<Cut>>>>(
     let mut tally = Tally { uncounted: topics.len(), ..Tally::default() };
     let counts = stream::iter(topics).take(TOPICS_MAX).map(|topic| {
         let cuts = cuts_of(topic.clone());
-        async move { count_topic(service, caller, &topic, &cuts.await?).await }
+        async move {
+            let (cuts, lockout) = cuts.await?;
+            let tally = count_topic(service, caller, &topic, &cuts).await?;
+            Ok(Tally { lockouts: Vec::from_iter(lockout), ..tally })
+        }
     });
     let mut counts =
         pin!(counts.buffer_unordered(TOPICS_AT_A_TIME).take_until(service.clock.sleep(COUNT_TIMEOUT)));
@@ -203,9 +200,16 @@ async fn count_topic(
     let may_name = service.access.allows(caller, &Permission::Lookup(Scope::Topic(topic.clone()))).await?;
     let topic_text = if may_name { topic.as_str() } else { "a topic" };
 
+    let has_groups = listing
+        .readers
+        .iter()
+        .any(|reader| !matches!(reader.kind, ReaderKind::Subscription | ReaderKind::Queue));
     for cut in cuts {
-        let mut backlogs = Vec::new();
-        for reader in listing.readers.iter().filter(|reader| cut.readers.include(reader)) {
+        let mut readers = Vec::from_iter(listing.readers.iter().filter(|reader| cut.readers.include(reader)));
+        tally.has_reader |= !readers.is_empty();
+        readers.retain(|reader| reader.lag != Lag::default());
+        for (reader, messages) in readers.iter().zip(losses(service, &partitions, &readers, cut.kept).await?)
+        {
             let kind = reader.kind.name();
             // A queue's subscription does not have the queue's name.
             let place = if reader.kind == ReaderKind::Queue {
@@ -213,45 +217,90 @@ async fn count_topic(
             } else {
                 format!("of the {kind} {:?} in {topic_text}", reader.name)
             };
-            backlogs.push((
-                place,
-                BTreeMap::from_iter(reader.partitions.iter().map(|of| (of.partition, of.lag))),
-            ));
-            tally.has_reader = true;
-        }
-        if listing.readers.is_empty() && matches!(cut.readers, Readers::All | Readers::Nobody) {
-            let lags = partitions.iter().map(|(number, (_, stored))| (*number, stored.messages));
-            backlogs.push((format!("in {topic_text}, which has no reader"), BTreeMap::from_iter(lags)));
-        } else if cut.readers == Readers::Nobody
-            && !listing.readers.iter().any(|reader| Readers::Groups.include(reader))
-        {
-            let mut messages = Lag::default();
-            for (partition, stored) in partitions.values() {
-                let subscribed = stored_from(service, partition, Start::Subscribed).await?.messages;
-                let older = Limit::KeepsNewest(subscribed).excess(stored.messages);
-                let cut_off = cut.kept.limit(service, partition, *stored).await?.excess(stored.messages);
-                messages.add(min_by_key(older, cut_off, |lag| lag.messages));
-            }
-            let place = format!("in {topic_text} that are older than its subscriptions");
             tally.note(topic, cut, Loss { place, messages });
         }
-        backlogs.retain(|(_, lags)| lags.values().any(|lag| lag.messages > 0));
-        if backlogs.is_empty() {
-            continue;
-        }
-        let mut kept = BTreeMap::new();
-        for (number, (partition, stored)) in &partitions {
-            kept.insert(*number, cut.kept.limit(service, partition, *stored).await?);
-        }
-        for (place, lags) in backlogs {
+        let is_unread = listing.readers.is_empty() && cut.readers == Readers::All;
+        if is_unread || (cut.readers == Readers::Nobody && !has_groups) {
             let mut messages = Lag::default();
-            for (number, lag) in lags {
-                messages.add(kept.get(&number).map_or(lag, |limit| limit.excess(lag)));
+            for (partition, stored) in partitions.values() {
+                let mut kept = kept_of(service, partition, cut.kept).await?;
+                if !listing.readers.is_empty() {
+                    let subscribed = stored_from(service, partition, Start::Subscribed).await?.messages;
+                    kept = max_by_key(kept, subscribed, |lag| lag.messages);
+                }
+                messages.add(excess(stored.messages, kept));
             }
+            let place = if listing.readers.is_empty() {
+                format!("in {topic_text}, which has no reader")
+            } else {
+                format!("in {topic_text} that are older than its subscriptions")
+            };
             tally.note(topic, cut, Loss { place, messages });
         }
     }
     Ok(tally)
+}
+
+/// Returns how many unread messages each reader has before the place that a change keeps.
+async fn losses(
+    service: &Arc<BrokerService>,
+    partitions: &BTreeMap<u32, (TopicName, Stored)>,
+    readers: &[&Reader],
+    kept: Start,
+) -> AdminResult<Vec<Lag>> {
+    if kept == Start::End {
+        let loss = |reader: &&Reader| {
+            if reader.kind != ReaderKind::KafkaGroup {
+                return reader.lag;
+            }
+            let mut loss = Lag::default();
+            for of in &reader.partitions {
+                loss.add(partitions.get(&of.partition).map_or(of.lag, |(_, stored)| stored.at_most(of.lag)));
+            }
+            loss
+        };
+        return Ok(Vec::from_iter(readers.iter().map(loss)));
+    }
+    let (groups, with_cursor): (Vec<&Reader>, Vec<_>) =
+        readers.iter().partition(|reader| reader.kind == ReaderKind::KafkaGroup);
+    let subscriptions = Vec::from_iter(with_cursor.iter().map(|reader| reader.name.clone()));
+    let mut losses = vec![Lag::default(); readers.len()];
+    for (number, (partition, stored)) in partitions {
+        let mut backlogs = BTreeMap::<String, Lag>::new();
+        if !subscriptions.is_empty() {
+            let work = Work::CountBacklogs { subscriptions: subscriptions.clone(), before: kept };
+            backlogs = at_owner(service, partition, work).await?;
+        }
+        let newest =
+            if groups.is_empty() { Lag::default() } else { kept_of(service, partition, kept).await? };
+        for (reader, loss) in readers.iter().zip(&mut losses) {
+            let lost = if reader.kind == ReaderKind::KafkaGroup {
+                reader
+                    .partitions
+                    .iter()
+                    .find(|of| of.partition == *number)
+                    .map(|of| excess(stored.at_most(of.lag), newest))
+            } else {
+                backlogs.get(&reader.name).copied()
+            };
+            loss.add(lost.unwrap_or_default());
+        }
+    }
+    Ok(losses)
+}
+
+async fn kept_of(service: &Arc<BrokerService>, partition: &TopicName, kept: Start) -> AdminResult<Lag> {
+    if kept == Start::End {
+        Ok(Lag::default())
+    } else {
+        Ok(stored_from(service, partition, kept).await?.messages)
+    }
+}
+
+/// Returns by how many messages `all` exceeds `kept`. It is unknown while `kept` is.
+fn excess(all: Lag, kept: Lag) -> Lag {
+    let messages = if kept.is_incomplete { 0 } else { all.messages.saturating_sub(kept.messages) };
+    Lag { messages, is_incomplete: all.is_incomplete || kept.is_incomplete }
 }
 
 async fn stored_from(
@@ -262,49 +311,10 @@ async fn stored_from(
     at_owner(service, partition, Work::Count { from }).await
 }
 
-/// The effect of [`Kept`] on the backlogs of one partition.
-#[derive(Clone, Copy)]
-enum Limit {
-    KeepsNewest(Lag),
-    DropsOldest(u64),
-}
-
-impl Kept {
-    async fn limit(
-        self,
-        service: &Arc<BrokerService>,
-        partition: &TopicName,
-        stored: Stored,
-    ) -> AdminResult<Limit> {
-        Ok(match self {
-            Kept::Nothing => Limit::KeepsNewest(Lag::default()),
-            Kept::From(start) => Limit::KeepsNewest(stored_from(service, partition, start).await?.messages),
-            Kept::NewestBytes(bytes) if bytes >= stored.bytes => Limit::DropsOldest(0),
-            Kept::NewestBytes(bytes) => {
-                let messages =
-                    u128::from(stored.messages.messages) * u128::from(bytes) / u128::from(stored.bytes);
-                Limit::KeepsNewest(Lag { messages: messages as u64, is_estimate: true })
-            }
-            Kept::AllButOldest(entries) => Limit::DropsOldest(entries),
-        })
-    }
-}
-
-impl Limit {
-    fn excess(self, lag: Lag) -> Lag {
-        let (messages, is_estimate) = match self {
-            Limit::KeepsNewest(kept) => (lag.messages.saturating_sub(kept.messages), kept.is_estimate),
-            // An entry may be a batch.
-            Limit::DropsOldest(entries) => (lag.messages.min(entries), lag.messages > entries),
-        };
-        Lag { messages, is_estimate: messages > 0 && (is_estimate || lag.is_estimate) }
-    }
-}
-
 impl Tally {
     /// Records a loss in the tally of one topic.
     fn note(&mut self, topic: &TopicName, cut: &Cut, loss: Loss) {
-        if loss.messages.messages == 0 {
+        if loss.messages == Lag::default() {
             return;
         }
         if cut.holds_producers {
@@ -317,6 +327,7 @@ impl Tally {
     fn add(&mut self, topic: Tally) {
         self.losses.extend(topic.losses);
         self.held.extend(topic.held);
+        self.lockouts.extend(topic.lockouts);
         self.stored.add(topic.stored);
         self.has_reader |= topic.has_reader;
         self.uncounted -= 1;
@@ -333,7 +344,7 @@ impl Tally {
         for loss in &self.losses {
             total.add(loss.messages);
         }
-        if total.messages > 0 {
+        if total != Lag::default() {
             let named = self.losses.iter().take(EXAMPLES_MAX);
             let mut places = Vec::from_iter(named.map(|loss| format!("{} {}", loss.messages, loss.place)));
             if self.losses.len() > EXAMPLES_MAX {
@@ -347,8 +358,11 @@ impl Tally {
                 "A backlog exceeds the quota in {held}, such as {first}, whose producers then stop."
             ));
         }
+        self.lockouts.sort_unstable();
+        plan.needs_consent |= !self.lockouts.is_empty();
+        plan.warnings.extend(self.lockouts.iter().take(EXAMPLES_MAX).cloned());
         if !self.is_complete() {
-            total.is_estimate = true;
+            total.is_incomplete = true;
             let reason = match &self.failure {
                 Some(error) => error.to_string(),
                 None => format!("a plan counts at most {TOPICS_MAX} topics, for at most {COUNT_TIMEOUT:?}"),
@@ -362,6 +376,9 @@ impl Tally {
 
 /// Returns a phrase such as "12 unread messages".
 pub(super) fn messages(number: Lag, adjective: &str) -> String {
+    if number == (Lag { messages: 0, is_incomplete: true }) {
+        return format!("an unknown number of {adjective} messages");
+    }
     format!("{number} {adjective} {}", if number.messages == 1 { "message" } else { "messages" })
 }
 

@@ -9,13 +9,15 @@ use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::storage_quotas::QUOTA_FIELD;
 use magnetar_common::bookies::Bookies;
 use magnetar_common::text::size;
-use magnetar_common::topic_name::NamespaceName;
+use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde_json::Value;
 
-use super::unread::{self, Cut, Kept, Readers};
+use super::consequences::{Change, tightened};
+use super::unread::{self, Cut, Readers};
 use super::{Plan, Planned};
 use crate::error::AdminResult;
 use crate::extract::{InPath, JsonBody, Namespace, Topic};
+use crate::readers::{Connected, Start, Work, at_owner};
 use crate::{Service, targets};
 
 /// Warns if too few bookies are writable now for a ledger with this ensemble size.
@@ -31,6 +33,43 @@ pub(super) async fn check_writable(
         ));
     }
     Ok(())
+}
+
+/// The limits on a partition's clients that a change lowers, with their names.
+pub(super) fn client_limits(Change { before, after }: &Change) -> [(&'static str, Option<u32>); 3] {
+    [
+        ("producers", tightened(before.producers_max, after.producers_max)),
+        ("consumers", tightened(before.consumers_max, after.consumers_max)),
+        (
+            "consumers of a subscription",
+            tightened(before.consumers_per_subscription_max, after.consumers_per_subscription_max),
+        ),
+    ]
+}
+
+/// Returns a warning if a topic has more clients than its new limits allow. They stay only until they next connect.
+pub(super) async fn locked_out(
+    service: &Arc<BrokerService>,
+    topic: &TopicName,
+    change: &Change,
+) -> AdminResult<Option<String>> {
+    let limits = client_limits(change);
+    if limits.iter().all(|(_, limit)| limit.is_none()) {
+        return Ok(None);
+    }
+    for partition in targets::used(service, topic).await? {
+        let Connected { producers, consumers, consumers_of_one } =
+            at_owner(service, &partition, Work::CountClients).await?;
+        for ((what, limit), connected) in limits.into_iter().zip([producers, consumers, consumers_of_one]) {
+            if let Some(limit) = limit.filter(|limit| connected > *limit as usize) {
+                return Ok(Some(format!(
+                    "The policy allows {limit} {what}, and {partition} has {connected}. The others are locked out when \
+                     the topic next moves or they reconnect."
+                )));
+            }
+        }
+    }
+    Ok(None)
 }
 
 pub(crate) async fn terminate(service: Service, Topic(topic): Topic) -> Planned {
@@ -88,7 +127,7 @@ async fn limit_storage(
         // The brokers measure only the accounts that have a quota.
         None => {
             let topics = unread::topics_of(service, namespaces).await?;
-            let keeps_all = [Cut::deleting(Readers::Nobody, Kept::AllButOldest(0))];
+            let keeps_all = [Cut::deleting(Readers::Nobody, Start::First)];
             let tally = unread::count_alike(service, caller, topics, &keeps_all).await;
             let used_bytes = tally.stored.bytes.saturating_mul(service.config.write_quorum.into());
             tally.report("", &mut plan);

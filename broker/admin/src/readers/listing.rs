@@ -90,7 +90,7 @@ pub(crate) async fn list(
     let completed: Vec<_> = completed.buffered(TOPICS_AT_A_TIME).collect().await;
     for (mut reader, outcome) in completed {
         listing.tolerate(&format!("the kind and the members of {:?}", reader.name), outcome)?;
-        reader.lag.is_estimate |= surveys.len() < partitions.len();
+        reader.lag.is_incomplete |= surveys.len() < partitions.len();
         listing.readers.push(reader);
     }
     listing.readers.sort_by_key(|reader| Reverse(reader.lag.messages));

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::stream::{self, StreamExt};
 use magnetar_broker_topic::retention::ReaderKind as RecordedKind;
 use magnetar_broker_topic::{
     COMPACTION_CURSOR, Handle, History, Read, SeekTarget, StartPosition, TopicError, is_internal_cursor,
@@ -15,9 +16,11 @@ use super::{Lag, Member, ReaderKind};
 use crate::browse::Id;
 use crate::error::{AdminError, AdminResult};
 
-/// Size of the read at the start of a backlog, from which the number of its messages is extrapolated.
-const SAMPLE_BYTES: usize = 128 << 10;
-/// Maximum number of subscriptions, and of offsets, at which one survey reads.
+/// Size of the read at the start of a backlog, in which its oldest message is looked for.
+const SAMPLE_BYTES: usize = 16 << 10;
+/// Number of subscriptions whose backlogs are counted at the same time.
+const COUNTS_AT_A_TIME: usize = 16;
+/// Maximum number of subscriptions, and of offsets, for which one survey reads the time of the oldest message.
 pub(super) const SAMPLES_MAX: usize = 50;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -45,7 +48,7 @@ pub(super) struct Surveyed {
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Backlog {
     pub(super) lag: Lag,
-    /// The publish time of the first message, in ms since 1970.
+    /// The time at which the first message was stored, in ms since 1970.
     pub(super) oldest_ms: Option<u64>,
 }
 
@@ -55,21 +58,19 @@ pub(super) async fn survey(topic: &Handle, only: Option<&str>, wanted: Vec<u64>)
     all.retain(|(name, _)| !is_internal_cursor(name) && only.is_none_or(|only| only == name));
     all.sort_by_key(|(_, stats)| Reverse(stats.msg_backlog));
     let record = topic.record().await?;
+    let backlogs = stream::iter(all.into_iter().enumerate()).map(|(rank, (name, stats))| async move {
+        let backlog = match stats.msg_backlog {
+            0 => Ok(Backlog::default()),
+            _ => backlog_of(topic, &name, rank < SAMPLES_MAX).await,
+        };
+        (name, stats, backlog)
+    });
     let mut subscriptions = Vec::new();
-    for (name, stats) in all {
-        let entries = stats.msg_backlog;
-        let mut backlog =
-            Backlog { lag: Lag { messages: entries, is_estimate: entries > 0 }, oldest_ms: None };
-        if entries > 0 && subscriptions.len() < SAMPLES_MAX {
-            let history = match topic.history(Some(&name)).await {
-                Err(TopicError::SubscriptionNotFound(_)) => continue,
-                history => history?,
-            };
-            // An unreadable backlog is the one that an operator most wants to see, so it keeps its estimate.
-            if let Ok(measured) = measure(&history, history.first(), entries, offsets).await {
-                backlog = measured;
-            }
-        }
+    for (name, stats, backlog) in backlogs.buffered(COUNTS_AT_A_TIME).collect::<Vec<_>>().await {
+        let backlog = match backlog {
+            Err(TopicError::SubscriptionNotFound(_)) => continue,
+            backlog => backlog?,
+        };
         let is_paused = stats.is_paused();
         let mut consumers = Vec::new();
         for consumer in stats.consumers {
@@ -102,11 +103,38 @@ pub(crate) enum Start {
         ledger: u64,
         entry: u64,
     },
+    /// The first message that a retention of this size leaves, which keeps at least that many bytes.
+    NewestBytes(u64),
+    /// The first message that an evicting backlog quota of this size leaves.
+    AfterEviction(u64),
+    /// The message after this many entries of a subscription's backlog.
+    AfterEntries(u64),
+    End,
 }
 
 impl Start {
     pub(crate) fn at(position: Position) -> Start {
         Start::Entry { ledger: position.ledger_id.0, entry: position.entry_id.0 }
+    }
+
+    async fn position(
+        self,
+        topic: &Handle,
+        history: &History,
+        subscription: &str,
+    ) -> Result<Position, TopicError> {
+        let after = |last: Option<Position>| last.map_or(history.first(), |last| history.next(last));
+        let position = match self {
+            Start::First => history.first(),
+            Start::Subscribed => topic.unread_through().await?.next_position(),
+            Start::Time(unix_ms) => history.since(unix_ms).await?,
+            Start::Entry { ledger, entry } => Position::new(LedgerId(ledger), EntryId(entry)),
+            Start::NewestBytes(bytes) => topic.last_beyond(bytes).await?.unwrap_or(history.first()),
+            Start::AfterEviction(bytes) => after(topic.last_evicted(bytes).await?),
+            Start::AfterEntries(entries) => after(topic.last_skipped(subscription, entries).await?),
+            Start::End => history.ledgers().latest().next_position(),
+        };
+        Ok(position.max(history.first()))
     }
 }
 
@@ -120,6 +148,12 @@ pub(crate) struct Stored {
 }
 
 impl Stored {
+    /// Limits a distance between offsets, which includes markers and aborted records, to the messages that exist.
+    pub(crate) fn at_most(&self, distance: Lag) -> Lag {
+        let are_all_counted = !self.messages.is_incomplete && !self.is_compacted;
+        if are_all_counted && self.messages.messages < distance.messages { self.messages } else { distance }
+    }
+
     pub(crate) fn add(&mut self, other: Stored) {
         self.messages.add(other.messages);
         self.bytes += other.bytes;
@@ -130,65 +164,65 @@ impl Stored {
 pub(super) async fn stored(topic: &Handle, from: Start) -> AdminResult<Stored> {
     let gauges = topic.gauges().await?;
     let history = topic.history(None).await?;
-    let position = match from {
-        Start::First => history.first(),
-        Start::Subscribed => topic.unread_through().await?.next_position().max(history.first()),
-        Start::Time(unix_ms) => history.since(unix_ms).await?,
-        Start::Entry { ledger, entry } => {
-            Position::new(LedgerId(ledger), EntryId(entry)).max(history.first())
-        }
-    };
-    let backlog = measure(&history, position, history.left_from(position), gauges.indexes).await?;
+    let position = from.position(topic, &history, "").await?;
+    let messages = history.count_from(position).await.into();
     let is_compacted = topic.internal_stats().await?.cursors.contains_key(COMPACTION_CURSOR);
-    Ok(Stored { messages: backlog.lag, bytes: gauges.storage_bytes, is_compacted })
+    Ok(Stored { messages, bytes: gauges.storage_bytes, is_compacted })
 }
 
-/// Counts the unacknowledged messages from a position on, which lie in this number of entries.
-async fn measure(
-    history: &History,
-    from: Position,
-    entries: u64,
-    offsets: (u64, u64),
-) -> AdminResult<Backlog> {
-    let mut backlog = Backlog::default();
-    if entries == 0 {
-        return Ok(backlog);
+/// Returns how many messages each of these subscriptions has yet to acknowledge before a place.
+pub(super) async fn backlogs_before(
+    topic: &Handle,
+    subscriptions: Vec<String>,
+    place: Start,
+) -> AdminResult<BTreeMap<String, Lag>> {
+    let mut backlogs = BTreeMap::new();
+    let mut shared = None;
+    for name in subscriptions {
+        let history = match topic.history(Some(&name)).await {
+            Err(TopicError::SubscriptionNotFound(_)) => continue,
+            history => history?,
+        };
+        let until = match (place, shared) {
+            (Start::AfterEntries(_), _) => place.position(topic, &history, &name).await?,
+            (_, Some(position)) => position,
+            (_, None) => *shared.insert(place.position(topic, &topic.history(None).await?, "").await?),
+        };
+        backlogs.insert(name, history.count_before(until).await.into());
     }
-    let sample = history.read(from, SAMPLE_BYTES).await?;
-    let mut counted_entries = 0;
-    let mut sampled_messages = 0;
-    for entry in &sample {
-        let is_delivered = entry.summary.marker_type.is_none() && !history.is_aborted(entry.position);
-        let size = if is_delivered { entry.summary.num_messages.max(1) } else { 0 };
-        sampled_messages += u64::from(size);
-        if history.is_acked(entry.position) {
-            continue;
-        }
-        let is_acked = history.acknowledged(entry.position);
-        // A producer can claim any size, so only the start of a batch is checked for acknowledgements.
-        let acked = (0..size.min(u32::from(u16::MAX))).filter(|index| is_acked(*index)).count();
-        backlog.lag.messages += u64::from(size) - acked as u64;
-        counted_entries += 1;
-        if is_delivered && backlog.oldest_ms.is_none() {
-            backlog.oldest_ms = Some(entry.summary.publish_time);
-        }
-    }
-    let rest = entries.saturating_sub(counted_entries);
-    if rest == 0 {
-        return Ok(backlog);
-    }
-    match sample.last() {
-        // The offsets count the rest, but they include aborted messages and the acknowledged parts of batches.
-        Some(last) if last.index > 0 && history.left_from(last.position) == rest + 1 => {
-            backlog.lag.add(Lag { messages: offsets.1.saturating_sub(last.end_index()), is_estimate: true });
-        }
-        Some(_) => {
-            let messages = rest.saturating_mul(sampled_messages) / sample.len() as u64;
-            backlog.lag.add(Lag { messages, is_estimate: true });
-        }
-        None => backlog.lag.add(Lag { messages: rest, is_estimate: true }),
-    }
-    Ok(backlog)
+    Ok(backlogs)
+}
+
+/// The numbers of a partition's connected clients.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Connected {
+    pub(crate) producers: usize,
+    pub(crate) consumers: usize,
+    /// The most consumers that one subscription has.
+    pub(crate) consumers_of_one: usize,
+}
+
+pub(super) async fn connected(topic: &Handle) -> AdminResult<Connected> {
+    let stats = topic.stats().await?;
+    let consumers = stats.subscriptions.values().map(|subscription| subscription.consumers.len());
+    Ok(Connected {
+        producers: stats.publishers.len(),
+        consumers: consumers.clone().sum(),
+        consumers_of_one: consumers.max().unwrap_or(0),
+    })
+}
+
+async fn backlog_of(topic: &Handle, subscription: &str, needs_age: bool) -> Result<Backlog, TopicError> {
+    let history = topic.history(Some(subscription)).await?;
+    let lag = history.count_from(history.first()).await.into();
+    // An unreadable backlog is the one that an operator most wants to see, so it is listed without its age.
+    let sample = if needs_age { history.read(history.first(), SAMPLE_BYTES).await.ok() } else { None };
+    let oldest = sample.into_iter().flatten().find(|entry| {
+        entry.summary.marker_type.is_none()
+            && !history.is_aborted(entry.position)
+            && !history.is_acked(entry.position)
+    });
+    Ok(Backlog { lag, oldest_ms: oldest.map(|entry| entry.time_ms()) })
 }
 
 /// Returns the publish times at the offsets that have a message behind them, and can be read.
@@ -282,15 +316,22 @@ impl Target {
                         format!("only a Kafka group reads compacted records; name offset {first} or later");
                     return Err(AdminError::precondition(reason));
                 }
-                return Ok(Place { lag: Lag { is_estimate: place.lag.messages > 0, ..place.lag }, ..place });
+                if place.lag.messages == 0 {
+                    return Ok(place);
+                }
+                // The distance between two offsets includes markers and aborted messages.
+                let first = find(topic, offset).await.ok();
+                let mut lag =
+                    Lag::from(history.count_from(first.map_or(history.end(), |id| id.position)).await);
+                lag.messages = lag.messages.saturating_sub(first.and_then(|id| id.index).unwrap_or(0).into());
+                return Ok(Place { lag, ..place });
             }
             // The messages behind an open transaction stay in the backlog.
             Target::Latest => history.end(),
             Target::Earliest => history.first(),
             Target::Time(unix_ms) => history.since(unix_ms).await?,
         };
-        let backlog = measure(&history, position, history.left_from(position), offsets).await?;
-        Ok(Place { offset: None, lag: backlog.lag })
+        Ok(Place { offset: None, lag: history.count_from(position).await.into() })
     }
 
     async fn locate_offset(self, topic: &Handle) -> AdminResult<Place> {

@@ -13,13 +13,14 @@ mod progress;
 use std::fmt;
 
 pub use magnetar_broker_core::inspection::{Member, ReaderKind};
+use magnetar_broker_topic::MessageCount;
 use magnetar_common::text::count;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::changing::{preview_reset, to_delete};
 pub(crate) use self::listing::{Wanted, backlog, list};
-pub(crate) use self::measuring::{Start, Stored};
+pub(crate) use self::measuring::{Connected, Start, Stored};
 pub(super) use self::owner::{WORK, serve};
 pub(crate) use self::owner::{Work, at_owner};
 use super::routes::Requirement::{Consume, Lookup};
@@ -82,7 +83,7 @@ pub struct Reader {
     pub members: Vec<Member>,
     /// The messages that the reader has not acknowledged, or the offsets after those that a Kafka group has committed.
     pub lag: Lag,
-    /// The age of the oldest such message by its publish time, if there is one and it was read.
+    /// The age of the oldest such message, if there is one and it was read.
     pub age_seconds: Option<u64>,
     pub partitions: Vec<PartitionLag>,
 }
@@ -101,8 +102,9 @@ pub struct PartitionLag {
 #[serde(rename_all = "camelCase")]
 pub struct Lag {
     pub messages: u64,
-    /// Whether the number was extrapolated from the start of the backlog, or lacks a partition.
-    pub is_estimate: bool,
+    /// Whether the number is not exact, because some messages have not been counted yet or a partition is unavailable.
+    #[serde(rename = "isEstimate")]
+    pub is_incomplete: bool,
 }
 
 /// The effect of a reset.
@@ -128,18 +130,28 @@ pub struct PartitionReset {
 
 impl Lag {
     fn exact(messages: u64) -> Lag {
-        Lag { messages, is_estimate: false }
+        Lag { messages, is_incomplete: false }
     }
 
     pub fn add(&mut self, other: Lag) {
         self.messages += other.messages;
-        self.is_estimate |= other.is_estimate;
+        self.is_incomplete |= other.is_incomplete;
     }
 }
 
 impl fmt::Display for Lag {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", if self.is_estimate { "≈ " } else { "" }, count(self.messages))
+        match self {
+            Lag { messages: 0, is_incomplete: true } => f.write_str("unknown"),
+            Lag { messages, is_incomplete: true } => write!(f, "at least {}", count(*messages)),
+            Lag { messages, is_incomplete: false } => f.write_str(&count(*messages)),
+        }
+    }
+}
+
+impl From<MessageCount> for Lag {
+    fn from(MessageCount { messages, is_incomplete }: MessageCount) -> Lag {
+        Lag { messages, is_incomplete }
     }
 }
 

@@ -35,6 +35,13 @@ pub(crate) enum Work {
     Count {
         from: Start,
     },
+    /// Returns the number of messages that each of these subscriptions has not acknowledged before a place.
+    CountBacklogs {
+        subscriptions: Vec<String>,
+        before: Start,
+    },
+    /// Returns the [`measuring::Connected`] clients.
+    CountClients,
     /// Returns the id of the first message from an offset on.
     Find {
         offset: u64,
@@ -108,6 +115,10 @@ async fn perform(service: &Arc<BrokerService>, owned: &TopicName, work: Work) ->
         }
         Work::Locate { target, needs_offset } => json!(target.locate(&load().await?, needs_offset).await?),
         Work::Count { from } => json!(measuring::stored(&load().await?, from).await?),
+        Work::CountBacklogs { subscriptions, before } => {
+            json!(measuring::backlogs_before(&load().await?, subscriptions, before).await?)
+        }
+        Work::CountClients => json!(measuring::connected(&load().await?).await?),
         Work::Find { offset } => json!(measuring::find(&load().await?, offset).await?),
         Work::Move { subscription, target } => {
             target.apply(&load().await?, &subscription).await?;

@@ -8,11 +8,36 @@ use magnetar_broker_core::access::{Object, Otherwise, Permission};
 use super::{Host, check_not_default, if_found};
 use crate::exception::{Code, Exception};
 use crate::names;
-use crate::topology::{Arguments, Binding, BindingRecord, Destination, ExchangeKind, weight_of};
+use crate::topology::{Arguments, Binding, BindingRecord, Destination, ExchangeKind, Tool, weight_of};
 
 const MATCH_MODES: [&str; 4] = ["all", "any", "all-with-x", "any-with-x"];
 
+/// Checks that a binding's key and arguments suit the kind of its source.
+pub(crate) fn check_binding(kind: ExchangeKind, key: &str, arguments: &Arguments) -> Result<(), Exception> {
+    names::check_short("a binding key", key)?;
+    let is_valid_mode = |mode: &serde_json::Value| MATCH_MODES.iter().any(|known| mode == known);
+    if kind == ExchangeKind::Headers && !arguments.get("x-match").is_none_or(is_valid_mode) {
+        return Err(Code::PreconditionFailed.because("x-match must be all, any, all-with-x or any-with-x"));
+    }
+    if kind == ExchangeKind::ConsistentHash && weight_of(key).is_none() {
+        return Err(
+            Code::PreconditionFailed.because("the binding key must be a weight: a whole number from 1")
+        );
+    }
+    Ok(())
+}
+
 impl Host {
+    /// Checks that the caller may add a binding, whether or not its ends exist.
+    pub(crate) async fn check_binder(
+        &self,
+        source: &str,
+        destination: &Destination,
+    ) -> Result<(), Exception> {
+        self.check_destination(destination).await?;
+        self.check(self.exchange_object(source).permission(Operation::Read)).await
+    }
+
     /// Checks that the caller may bind to a destination, whether or not it exists.
     async fn check_destination(&self, destination: &Destination) -> Result<(), Exception> {
         match destination {
@@ -50,27 +75,29 @@ impl Host {
         key: &str,
         arguments: Arguments,
     ) -> Result<(), Exception> {
+        self.bind_for(None, source, destination, key, arguments).await
+    }
+
+    /// Works like [`Self::bind`], and records the tool that creates the binding.
+    pub(crate) async fn bind_for(
+        &self,
+        created_by: Option<Tool>,
+        source: &str,
+        destination: &Destination,
+        key: &str,
+        arguments: Arguments,
+    ) -> Result<(), Exception> {
         check_not_default(source)?;
-        names::check_short("a binding key", key)?;
         self.check_destination(destination).await?;
         self.check_name(self.exchange_object(source), Operation::Read).await?;
         let exchange = self.exchange(source).await?;
         let destination_id = self.destination_id(destination).await?;
-        let is_valid_mode = |mode: &serde_json::Value| MATCH_MODES.iter().any(|known| mode == known);
-        if exchange.kind == ExchangeKind::Headers && !arguments.get("x-match").is_none_or(is_valid_mode) {
-            return Err(
-                Code::PreconditionFailed.because("x-match must be all, any, all-with-x or any-with-x")
-            );
-        }
-        if exchange.kind == ExchangeKind::ConsistentHash && weight_of(key).is_none() {
-            return Err(
-                Code::PreconditionFailed.because("the binding key must be a weight: a whole number from 1")
-            );
-        }
+        check_binding(exchange.kind, key, &arguments)?;
         let binding =
             Binding { source: source.into(), source_id: exchange.record.id, key: key.into(), arguments };
         let record = BindingRecord {
             creator: self.creator(),
+            created_by,
             ..BindingRecord::new(destination.clone(), destination_id, binding)
         };
         if self.amqp.state.topology.read(&self.namespace, |host| host.has_binding(&record)) {

@@ -12,10 +12,8 @@ use crate::topology::{Exchange, ExchangeKind, ExchangeRecord, exchange_key};
 const EFFECTIVE_ARGUMENTS: [&str; 2] = ["alternate-exchange", "x-delayed-type"];
 
 impl Host {
-    /// Creates the exchange, or checks that the existing one is equivalent. Returns whether it was created.
-    pub(crate) async fn declare_exchange(&self, wanted: ExchangeRecord) -> Result<bool, Exception> {
-        let wanted =
-            Exchange::new(ExchangeRecord { id: self.amqp.new_id(), creator: self.creator(), ..wanted })?;
+    /// Checks a declaration without changing anything. Returns whether the exchange would be created.
+    pub(crate) async fn check_exchange_declaration(&self, wanted: &Exchange) -> Result<bool, Exception> {
         let received = &wanted.record;
         check_not_default(&received.name)?;
         self.check(self.exchange_object(&received.name).permission(Operation::Create)).await?;
@@ -31,6 +29,17 @@ impl Host {
         if wanted.kind == ExchangeKind::ConsistentHash {
             self.amqp.service.access.check_format_allows("an exchange of the type x-consistent-hash").await?;
         }
+        Ok(true)
+    }
+
+    /// Creates the exchange, or checks that the existing one is equivalent. Returns whether it was created.
+    pub(crate) async fn declare_exchange(&self, wanted: ExchangeRecord) -> Result<bool, Exception> {
+        let wanted =
+            Exchange::new(ExchangeRecord { id: self.amqp.new_id(), creator: self.creator(), ..wanted })?;
+        if !self.check_exchange_declaration(&wanted).await? {
+            return Ok(false);
+        }
+        let received = &wanted.record;
         let create = |record: &mut Option<ExchangeRecord>| {
             self.check_same_exchange(received, record.get_or_insert_with(|| received.clone()))
         };
@@ -42,7 +51,7 @@ impl Host {
         Ok(is_created)
     }
 
-    fn check_same_exchange(
+    pub(crate) fn check_same_exchange(
         &self,
         received: &ExchangeRecord,
         current: &ExchangeRecord,

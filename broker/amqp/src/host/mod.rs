@@ -4,11 +4,11 @@
 //! call returns. This module must never depend on frames or HTTP.
 
 mod binding_store;
-mod bindings;
+pub(crate) mod bindings;
 
 mod exchanges;
 mod permissions;
-mod queues;
+pub(crate) mod queues;
 mod settings;
 mod store;
 

@@ -77,12 +77,11 @@ impl Host {
         Ok(queue)
     }
 
-    /// Creates a planned queue, or checks that the existing one is equivalent. Returns the queue, which has the planned
-    /// id if it was created.
-    pub(crate) async fn declare_queue(&self, planned: &Queue) -> Result<Arc<Queue>, Exception> {
+    /// Checks a declaration without changing anything. Returns the queue if it exists.
+    async fn check_declaration(&self, planned: &Queue) -> Result<Option<Arc<Queue>>, Exception> {
         let topology = &self.amqp.state.topology;
         if let Some(current) = topology.queue(&self.namespace, planned.name()) {
-            return check_same_queue(planned, &current).map(|()| current);
+            return check_same_queue(planned, &current).map(|()| Some(current));
         }
         // The queue would pass its messages on to other queues. JMS's target is not the caller's choice.
         if let Some(target) = planned.settings.dead_letters.as_ref().filter(|_| !planned.record.is_jms) {
@@ -101,6 +100,35 @@ impl Host {
         if planned.record.arguments.contains_key(arguments::GROUPS) {
             self.amqp.check_upgraded("a queue with message groups").await?;
         }
+        Ok(None)
+    }
+
+    /// Checks that a planned queue and its topic could be declared. Returns whether the queue would be created.
+    pub(crate) async fn check_queue_declaration(&self, planned: &Queue) -> Result<bool, Exception> {
+        if self.check_declaration(planned).await?.is_some() {
+            return Ok(false);
+        }
+        if planned.is_stored() && self.amqp.service.store.topic_exists(&planned.topic).await? {
+            self.check_adoption(planned).await?;
+        } else if planned.is_stored() {
+            if self.amqp.service.store.partitions(&planned.topic).await?.is_some() {
+                return Err(Code::PreconditionFailed.because(format_args!(
+                    "{} is a partitioned topic, which cannot be a queue",
+                    planned.topic
+                )));
+            }
+            self.check_new_topic(planned).await?;
+        }
+        Ok(true)
+    }
+
+    /// Creates a planned queue, or checks that the existing one is equivalent. Returns the queue, which has the planned
+    /// id if it was created.
+    pub(crate) async fn declare_queue(&self, planned: &Queue) -> Result<Arc<Queue>, Exception> {
+        if let Some(current) = self.check_declaration(planned).await? {
+            return Ok(current);
+        }
+        let topology = &self.amqp.state.topology;
         let mut received = planned.record.clone();
         let mut lease = None;
         if !planned.is_stored() {
@@ -235,7 +263,7 @@ impl Host {
     }
 }
 
-fn check_same_queue(received: &Queue, current: &Queue) -> Result<(), Exception> {
+pub(crate) fn check_same_queue(received: &Queue, current: &Queue) -> Result<(), Exception> {
     let new = &received.record;
     let old = &current.record;
     if new.exclusive_to != old.exclusive_to {

@@ -50,6 +50,12 @@ pub(super) struct Plan {
 }
 
 impl Plan {
+    /// Returns the limit on the queues of a virtual host, if the file sets or removes it.
+    pub(super) fn queues_max(&self, host: &str) -> Option<Option<u64>> {
+        let found = self.limits.iter().rfind(|(limited, name, _)| limited == host && name == "max-queues");
+        found.map(|(.., max)| *max)
+    }
+
     pub(super) fn hosts(&self) -> impl Iterator<Item = String> {
         let of_permissions = self.permissions.iter().map(|(host, _)| host);
         let of_policies = self.policies.iter().map(|(host, ..)| host);
@@ -145,6 +151,9 @@ impl Call {
                 && self.administers(self.named_host(&host)?.namespace.tenant()).await?
             {
                 for (name, value) in parameter["value"].as_object().into_iter().flatten() {
+                    if !["max-connections", "max-queues"].contains(&name.as_str()) {
+                        return Err(invalid(format_args!("vhost '{host}' has the unknown limit '{name}'")));
+                    }
                     plan.limits.push((host.clone(), name.clone(), limit_of(value)?));
                 }
             } else {
@@ -201,8 +210,7 @@ impl Call {
         for (host, kind, record) in std::mem::take(&mut plan.policies) {
             let namespace = self.named_host(&host)?.namespace;
             let has_queues = self.amqp.state.topology.read(&namespace, |known| !known.queues.is_empty());
-            // A policy that the caller may not set stays, so that it stops the import before anything is declared.
-            if has_queues && self.administers(namespace.tenant()).await? {
+            if has_queues {
                 late.push((host, kind, record));
             } else {
                 plan.policies.push((host, kind, record));

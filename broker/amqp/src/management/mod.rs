@@ -9,6 +9,7 @@ mod connections;
 mod definitions;
 mod health;
 mod imported_settings;
+mod importing;
 mod listing;
 mod messages;
 mod moving;

@@ -10,7 +10,7 @@ use super::{Answer, Answered, Call};
 use crate::exception::{Code, Exception};
 use crate::host::{Host, may_consume};
 use crate::names;
-use crate::topology::{Arguments, Destination, ExchangeRecord, QueueRecord};
+use crate::topology::{Arguments, Destination, ExchangeRecord, QueueRecord, Tool};
 use magnetar_broker_queue::Request;
 
 /// The description of an exchange, a queue or a binding, in a request or in a file of definitions.
@@ -29,6 +29,7 @@ pub(super) struct Described {
     pub(super) source: String,
     pub(super) destination: String,
     pub(super) destination_type: String,
+    created_by: Option<Tool>,
 }
 
 /// A boolean that may be left out. RabbitMQ's command-line tool sends it as a string.
@@ -75,6 +76,7 @@ impl Described {
             auto_delete: self.auto_delete.0.unwrap_or(false),
             internal: self.internal.0.unwrap_or(false),
             arguments: self.arguments.0.clone(),
+            created_by: self.created_by,
             ..ExchangeRecord::default()
         }
     }
@@ -87,7 +89,14 @@ impl Described {
         }
         let durable = self.durable.0.unwrap_or(true);
         let auto_delete = self.auto_delete.0.unwrap_or(false);
-        QueueRecord { name: name.into(), durable, auto_delete, arguments, ..QueueRecord::default() }
+        QueueRecord {
+            name: name.into(),
+            durable,
+            auto_delete,
+            arguments,
+            created_by: self.created_by,
+            ..QueueRecord::default()
+        }
     }
 }
 
@@ -112,7 +121,8 @@ pub(super) async fn bind(
     destination: &Destination,
     described: Described,
 ) -> Result<(), Exception> {
-    host.bind(source, destination, &described.routing_key, described.arguments.0).await
+    host.bind_for(described.created_by, source, destination, &described.routing_key, described.arguments.0)
+        .await
 }
 
 impl Call {

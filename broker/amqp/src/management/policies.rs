@@ -8,7 +8,7 @@ use super::listing::Listing;
 use super::{Answer, Answered, Call};
 use crate::exception::{Code, Exception};
 use crate::host::Host;
-use crate::topology::{ApplyTo, Arguments, HostLimits, Policy, PolicyKind, PolicyRecord};
+use crate::topology::{ApplyTo, Arguments, HostLimits, Policy, PolicyKind, PolicyRecord, Tool};
 
 /// A policy in a request or in a file of definitions.
 #[derive(Deserialize)]
@@ -20,6 +20,8 @@ pub(super) struct DescribedPolicy {
     #[serde(default)]
     priority: Value,
     definition: Arguments,
+    #[serde(default)]
+    created_by: Option<Tool>,
 }
 
 fn whole_number(value: &Value, what: &str) -> Result<i64, Exception> {
@@ -40,6 +42,7 @@ impl DescribedPolicy {
             apply_to: self.apply_to.unwrap_or_default(),
             priority: if self.priority.is_null() { 0 } else { whole_number(&self.priority, "the priority")? },
             definition: self.definition,
+            created_by: self.created_by,
         };
         let checked = Policy::new(kind, record.clone());
         checked

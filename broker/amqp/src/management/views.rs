@@ -12,7 +12,7 @@ use crate::RABBITMQ_VERSION;
 use crate::exception::Exception;
 use crate::host::Host;
 use crate::names;
-use crate::topology::{Applied, Arguments, Destination, Exchange, ExchangeRecord, Queue, QueueKind};
+use crate::topology::{Applied, Arguments, Destination, Exchange, ExchangeRecord, Queue, QueueKind, Tool};
 use magnetar_broker_queue::Request;
 
 /// Number of queues that a listing asks for their counts at the same time.
@@ -31,18 +31,27 @@ pub(super) fn virtual_host(host: &Host) -> Value {
 }
 
 pub(super) fn exchange(host: &Host, record: &ExchangeRecord) -> Value {
-    json!({
+    let described = json!({
         "name": record.name, "vhost": host.name(), "type": record.kind, "durable": record.durable,
         "auto_delete": record.auto_delete, "internal": record.internal, "arguments": record.arguments,
-    })
+    });
+    with_tool(described, record.created_by)
 }
 
 pub(super) fn queue(host: &Host, queue: &Queue) -> Value {
     let record = &queue.record;
-    json!({
+    let described = json!({
         "name": record.name, "vhost": host.name(), "type": queue.settings.kind.name(),
         "durable": record.durable, "auto_delete": record.auto_delete, "arguments": record.arguments,
-    })
+    });
+    with_tool(described, record.created_by)
+}
+
+fn with_tool(mut described: Value, created_by: Option<Tool>) -> Value {
+    if let Some(tool) = created_by {
+        described["created_by"] = json!(tool);
+    }
+    described
 }
 
 /// Adds the policies of a queue or an exchange to its description.
@@ -91,7 +100,8 @@ pub(super) async fn push_bindings(
     for record in topology.read(&host.namespace, |found| found.bindings()) {
         let own = &record.binding;
         if is_wanted(&own.source, &record.destination) && topology.is_in_force(&host.namespace, &record) {
-            listing.push(&binding(host, &own.source, &own.key, &record.destination, &own.arguments)).await?;
+            let described = binding(host, &own.source, &own.key, &record.destination, &own.arguments);
+            listing.push(&with_tool(described, record.created_by)).await?;
         } else {
             listing.skip().await;
         }

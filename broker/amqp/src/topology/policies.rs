@@ -9,8 +9,8 @@ use magnetar_broker_core::records::{Record, json_memory_bytes};
 use magnetar_broker_topic::accounts::Limit;
 use serde::{Deserialize, Serialize};
 
-use super::QueueKind;
 use super::arguments::{self, Arguments, RETRY_TYPES};
+use super::{QueueKind, Tool};
 use crate::names;
 
 /// The keys for which the lower value wins if both a policy and an argument set one.
@@ -58,6 +58,9 @@ pub(crate) struct PolicyRecord {
     pub(crate) apply_to: ApplyTo,
     pub(crate) priority: i64,
     pub(crate) definition: Arguments,
+    /// The tool that has created the policy and may prune it.
+    #[serde(default, rename = "created_by", skip_serializing_if = "Option::is_none")]
+    pub(crate) created_by: Option<Tool>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

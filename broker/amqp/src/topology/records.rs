@@ -42,6 +42,15 @@ const BINDING_BYTES: usize = 448;
 /// The memory of the task of a queue in memory, which runs for as long as the queue exists.
 const RUNNING_QUEUE_BYTES: usize = 12 << 10;
 
+/// A tool that manages the objects that it has created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Tool {
+    #[serde(rename = "magnetar apply")]
+    Apply,
+    #[serde(other)]
+    Unknown,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ExchangeRecord {
@@ -55,6 +64,9 @@ pub(crate) struct ExchangeRecord {
     /// The role that has declared the exchange. It is unknown if authentication was off, or if a release before 0.4.0 has written the record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) creator: Option<String>,
+    /// The tool that has created it and may prune it, which only `magnetar apply` sets.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) created_by: Option<Tool>,
     pub(crate) arguments: Arguments,
     /// The embedded bindings that lead to this exchange.
     pub(crate) bindings: Vec<Binding>,
@@ -77,6 +89,9 @@ pub(crate) struct QueueRecord {
     /// The role that has declared the queue. It is unknown if authentication was off, or if a release before 0.4.0 has written the record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) creator: Option<String>,
+    /// The tool that has created it and may prune it, which only `magnetar apply` sets.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) created_by: Option<Tool>,
     pub(crate) arguments: Arguments,
     /// The embedded bindings that lead to this queue.
     pub(crate) bindings: Vec<Binding>,
@@ -111,6 +126,9 @@ pub(crate) struct BindingRecord {
     /// The role that has added the binding. It is unknown if authentication was off, or if a release before 0.4.0 has written the record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) creator: Option<String>,
+    /// The tool that has created it and may prune it, which only `magnetar apply` sets.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) created_by: Option<Tool>,
     #[serde(flatten)]
     pub(crate) binding: Binding,
 }
@@ -163,7 +181,7 @@ impl BindingRecord {
         let hash =
             ring::digest::digest(&ring::digest::SHA256, &fields.expect("a binding has only string keys"));
         let id = BASE64_URL_SAFE_NO_PAD.encode(&hash.as_ref()[..16]);
-        BindingRecord { id, destination, destination_id, creator: None, binding }
+        BindingRecord { id, destination, destination_id, creator: None, created_by: None, binding }
     }
 
     pub(crate) fn key(&self, namespace: &NamespaceName) -> String {

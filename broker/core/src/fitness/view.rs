@@ -14,6 +14,7 @@ use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::SharedMetadata;
 use tokio::sync::{Notify, watch};
 
+use crate::guards;
 use crate::loading::POLICY_PREFIXES;
 use crate::namespace::StoreError;
 use crate::records::RecordStore;
@@ -116,7 +117,7 @@ impl BrokerService {
 
     /// Returns whether messages may be routed by this broker's copies of the records.
     pub fn may_route(&self) -> bool {
-        self.records.validity.holds_at(self.clock.now())
+        !guards::ROUTING_NEEDS_CURRENT_RECORDS.stops(!self.records.validity.holds_at(self.clock.now()))
     }
 
     /// Waits until messages may be routed by this broker's copies of the records.

@@ -6,12 +6,12 @@
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
-use magnetar_broker_log::managed_ledger::{Indexes, LedgerList};
+use magnetar_broker_log::managed_ledger::LedgerList;
 use magnetar_broker_message::entry::parse;
 use magnetar_broker_message::marker;
 use magnetar_ledger::{LedgerError, Reader};
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
-use magnetar_proto_pulsar::stamp::Stamp;
+use magnetar_proto_pulsar::stamp::{Count, Stamp};
 
 /// Maximum size of one read while messages are counted.
 const READ_BYTES: usize = 4 << 20;
@@ -29,14 +29,21 @@ pub(super) struct Gap {
     /// Number of offsets that the markers take up together.
     offsets: u64,
     publish_ms: u64,
-    /// The first offset and a template for the stamps, if the ledger's entries are stamped.
-    stamped: Option<(u64, Stamp)>,
+    /// The first offset, if the stamps of the ledger's entries have offsets.
+    first_offset: Option<u64>,
+    /// The contents of the ledger before the gap, if the stamps of its entries have counts.
+    count: Option<Count>,
+    /// The times for the markers' stamps.
+    stamp: Stamp,
 }
 
 /// A surviving entry next to a gap.
 struct Neighbour {
     publish_ms: u64,
-    stamped: Option<(Range<u64>, Stamp)>,
+    stamp: Stamp,
+    offsets: Option<Range<u64>>,
+    /// The contents of the ledger before the entry, and up to its end.
+    counts: Option<Range<Count>>,
 }
 
 impl Gap {
@@ -55,28 +62,38 @@ impl Gap {
         // Searches by time need times that never decrease.
         let began_ms = list.map_or(0, |list| list.span(reader.id()).0);
         let publish_ms = before.as_ref().or(after.as_ref()).map_or(began_ms, |entry| entry.publish_ms);
-        let mut gap = Gap { entries, offsets: entries, publish_ms, stamped: None };
+        let stored_ms = before.as_ref().or(after.as_ref()).map_or(began_ms, |entry| entry.stamp.stored_ms);
+        let time_max_ms = before.as_ref().and_then(|entry| entry.stamp.time_max_ms).or(Some(0));
+        let stamp = Stamp { stored_ms, time_max_ms, ..Stamp::default() };
+        let tally = info.and_then(|info| info.tally).filter(|tally| tally.is_stamped);
+        let count_before = before.as_ref().and_then(|entry| Some(entry.counts.as_ref()?.end));
+        let count_after = after.as_ref().and_then(|entry| Some(entry.counts.as_ref()?.start));
+        let count_after = count_after.or(tally.map(|tally| tally.count));
+        let count = count_before.or(count_after.map(|_| Count::default()));
+        let mut gap = Gap { entries, offsets: entries, publish_ms, first_offset: None, count, stamp };
         let is_all_of_indexed =
             before.is_none() && after.is_none() && list.is_some_and(|list| list.next_index().is_some());
-        let before = before.and_then(|entry| entry.stamped);
-        let after = after.and_then(|entry| entry.stamped);
-        if let Some(indexes) = indexes.filter(|indexes| !indexes.is_stamped) {
-            gap.offsets = share_of_counted(reader, indexes, lost).await?;
-        } else if indexes.is_some() || is_all_of_indexed || before.is_some() || after.is_some() {
-            let end = after.as_ref().map(|(offsets, _)| offsets.start).or(indexes.map(|indexes| indexes.end));
-            let first = (before.as_ref().map(|(offsets, _)| offsets.end))
+        let before = before.and_then(|entry| entry.offsets);
+        let after = after.and_then(|entry| entry.offsets);
+        let has_offsets = indexes
+            .map_or(is_all_of_indexed || before.is_some() || after.is_some(), |indexes| indexes.is_stamped);
+        if has_offsets {
+            let end = after.map(|offsets| offsets.start).or(indexes.map(|indexes| indexes.end));
+            let first = (before.map(|offsets| offsets.end))
                 .or(indexes.map(|indexes| indexes.first))
                 .or(list.and_then(|list| first_offset_of_open(list, reader.id())))
                 .unwrap_or(end.unwrap_or(0).saturating_sub(entries));
             gap.offsets = end
                 .map_or(TAIL_OFFSETS.min(entries * marker::GAP_OFFSETS_MAX), |end| end.saturating_sub(first))
                 .max(entries);
-            let stamp = Stamp {
-                stored_ms: before.as_ref().or(after.as_ref()).map_or(began_ms, |(_, stamp)| stamp.stored_ms),
-                time_max_ms: before.and_then(|(_, stamp)| stamp.time_max_ms).or(Some(0)),
-                ..Stamp::default()
-            };
-            gap.stamped = Some((first, stamp));
+            gap.first_offset = Some(first);
+        } else if let Some((start, end)) = count.zip(count_after) {
+            gap.offsets = (end - start).offsets().max(entries);
+        } else if let Some(offsets) = indexes
+            .map(|indexes| indexes.end - indexes.first)
+            .or(info.and_then(|info| Some(info.tally?.count.offsets())))
+        {
+            gap.offsets = share_of_counted(reader, offsets, lost).await?;
         }
         Ok(gap)
     }
@@ -87,9 +104,17 @@ impl Gap {
             |number: u64| (u128::from(self.offsets) * u128::from(number) / u128::from(self.entries)) as u64;
         let end = offsets_before(number + 1);
         let marker = marker::build_gap((end - offsets_before(number)) as u32, self.publish_ms);
-        let Some((first, stamp)) = &self.stamped else { return marker };
+        if self.first_offset.is_none() && self.count.is_none() {
+            return marker;
+        }
+        let stamp = Stamp {
+            index: self.first_offset.map(|first| first + end - 1),
+            messages: self.count.map(|count| count.messages),
+            others: self.count.map_or(0, |count| count.others + end),
+            ..self.stamp.clone()
+        };
         let mut stamped = BytesMut::new();
-        Stamp { index: Some(first + end - 1), ..stamp.clone() }.write(&mut stamped);
+        stamp.write(&mut stamped);
         stamped.extend_from_slice(&marker);
         stamped.freeze()
     }
@@ -100,13 +125,12 @@ async fn neighbour(reader: &Reader, entry: Option<u64>) -> Result<Option<Neighbo
         return Ok(None);
     };
     let Some((_, stored)) = reader.read(entry, entry, 1).await?.pop() else { return Ok(None) };
-    let stamp = Stamp::of(&stored);
+    let stamp = Stamp::of(&stored).unwrap_or_default();
     let summary = parse(Position::new(reader.id(), entry), stored).summary;
-    let stamped = stamp.and_then(|stamp| {
-        let first = stamp.first_index(summary.num_messages)?;
-        Some((first..first + u64::from(summary.num_messages), stamp))
-    });
-    Ok(Some(Neighbour { publish_ms: summary.publish_time, stamped }))
+    let offsets =
+        stamp.first_index(summary.num_messages).map(|first| first..first + u64::from(summary.num_messages));
+    let counts = stamp.count().map(|count| count - Count::of(&summary)..count);
+    Ok(Some(Neighbour { publish_ms: summary.publish_time, stamp, offsets, counts }))
 }
 
 /// Returns the first offset of a ledger whose own offsets are not recorded yet, if those of all earlier ledgers are.
@@ -115,15 +139,14 @@ fn first_offset_of_open(list: &LedgerList, ledger: LedgerId) -> Option<u64> {
     list.next_index().filter(|_| is_known)
 }
 
-/// Returns the number of offsets for the first range of `lost`, in a ledger whose entries do not store their offsets. All
-/// lost ranges together get the offsets that the surviving entries leave.
+/// Returns the number of offsets for the first range of `lost`, in a ledger that has `offsets` in all and whose
+/// entries have no stamps. All lost ranges together get the offsets that the surviving entries leave.
 async fn share_of_counted(
     reader: &Reader,
-    indexes: Indexes,
+    mut offsets: u64,
     lost: &[Range<u64>],
 ) -> Result<u64, LedgerError> {
     let end = reader.last_entry().map_or(0, |last| last.0 + 1);
-    let mut offsets = indexes.end - indexes.first;
     let mut next = 0;
     for range in lost.iter().cloned().chain(std::iter::once(end..end)) {
         while next < range.start {

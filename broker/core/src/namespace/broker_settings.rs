@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use futures::future::try_join;
 use magnetar_broker_topic::dispatch::Limits;
-use magnetar_broker_topic::policies::UNREAD_MEGABYTES_DEFAULT;
 use magnetar_common::layout;
 use magnetar_common::topic_name::NamespaceName;
 use serde::de::DeserializeOwned;
@@ -115,7 +114,7 @@ fn default_text(name: &str, kind: Kind) -> String {
     let limits = Limits::default();
     match (name, kind) {
         (LOOKUPS, _) => "50000".into(),
-        (UNREAD_SIZE, _) => UNREAD_MEGABYTES_DEFAULT.to_string(),
+        (UNREAD_SIZE, _) => "-1".into(),
         ("allowAutoSubscriptionCreation" | "allowAutoTopicCreation", _) => "true".into(),
         ("brokerDeleteInactiveTopicsEnabled" | "isAllowAutoUpdateSchemaEnabled", _) => "true".into(),
         ("backlogQuotaDefaultLimitBytes" | "backlogQuotaDefaultLimitSecond", _) => "-1".into(),

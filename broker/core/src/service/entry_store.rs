@@ -23,6 +23,7 @@ use crate::client::{
     BatchWriter, ClientError, EntrySchema, Producer, ProducerEvent, ProducerOptions, partition_for,
 };
 use crate::loading::Purpose;
+use crate::namespace::LoadError;
 use crate::readers;
 use crate::transactions;
 
@@ -46,6 +47,7 @@ type LetterQueues = Mutex<HashMap<TopicName, Vec<Letter>>>;
 
 struct Letter {
     entry: Bytes,
+    must_exist: bool,
     reply: oneshot::Sender<Result<(), String>>,
 }
 
@@ -119,14 +121,23 @@ impl ReaderRegistry for EntryStore {
 }
 
 impl DeadLetterWriter for EntryStore {
-    fn store(&self, topic: TopicName, entry: Bytes) -> BoxFuture<'static, Result<(), String>> {
+    fn store(
+        &self,
+        topic: TopicName,
+        entry: Bytes,
+        must_exist: bool,
+    ) -> BoxFuture<'static, Result<(), String>> {
         let (reply, outcome) = oneshot::channel();
         if let Some(service) = self.service.get().and_then(Weak::upgrade) {
             let start_writer = |topic: &TopicName| {
                 tokio::spawn(write_letters(service, Arc::clone(&self.waiting), topic.clone()));
                 Vec::new()
             };
-            self.waiting.lock().entry(topic).or_insert_with_key(start_writer).push(Letter { entry, reply });
+            self.waiting.lock().entry(topic).or_insert_with_key(start_writer).push(Letter {
+                entry,
+                must_exist,
+                reply,
+            });
         }
         outcome.map(|outcome| outcome.unwrap_or_else(|_| Err(STOPPING.into()))).boxed()
     }
@@ -162,9 +173,12 @@ impl Coordinators for EntryStore {
 async fn write_letters(service: Arc<BrokerService>, waiting: Arc<LetterQueues>, topic: TopicName) {
     let mut writer = BatchWriter::new(&service, copy_options(Some(DEAD_LETTER_SUBSCRIPTION)));
     while let Some(letters) = take_letters(&waiting, &topic) {
+        if letters.iter().any(|letter| letter.must_exist) {
+            create_if_missing(&service, &topic).await;
+        }
         let entries = letters.iter().map(|letter| (topic.clone(), letter.entry.clone())).collect();
         let outcomes = writer.write_to_any_partition(entries).await;
-        for (Letter { entry, reply }, outcome) in letters.into_iter().zip(outcomes) {
+        for (Letter { entry, reply, .. }, outcome) in letters.into_iter().zip(outcomes) {
             let outcome = match outcome {
                 // The properties added to a dead letter can push it over the message size limit, so it is
                 // sent over HTTP instead.
@@ -178,6 +192,15 @@ async fn write_letters(service: Arc<BrokerService>, waiting: Arc<LetterQueues>, 
         }
     }
     writer.close().await;
+}
+
+/// Creates a topic that its namespace does not auto-create. It gets one partition, because any broker can create that.
+async fn create_if_missing(service: &BrokerService, topic: &TopicName) {
+    if let Err(LoadError::NotFound(_)) = service.topics.partitions_for_use(topic, true).await
+        && let Err(error) = service.store.create_with_policies(topic, 1, &Default::default(), 1).await
+    {
+        tracing::debug!(%topic, %error, "could not create a dead-letter topic; the next attempt to store a letter retries");
+    }
 }
 
 fn take_letters(waiting: &LetterQueues, topic: &TopicName) -> Option<Vec<Letter>> {

@@ -81,7 +81,7 @@ impl MeasureStorage {
         service: &BrokerService,
         limits: &StorageLimits,
     ) -> Result<Vec<String>, StoreError> {
-        let mut accounts = Vec::from_iter(limits.by_account.keys().cloned());
+        let mut accounts = Vec::from_iter(limits.named_accounts().cloned());
         if limits.per_tenant.is_some() {
             let changes = service.policies.changes().count();
             if self.tenants.as_ref().is_none_or(|(listed_at, _)| *listed_at != changes) {

@@ -4,6 +4,7 @@
 //! The topics enforce the allowances that the leader answers with. This module must never delete anything.
 
 mod book;
+mod disk_shares;
 mod measuring;
 mod reporting;
 #[cfg(test)]
@@ -16,6 +17,7 @@ use parking_lot::Mutex;
 
 use self::book::Book;
 pub use self::book::{Grants, Report};
+pub use self::disk_shares::{DivideDisks, FollowDiskShares};
 pub use self::measuring::MeasureStorage;
 pub use self::reporting::{REPORT, ReportStorage, answer};
 use crate::namespace::StoreError;

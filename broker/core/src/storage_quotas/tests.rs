@@ -12,7 +12,7 @@ const QUOTA: u64 = 100 << 20;
 const TERM: u64 = 7;
 
 fn limits() -> StorageLimits {
-    StorageLimits { per_tenant: None, by_account: BTreeMap::from([("acme".to_owned(), QUOTA)]) }
+    StorageLimits { by_account: BTreeMap::from([("acme".to_owned(), QUOTA)]), ..StorageLimits::default() }
 }
 
 fn namespace() -> NamespaceName {

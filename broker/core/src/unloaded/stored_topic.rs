@@ -148,8 +148,7 @@ impl StoredTopic {
         if self.compaction().is_none() && policies.compacts() && !cleanup.expires_compacted {
             return None;
         }
-        let last_may_go = decision.has_subscription || limits.is_some();
-        let log = self.ledgers.next_trim_of(slowest, decision.retention, last_may_go, now_ms);
+        let log = self.ledgers.next_trim_of(slowest, decision.retention, !decision.keeps_newest, now_ms);
         let log = if decision.consumed_behind_unread(list).is_empty() { log } else { Some(now_ms) };
         let Some((mark, summary)) = self.compaction() else { return log };
         let replaced = summary.replaces_log_at_ms.filter(|_| {

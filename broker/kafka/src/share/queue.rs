@@ -25,7 +25,11 @@ pub(super) async fn options(
 ) -> Result<QueueOptions, KafkaError> {
     let has_policy =
         context.service.policies.of(topic).await?.dead_letters.of(topic.as_str(), name).is_some();
-    Ok(QueueOptions { failed_attempts_max: group.failed_attempts_max(has_policy), ..QueueOptions::default() })
+    Ok(QueueOptions {
+        failed_attempts_max: group.failed_attempts_max(has_policy),
+        keeps_exhausted: true,
+        ..QueueOptions::default()
+    })
 }
 
 impl Queues {

@@ -166,6 +166,10 @@ impl AckedSet {
         }
     }
 
+    pub(super) fn of_ledger(&self, id: LedgerId) -> Option<&RoaringBitmap> {
+        self.ledgers.get(&id).map(|acks| &*acks.bitmap)
+    }
+
     pub(super) fn remove_ledger(&mut self, id: LedgerId) {
         self.len -= self.ledgers.remove(&id).map_or(0, |acks| acks.bitmap.len());
     }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
+use roaring::RoaringBitmap;
 
 use super::batches::{BatchAck, Batches};
 use super::extension::Extension;
@@ -98,6 +99,16 @@ impl Cursor {
     /// Returns `None` for any other entry.
     pub fn ack_set_of(&self, position: Position) -> Option<Vec<u64>> {
         self.batches.get(position).map(<[u64]>::to_vec)
+    }
+
+    /// Iterates over the partly acknowledged batches, each with the number of its unacknowledged messages.
+    pub fn open_batches(&self) -> impl Iterator<Item = (Position, u32)> {
+        self.batches.iter().map(|(position, set)| (position, set.iter().map(|word| word.count_ones()).sum()))
+    }
+
+    /// Returns the individually acknowledged entries of a ledger.
+    pub fn acked_in(&self, ledger: LedgerId) -> Option<&RoaringBitmap> {
+        self.acked.of_ledger(ledger)
     }
 
     /// Returns the number of individually acknowledged entries after the mark-delete position.

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use magnetar_ledger::LedgerOptions;
 use magnetar_proto_base::ids::LedgerId;
-use magnetar_proto_pulsar::managed_ledger::OffloadContext;
 
 use super::config::MlEnv;
 use super::error::MlError;
@@ -20,36 +20,16 @@ use crate::offload::{ObjectRef, Shape, Source, Store, Tier, is_borrowed, topic_h
 
 /// The state of a managed ledger at one moment. Its owner deletes no ledger until the capture is dropped.
 pub struct Capture {
-    env: MlEnv,
-    name: String,
-    password: bytes::Bytes,
-    record: Record,
+    pub(super) env: MlEnv,
+    pub(super) name: String,
+    /// The options of the topic's next ledger.
+    pub(super) options: LedgerOptions,
+    pub(super) record: Record,
     /// The ledger that was open. The record lists it as closed after its last entry at that moment.
     open: Option<LedgerId>,
     cursors: Vec<CursorImage>,
-    reader: MlReader,
+    pub(super) reader: MlReader,
     _token: Arc<()>,
-}
-
-/// Verified objects that can take the place of a backup's objects in a restored topic.
-pub struct OwnCopy {
-    incarnation: Option<u64>,
-    ledger: LedgerId,
-    context: OffloadContext,
-    pub bytes: u64,
-}
-
-impl OwnCopy {
-    /// Makes the topic read the ledger from the copy. The change is durable with the next write of the record.
-    pub fn apply(self, ml: &mut ManagedLedger) {
-        assert_eq!(
-            ml.info.record().incarnation,
-            self.incarnation,
-            "a copy belongs to the topic that was captured"
-        );
-        ml.info.replace_borrowed(self.ledger, self.context);
-        ml.update_view();
-    }
 }
 
 /// The copying of one topic's ledgers into a backup.
@@ -90,7 +70,7 @@ impl ManagedLedger {
         Capture {
             env: self.env.clone(),
             name: self.name.clone(),
-            password: self.config.password.clone(),
+            options: self.config.ledger_options(&self.name, None),
             record,
             open,
             cursors: Vec::new(),
@@ -153,22 +133,6 @@ impl Capture {
         }
     }
 
-    /// Copies the next ledger that the topic reads from a backup into `store`. Returns `None` if none is left.
-    #[magnetar_common::boxed]
-    pub async fn copy_borrowed(&mut self, tier: &Tier, store: &Store) -> Result<Option<OwnCopy>, ImageError> {
-        let found = self.record.list.iter().find(|(_, info)| info.offload.as_ref().is_some_and(is_borrowed));
-        let Some((ledger, shape)) = found.map(|(id, info)| (id, Shape::of(info))) else { return Ok(None) };
-        self.record.list.remove(ledger);
-        // The name is new each time, because the objects of an earlier restore may be waiting for their deletion.
-        let uuid = (topic_hash(&self.name, self.record.incarnation.as_slice()), self.env.random.next_u64());
-        let object =
-            ObjectRef { bucket: Some(store.info.bucket.clone()), folder: String::new(), uuid, ledger };
-        tier.upload(&self.name, &Source::Log(self.reader.clone()), &object, shape, None).await?;
-        tier.verify(&object, shape).await?;
-        let context = object.only_copy(&store.info, self.env.clock.unix_ms());
-        Ok(Some(OwnCopy { incarnation: self.record.incarnation, ledger, context, bytes: shape.bytes }))
-    }
-
     /// Uploads the ledgers that the store's backups do not have yet, and returns the topic's image. Calls `progress` with
     /// the size of each ledger, and with whether it was uploaded.
     #[magnetar_common::boxed]
@@ -187,7 +151,7 @@ impl Capture {
         for attached in self.cursors.iter_mut().filter_map(|cursor| cursor.attached.as_mut()) {
             let id = LedgerId(attached.id);
             let metadata = self.env.ledgers.metadata(id).await?;
-            let reader = self.env.ledgers.open(id, &self.password).await?;
+            let reader = self.env.ledgers.open(id, &self.options.password).await?;
             let shape =
                 Shape { entries: reader.last_entry().map_or(0, |last| last.0 + 1), bytes: reader.length() };
             attached.entries = shape.entries;

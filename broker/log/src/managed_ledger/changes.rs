@@ -24,9 +24,9 @@ pub trait LogChanges {
     /// Terminates a log that has no open ledger, and returns its end.
     fn record_termination(&mut self) -> MarkDelete;
 
-    /// Records the index ranges of closed ledgers and makes the log indexed. `counted` must cover all of
-    /// [`ManagedLedger::uncounted`].
-    fn record_indexes(&mut self, counted: Vec<(LedgerId, Indexes)>);
+    /// Records the index ranges of closed ledgers and makes the log indexed, from `first` or later on. `counted` must cover
+    /// all of [`ManagedLedger::uncounted`].
+    fn record_indexes(&mut self, first: u64, counted: Vec<(LedgerId, Indexes)>);
 
     /// Makes `first` the first index of an indexed log that has never had an entry.
     fn record_first_index(&mut self, first: u64);
@@ -74,9 +74,9 @@ impl LogChanges for ManagedLedger {
         end
     }
 
-    fn record_indexes(&mut self, counted: Vec<(LedgerId, Indexes)>) {
+    fn record_indexes(&mut self, first: u64, counted: Vec<(LedgerId, Indexes)>) {
         self.info.change(|record| {
-            record.list.index_from(0);
+            record.list.index_from(first);
             for (id, indexes) in counted {
                 record.list.set_indexes(id, indexes);
             }

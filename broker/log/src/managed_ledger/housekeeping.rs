@@ -99,8 +99,13 @@ impl ManagedLedger {
     /// bookies, because the next ledger is not created until [`Self::start_writing`].
     pub fn trim_all(&mut self, slowest: MarkDelete) -> usize {
         self.close_if_idle(slowest);
+        self.trim_with_newest(Some(slowest))
+    }
+
+    /// Trims like [`Self::trim`], but also deletes the last ledger if it is closed.
+    pub fn trim_with_newest(&mut self, slowest: Option<MarkDelete>) -> usize {
         self.roll_over_if_due();
-        self.delete_trimmable(Some(slowest), LastLedger::MayDelete)
+        self.delete_trimmable(slowest, LastLedger::MayDelete)
     }
 
     /// Trims like [`Self::trim`], but deletes only ledgers that were closed at least `age` before the newest

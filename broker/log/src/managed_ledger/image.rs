@@ -17,7 +17,7 @@ use super::ledger_list::LedgerState;
 use super::mark_delete::MarkDelete;
 use super::pages::Pages;
 use crate::cursor::{Cursor, CursorError, StoredCursor, encode_snapshot};
-use crate::offload::{ObjectError, ObjectRef, Shape, Store, Tier, is_borrowed};
+use crate::offload::{ObjectError, ObjectRef, Shape, Store, Tier, needs_backup};
 
 /// The folder of the ledgers of all backups in a store. Backups share the ledgers that they have in common.
 pub const BACKUP_LEDGERS: &str = "backups/ledgers/";
@@ -127,8 +127,7 @@ impl StoredState {
             is_complete &= state.is_some();
             (&cursor.name, cursor.properties(), state).hash(&mut hasher);
         }
-        let has_borrowed_ledgers =
-            list.iter().any(|(_, info)| info.offload.as_ref().is_some_and(is_borrowed));
+        let has_borrowed_ledgers = list.iter().any(|(_, info)| needs_backup(info));
         Ok(StoredState { digest: is_complete.then(|| hasher.finish()), properties, has_borrowed_ledgers })
     }
 }

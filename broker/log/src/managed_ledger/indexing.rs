@@ -1,13 +1,12 @@
 //! Numbers the messages of a log with consecutive indexes that are never reused. The ledger list stores the
-//! index range of each ledger. The caller supplies the number of messages in each entry.
+//! index range of each ledger.
 
 use std::fmt;
 
-use bytes::Bytes;
-use magnetar_proto_base::ids::{LedgerId, Position};
+use magnetar_proto_base::ids::LedgerId;
 
 use super::changes::LogChanges;
-use super::error::{AppendRefused, MlError};
+use super::error::MlError;
 use super::shell::ManagedLedger;
 
 /// The range of message indexes in one ledger. Stored in the record as
@@ -20,8 +19,8 @@ pub struct Indexes {
     pub end: u64,
     /// Latest timestamp of any message in the ledger, in ms since the Unix epoch.
     pub time_max_ms: u64,
-    /// Whether each entry stores its own index. If false, the ledger was written without indexes and its
-    /// messages were counted later.
+    /// Whether each entry stores its own index. If false, the ledger was written before the log was
+    /// indexed.
     pub is_stamped: bool,
 }
 
@@ -44,34 +43,6 @@ impl fmt::Display for Indexes {
 }
 
 impl ManagedLedger {
-    /// Appends like [`Self::append`], to an indexed log. `prefix` receives the ledger's index range including
-    /// this entry, and returns the bytes to store in front of the entry. Returns the entry's position and the
-    /// index of its first message.
-    pub fn append_indexed(
-        &mut self,
-        entry: Bytes,
-        messages: u32,
-        time_ms: u64,
-        prefix: impl FnOnce(Indexes) -> Bytes,
-    ) -> Result<(Position, u64), AppendRefused> {
-        let first = self.ledgers().next_index().expect("append_indexed is called only on an indexed log");
-        let before = self.tail.appending().and_then(|id| self.ledgers().get(id)?.indexes);
-        let indexes = Indexes {
-            first: before.map_or(first, |before| before.first),
-            end: first + u64::from(messages),
-            time_max_ms: before.map_or(0, |before| before.time_max_ms).max(time_ms),
-            is_stamped: true,
-        };
-        let position = self.append_parts(Some(prefix(indexes)), entry)?;
-        assert_eq!(
-            before.is_none(),
-            position.entry_id.0 == 0,
-            "a ledger must have indexes from its first entry on"
-        );
-        self.info.record_mut().list.set_indexes(position.ledger_id, indexes);
-        Ok((position, first))
-    }
-
     /// Closes the current ledger once all appended entries are confirmed. The next ledger is opened on
     /// demand.
     #[magnetar_common::boxed]
@@ -86,7 +57,7 @@ impl ManagedLedger {
     /// [`Self::uncounted`]. The change is durable when this returns.
     #[magnetar_common::boxed]
     pub async fn index(&mut self, counted: Vec<(LedgerId, Indexes)>) -> Result<(), MlError> {
-        self.record_indexes(counted);
+        self.record_indexes(0, counted);
         self.wait_durable(self.info.generation()).await
     }
 

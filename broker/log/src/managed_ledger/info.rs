@@ -12,6 +12,7 @@ use super::error::MlError;
 use super::indexing::Indexes;
 use super::ledger_list::{LedgerInfo, LedgerList, LedgerState};
 use super::mark_delete::MarkDelete;
+use super::tally::Tally;
 
 /// The property that keeps the position of the last entry (`ledger:entry`) after all non-empty ledgers were
 /// deleted. Pulsar preserves the property. If Pulsar has appended entries since, the later position in a
@@ -35,6 +36,9 @@ const UNUSED_PROPERTY: &str = "magnetar.unused";
 
 /// The property of a closed ledger that stores its [`Indexes`].
 const INDEXES_PROPERTY: &str = "magnetar.indexes";
+
+/// The property of a closed ledger that stores its [`Tally`].
+const TALLY_PROPERTY: &str = "magnetar.tally";
 
 /// The property that stores [`Record::incarnation`].
 const INCARNATION_PROPERTY: &str = "magnetar.incarnation";
@@ -177,13 +181,15 @@ pub(super) fn encode_ledger(id: LedgerId, info: &LedgerInfo) -> managed_ledger_i
         LedgerState::Open | LedgerState::Sealed { .. } => None,
     };
     let indexes = closed.and(info.indexes).map(|indexes| key_value(INDEXES_PROPERTY, &indexes.to_string()));
+    let tally = closed.and(info.tally).map(|tally| key_value(TALLY_PROPERTY, &tally.to_string()));
+    let others = info.properties.iter().map(|(key, value)| key_value(key, value));
     managed_ledger_info::LedgerInfo {
         ledger_id: id.to_wire(),
         entries: closed.map(|(entries, _, _)| entries),
         size: closed.map(|(_, size, _)| size),
         timestamp: Some(closed.map_or(0, |(_, _, at)| at)),
         offload_context: info.offload.clone(),
-        properties: info.properties.iter().map(|(key, value)| key_value(key, value)).chain(indexes).collect(),
+        properties: others.chain(indexes).chain(tally).collect(),
     }
 }
 
@@ -206,7 +212,13 @@ fn decode_ledger(wire: managed_ledger_info::LedgerInfo) -> Result<(LedgerId, Led
     let mut properties: Vec<_> = wire.properties.into_iter().map(|pair| (pair.key, pair.value)).collect();
     let indexes = properties.extract_if(.., |(key, _)| key == INDEXES_PROPERTY).last();
     let indexes = indexes.map(|(_, text)| Indexes::parse(&text).ok_or("a ledger's indexes are malformed"));
-    Ok((id, LedgerInfo { state, properties, offload: wire.offload_context, indexes: indexes.transpose()? }))
+    // A ledger whose tally is malformed is counted again.
+    let tally = properties.extract_if(.., |(key, _)| key == TALLY_PROPERTY).last();
+    let tally = tally.and_then(|(_, text)| Tally::parse(&text));
+    Ok((
+        id,
+        LedgerInfo { state, properties, offload: wire.offload_context, indexes: indexes.transpose()?, tally },
+    ))
 }
 
 fn parse_unused(text: &str, owner: u64) -> Option<Unused> {

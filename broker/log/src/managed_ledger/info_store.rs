@@ -16,7 +16,7 @@ use super::deleting::transact_deleting;
 use super::error::MlError;
 use super::info::{Record, Unused};
 use super::pages::{Encoded, Pages};
-use crate::offload::{is_borrowed, is_released, tombstone};
+use crate::offload::{BookieCopy, is_borrowed, is_released, needs_backup, tombstone};
 
 /// Timeout for deleting a managed ledger. It is short because a client waits for the result.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -163,18 +163,41 @@ impl InfoStore {
 
     /// Replaces the objects of a backup with the topic's own copy of them.
     pub(super) fn replace_borrowed(&mut self, id: LedgerId, context: OffloadContext) {
-        match self.record.list.get_mut(id).filter(|info| info.offload.as_ref().is_some_and(is_borrowed)) {
-            Some(info) => info.offload = Some(context),
+        match self.record.list.get_mut(id).filter(|info| needs_backup(info)) {
+            Some(info) => {
+                self.dropped.extend(BookieCopy::of(info).map(|partial| partial.id));
+                info.offload = Some(context);
+            }
             None => self.dead.push((id, context)),
         }
         self.change(|_| {});
+    }
+
+    /// Records the start or the end of a restored ledger's copy on the bookies. A start deletes an earlier partial copy.
+    /// Returns false for the end of a copy that has been replaced in that way.
+    pub(super) fn record_copy(&mut self, id: LedgerId, copy: BookieCopy) -> bool {
+        match self.record.list.get_mut(id).filter(|info| needs_backup(info)) {
+            Some(info) => {
+                let partial = BookieCopy::of(info).map(|partial| partial.id);
+                if copy.is_complete && partial != Some(copy.id) {
+                    return false;
+                }
+                self.dropped.extend(partial.filter(|partial| *partial != copy.id));
+                copy.record(info.offload.as_mut().expect("a restored ledger names its objects"));
+            }
+            None => self.dropped.push(copy.id),
+        }
+        self.change(|_| {});
+        true
     }
 
     /// Returns the ledgers among `ledgers` that are on the bookies, and the objects that the topic owns for them.
     fn copies_of(&self, ledgers: &[LedgerId]) -> (Vec<LedgerId>, Vec<(LedgerId, OffloadContext)>) {
         let listed = || ledgers.iter().filter_map(|id| Some((*id, self.record.list.get(*id)?)));
         let objects = listed().filter_map(|(id, info)| Some((id, info.offload.clone()?)));
-        let on_bookies = listed().filter(|(_, info)| !is_released(info)).map(|(id, _)| id);
+        let on_bookies = listed().filter_map(|(id, info)| {
+            if is_released(info) { BookieCopy::of(info).map(|copy| copy.id) } else { Some(id) }
+        });
         (on_bookies.collect(), objects.filter(|(_, context)| !is_borrowed(context)).collect())
     }
 

@@ -9,6 +9,7 @@ use magnetar_proto_pulsar::managed_ledger::OffloadContext;
 
 use super::indexing::Indexes;
 use super::mark_delete::MarkDelete;
+use super::tally::Tally;
 
 /// The state of one ledger of a topic. It only moves forwards, from open through sealed to closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,14 +44,16 @@ pub struct LedgerInfo {
     /// The ledger's objects in tiered storage, and how far their upload has come.
     pub offload: Option<OffloadContext>,
     /// The index range of the ledger's messages, including unconfirmed ones. `None` if the ledger is empty or
-    /// its messages have not been counted.
+    /// has no indexes yet.
     pub indexes: Option<Indexes>,
+    /// The contents of the ledger, including unconfirmed entries. `None` if it is empty or has not been counted.
+    pub tally: Option<Tally>,
 }
 
 impl LedgerInfo {
     /// Creates the metadata of a ledger in the given state, without properties.
     pub fn new(state: LedgerState) -> Self {
-        Self { state, properties: Vec::new(), offload: None, indexes: None }
+        Self { state, properties: Vec::new(), offload: None, indexes: None, tally: None }
     }
 
     /// Creates the metadata of a new, open ledger.
@@ -231,6 +234,12 @@ impl LedgerList {
             info.indexes = Some(indexes);
         }
         self.index_from(indexes.end);
+    }
+
+    pub(super) fn set_tally(&mut self, id: LedgerId, tally: Tally) {
+        if let Some(info) = self.get_mut(id) {
+            info.tally = Some(tally);
+        }
     }
 
     pub(super) fn add_property(&mut self, id: LedgerId, key: &str, value: String) {

@@ -26,6 +26,7 @@ mod ledger_list;
 mod mark_delete;
 mod offloading;
 mod open;
+mod own_copies;
 mod ownership;
 mod pages;
 mod quota;
@@ -35,6 +36,7 @@ mod rollover;
 mod shell;
 mod stored;
 mod tail;
+mod tally;
 mod trim;
 
 #[cfg(test)]
@@ -50,7 +52,7 @@ pub mod test_store;
 #[cfg(test)]
 mod tests;
 
-pub use capture::{Capture, OwnCopy};
+pub use capture::Capture;
 pub use changes::LogChanges;
 pub(crate) use checked_put::CheckedPut;
 pub use config::{MlConfig, MlEnv, Quorums, Retention};
@@ -65,6 +67,7 @@ pub use ledger_list::{LedgerInfo, LedgerList, LedgerState};
 pub use mark_delete::MarkDelete;
 pub use offloading::OffloadStatus;
 pub use open::{Conditions, Found, exists};
+pub use own_copies::{BorrowedLedger, EmptyCopy, OwnCopy};
 pub use ownership::Owner;
 pub use pages::PAGES;
 pub use quota::{LogQuota, closed_bytes_on_bookies};
@@ -72,6 +75,7 @@ pub use reader::MlReader;
 pub use restore::{ImageSource, RESTORED_END_PROPERTY, RETENTION_PAUSE_PROPERTY, Restored};
 pub use shell::{ManagedLedger, MlEvent};
 pub use stored::{StoredLedgers, incarnation_of};
+pub use tally::Tally;
 
 /// The managed ledger property that stores the topic's epoch.
 pub const TOPIC_EPOCH_PROPERTY: &str = "pulsar.topic.epoch";

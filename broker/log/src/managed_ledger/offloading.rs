@@ -17,6 +17,7 @@ use magnetar_proto_pulsar::managed_ledger::OffloadContext;
 
 use super::shell::{ManagedLedger, MlEvent};
 use crate::failure_log::FailureLog;
+use crate::guards;
 use crate::offload::{
     ObjectError, ObjectRef, OffloadPolicy, Shape, Source, Tier, is_complete, is_released, plan, topic_hash,
 };
@@ -166,7 +167,7 @@ impl ManagedLedger {
         if !offloader.running.is_some_and(|(_, id)| is_pending(&id)) {
             offloader.running = None;
             offloader.waiting_for = None;
-            if self.info.is_durable(offloader.recorded_in) {
+            if !guards::OFFLOAD_NEEDS_DURABLE_RECORD.stops(!self.info.is_durable(offloader.recorded_in)) {
                 self.start_step(&mut offloader);
             }
         }
@@ -231,7 +232,13 @@ impl ManagedLedger {
                 let unsupported =
                     || ObjectError::Unavailable("Pulsar's streaming offload format is not supported".into());
                 let object = recorded.ok_or_else(unsupported)?;
-                async move { tier.verify(&object, shape).await.map(|()| Some(object)) }.boxed()
+                let verify = async move {
+                    let failure = tier.verify(&object, shape).await.err();
+                    failure
+                        .filter(|_| guards::RELEASE_NEEDS_VERIFIED_OBJECTS.stops(true))
+                        .map_or(Ok(Some(object)), Err)
+                };
+                verify.boxed()
             }
             Step::Upload => {
                 let store = &tier.for_offloading(offloader.policy.store.as_deref())?.info;

@@ -12,6 +12,7 @@ use super::info_store::InfoStore;
 use super::ledger_list::LedgerState;
 use super::pages::{Encoded, PageChanges, Pages};
 use super::shell::ManagedLedger;
+use super::tally::Tally;
 
 /// Maximum number of attempts to take a managed ledger over. Brokers that open it concurrently force each
 /// other to retry. More consecutive conflicts than this indicate another problem.
@@ -341,6 +342,11 @@ async fn recover_open_ledgers(
                 };
                 record.list.set_state(id, state);
                 record.list.confirm(magnetar_proto_base::ids::Position::new(id, last));
+                // After a failed read, the ledger is counted when its tally is first needed.
+                let read = reader.read(last, last, 1).await.unwrap_or_default();
+                if let Some(tally) = read.first().and_then(|(_, stored)| Tally::of_last(stored)) {
+                    record.list.set_tally(id, tally);
+                }
             }
         }
     }

@@ -57,7 +57,8 @@ fn recorded_copies(info: &LedgerInfo) -> Option<u64> {
 
 /// Returns the bytes of all copies of the closed ledgers. A ledger without a recorded number of copies counts `copies` times.
 pub fn closed_bytes_on_bookies(list: &LedgerList, copies: u64) -> u64 {
-    let kept = list.iter().filter(|(_, info)| !info.is_released());
+    let kept =
+        list.iter().filter(|(_, info)| !info.is_released() || crate::offload::BookieCopy::of(info).is_some());
     kept.map(|(_, info)| info.closed_size() * recorded_copies(info).unwrap_or(copies)).sum()
 }
 

@@ -12,7 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::error::MlError;
 use super::ledger_list::{LedgerInfo, LedgerList};
-use crate::offload::{ObjectError, ObjectRef, Shape, Tier, is_complete, is_released};
+use crate::offload::{BookieCopy, ObjectError, ObjectRef, Shape, Tier, is_complete, is_released};
 
 /// Maximum number of closed ledgers whose readers are cached. This usually covers all subscriptions of a
 /// topic that read at different positions. Each reader takes a few hundred bytes.
@@ -114,33 +114,47 @@ impl Shared {
 
     /// Reads from the bookies while they have the ledger, and otherwise from its objects. The objects also serve a read
     /// that fails on the bookies, as one does when the ledger is released meanwhile.
-    async fn read_either<T, F: Future<Output = Result<T, ObjectError>>>(
+    async fn read_either<T, B, F>(
         &self,
         at: Position,
-        on_bookies: impl Future<Output = Result<T, LedgerError>>,
+        on_bookies: impl FnOnce(Reader) -> B,
         in_objects: impl FnOnce(Arc<Tier>, ObjectRef, Shape) -> F,
-    ) -> Result<T, MlError> {
+    ) -> Result<T, MlError>
+    where
+        B: Future<Output = Result<T, LedgerError>>,
+        F: Future<Output = Result<T, ObjectError>>,
+    {
         let ledger = at.ledger_id;
         let mut list = self.view().list.clone();
-        if !is_released(list.get(ledger).ok_or(LedgerError::NoSuchLedger(ledger))?) {
-            let error = match on_bookies.await {
+        let mut failure_of_copy = None;
+        if let Some(id) = id_on_bookies(ledger, list.get(ledger).ok_or(LedgerError::NoSuchLedger(ledger))?) {
+            let error = match async { on_bookies(self.reader_of(id).await?).await }.await {
                 Ok(read) => return Ok(read),
                 Err(error) => error,
             };
-            self.on_failed(ledger, &error).await;
+            if id == ledger {
+                self.on_failed(ledger, &error).await;
+            } else {
+                self.cache().retain(|reader| reader.id() != id);
+                failure_of_copy = Some(error.to_string());
+            }
             list = self.view().list.clone();
             if !list.get(ledger).is_some_and(is_complete) {
                 return Err(error.into());
             }
         }
         let info = list.get(ledger).expect("the ledger was found above");
-        let unreadable = |reason: String| LedgerError::Unreadable { ledger, entry: at.entry_id, reason };
+        let unreadable = |reason: String| {
+            let reason = failure_of_copy.clone().unwrap_or(reason);
+            LedgerError::Unreadable { ledger, entry: at.entry_id, reason }
+        };
         let no_store = || unreadable("the ledger is offloaded, and this broker has no --object-store".into());
         let (tier, name) = self.tier.get().ok_or_else(no_store)?;
         let streaming = || unreadable("Pulsar's streaming offload format is not supported".into());
         let object = objects_of(ledger, info).ok_or_else(streaming)?;
         let read = Box::pin(in_objects(Arc::clone(tier), object, Shape::of(info))).await;
-        if !matches!(read, Err(ObjectError::Unavailable(_))) {
+        // The backup of a ledger that has a copy may have been deleted.
+        if failure_of_copy.is_none() && !matches!(read, Err(ObjectError::Unavailable(_))) {
             tier.note_unreadable(name, ledger, read.is_err());
         }
         Ok(read.map_err(|error| unreadable(error.to_string()))?)
@@ -229,8 +243,8 @@ impl MlReader {
     /// confirmed. Cancel-safe.
     #[magnetar_common::boxed]
     pub async fn length_at(&self, position: Position) -> Result<u64, MlError> {
-        let Position { ledger_id: id, entry_id: entry } = position;
-        let on_bookies = async { self.shared.reader_of(id).await?.length_at(entry).await };
+        let entry = position.entry_id;
+        let on_bookies = |reader: Reader| async move { reader.length_at(entry).await };
         let in_objects =
             |tier: Arc<Tier>, object, shape| async move { tier.length_at(&object, shape, entry).await };
         self.shared.read_either(position, on_bookies, in_objects).await
@@ -263,13 +277,14 @@ impl MlReader {
         last: EntryId,
         max_bytes: usize,
     ) -> Result<Vec<(EntryId, Bytes)>, MlError> {
-        let on_bookies = async { self.shared.reader_of(id).await?.read(first, last, max_bytes).await };
+        let on_bookies = |reader: Reader| async move { reader.read(first, last, max_bytes).await };
         let in_objects = |tier: Arc<Tier>, object, shape| async move {
             let read = tier.read(&object, shape, first, last, max_bytes).await?;
             let list = self.shared.view().list.clone();
             let mut ahead = read.ahead;
             for (next, info) in list.shared((Bound::Excluded(id), Bound::Unbounded)) {
-                let Some(object) = objects_of(*next, info).filter(|_| ahead.blocks > 0 && is_released(info))
+                let Some(object) = objects_of(*next, info)
+                    .filter(|_| ahead.blocks > 0 && id_on_bookies(*next, info).is_none())
                 else {
                     break;
                 };
@@ -278,6 +293,15 @@ impl MlReader {
             Ok(read.entries)
         };
         self.shared.read_either(Position::new(id, first), on_bookies, in_objects).await
+    }
+}
+
+/// Returns the id under which the bookies have all entries of a ledger.
+fn id_on_bookies(id: LedgerId, info: &LedgerInfo) -> Option<LedgerId> {
+    if is_released(info) {
+        BookieCopy::of(info).filter(|copy| copy.is_complete).map(|copy| copy.id)
+    } else {
+        Some(id)
     }
 }
 

@@ -3,13 +3,14 @@
 use bytes::Bytes;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata};
-use magnetar_ledger::{Event, LedgerOptions, Writer};
+use magnetar_ledger::{LedgerOptions, Writer};
 use magnetar_proto_base::checksum::crc32c;
-use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::LedgerId;
 
 use super::config::{MlConfig, MlEnv};
 use super::image::{AttachedLedger, ImageError, TopicImage, in_store};
 use super::info::Record;
+use super::own_copies::{WRITE_BYTES, missing_entries, write_all};
 use super::pages::{Encoded, Pages};
 use super::stored::StoredLedgers;
 use crate::cursor::{CursorStore, decode_snapshot};
@@ -25,9 +26,6 @@ pub const RETENTION_PAUSE_PROPERTY: &str = "magnetar.retention-pause";
 /// The property of a restored, indexed managed ledger that stores the index after its restored messages. The suffix ` copy`
 /// marks one that has another name than in its backup.
 pub const RESTORED_END_PROPERTY: &str = "magnetar.restored-end";
-
-/// Maximum size of the entries that are written to a restored ledger at a time.
-const WRITE_BYTES: usize = 1 << 20;
 
 /// The backup from which an image comes.
 pub struct ImageSource<'a> {
@@ -161,17 +159,9 @@ impl AttachedLedger {
 
     async fn fill(&self, mut writer: Writer, (tier, store): (&Tier, &Store)) -> Result<(), ImageError> {
         if let Some((object, shape)) = self.objects(store) {
-            let last = EntryId(shape.entries.saturating_sub(1));
-            while writer.last_add_pushed() != Some(last) {
-                let next = writer.last_add_pushed().map_or(EntryId::ZERO, EntryId::next);
-                for (_, entry) in tier.read(&object, shape, next, last, WRITE_BYTES).await?.entries {
-                    writer.append(entry).map_err(|refused| refused.error)?;
-                }
-                while writer.last_add_confirmed() < writer.last_add_pushed() {
-                    if let Event::Failed(error) = writer.next().await {
-                        return Err(error.into());
-                    }
-                }
+            while let Some((next, last)) = missing_entries(&writer, shape) {
+                write_all(&mut writer, tier.read(&object, shape, next, last, WRITE_BYTES).await?.entries)
+                    .await?;
             }
         }
         writer.close().await?;

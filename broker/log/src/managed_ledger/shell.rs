@@ -176,18 +176,9 @@ impl ManagedLedger {
     pub fn append(&mut self, entry: Bytes) -> Result<Position, AppendRefused> {
         assert!(
             self.ledgers().next_index().is_none(),
-            "an indexed log accepts entries only through append_indexed"
+            "an indexed log accepts entries only through append_stamped"
         );
         self.append_parts(None, entry)
-    }
-
-    /// Appends like [`Self::append`], and stores `prefix` in front of the entry without copying either.
-    pub fn append_prefixed(&mut self, prefix: Bytes, entry: Bytes) -> Result<Position, AppendRefused> {
-        assert!(
-            self.ledgers().next_index().is_none(),
-            "an indexed log accepts entries only through append_indexed"
-        );
-        self.append_parts(Some(prefix), entry)
     }
 
     pub(super) fn append_parts(

@@ -15,7 +15,9 @@ mod tombstones;
 mod upload;
 
 pub use memory::MemoryObjects;
-pub(crate) use object::{ObjectRef, Shape, is_borrowed, is_complete, is_released, topic_hash};
+pub(crate) use object::{
+    BookieCopy, ObjectRef, Shape, is_borrowed, is_complete, is_released, needs_backup, topic_hash,
+};
 pub use plan::OffloadPolicy;
 pub(crate) use plan::plan;
 pub use store::{Attributes, ObjectError, ObjectStore, Store, StoreHealth, StoreInfo, Upload};

@@ -12,6 +12,35 @@ const BUCKET: &str = "bucket";
 /// The driver property of a restored ledger, whose objects belong to a backup. Its value is their folder.
 const BACKUP_FOLDER: &str = "magnetar.backup";
 
+/// The driver properties of a restored ledger that is copied to the bookies. Their value is the id of the copy. An earlier
+/// release ignores them, and reads from the backup.
+const PARTIAL_COPY: &str = "magnetar.partial-copy";
+const COMPLETE_COPY: &str = "magnetar.copy";
+
+/// A ledger on the bookies with the entries of a restored one. It has a new id, because the original's may be in use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct BookieCopy {
+    pub(crate) id: LedgerId,
+    pub(crate) is_complete: bool,
+}
+
+impl BookieCopy {
+    pub(crate) fn of(info: &LedgerInfo) -> Option<BookieCopy> {
+        let context = info.offload.as_ref()?;
+        let complete = property(context, COMPLETE_COPY);
+        let id = complete.or_else(|| property(context, PARTIAL_COPY))?.parse().ok()?;
+        Some(BookieCopy { id: LedgerId(id), is_complete: complete.is_some() })
+    }
+
+    /// Records this copy in a ledger's context, in the place of a partial one.
+    pub(crate) fn record(self, context: &mut OffloadContext) {
+        let properties = &mut context.driver_metadata.get_or_insert_default().properties;
+        properties.retain(|pair| pair.key != PARTIAL_COPY);
+        let key = if self.is_complete { COMPLETE_COPY } else { PARTIAL_COPY };
+        properties.push(KeyValue { key: key.into(), value: self.id.to_string() });
+    }
+}
+
 /// The place of a ledger's data object and index object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ObjectRef {
@@ -126,6 +155,12 @@ pub(crate) fn is_released(info: &LedgerInfo) -> bool {
 /// Returns whether the objects belong to a backup, so that the topic must not delete them.
 pub(crate) fn is_borrowed(context: &OffloadContext) -> bool {
     property(context, BACKUP_FOLDER).is_some()
+}
+
+/// Returns whether a backup has the only complete copy of the ledger.
+pub(crate) fn needs_backup(info: &LedgerInfo) -> bool {
+    info.offload.as_ref().is_some_and(is_borrowed)
+        && !BookieCopy::of(info).is_some_and(|copy| copy.is_complete)
 }
 
 /// Returns a hash of a managed ledger's name and of some numbers. The result is part of stored names, and must never

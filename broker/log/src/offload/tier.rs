@@ -115,7 +115,7 @@ impl Tier {
     }
 
     /// Waits until the upload rate allows `bytes` more.
-    pub(super) async fn throttle(&self, bytes: usize) {
+    pub(crate) async fn throttle(&self, bytes: usize) {
         let pause = self.upload_rate.lock().spend(bytes as u64, self.clock.now());
         if pause.is_zero() { tokio::task::yield_now().await } else { self.clock.sleep(pause).await }
     }

@@ -180,6 +180,15 @@ pub fn overrides_compacted(retention: Retention, configs: &Configs) -> bool {
     retention != Retention::NONE && in_units(retention) != retention_of_compacted(configs)
 }
 
+/// Returns whether a topic's own retention is Kafka's default, which neither a client nor an operator has set.
+pub(super) fn is_default_retention(own: &Map<String, Value>, retention: Retention) -> bool {
+    let configs = stored(own);
+    own.get(OWN_PROPERTY).is_some_and(|kafka| kafka.get("configs").is_some() && kafka[WAS_COMPACTED] != true)
+        && !is_compacted(&configs)
+        && [RETENTION_MS, RETENTION_BYTES].iter().all(|limit| !configs.contains_key(limit.name))
+        && in_units(retention) == [rounded_up(RETENTION_MS.number(&configs), MINUTE_MS), -1]
+}
+
 /// Returns the effective retention, given the topic's own Pulsar retention, if any, and that of its
 /// namespace.
 pub(super) fn exact_retention(

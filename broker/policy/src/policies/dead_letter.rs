@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use magnetar_common::topic_name::TopicName;
+use magnetar_common::topic_name::{TopicName, encode};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -91,10 +91,20 @@ impl DeadLetterPolicies {
         let target = match &policy.dead_letter_topic {
             Some(TopicText(target)) => target.clone(),
             None if base.local().ends_with(SUFFIX) => return None,
-            None => format!("{base}-{subscription}{SUFFIX}").parse().ok()?,
+            None => default_of(&base, subscription)?,
         };
         (target.whole() != base).then_some((policy.max_redeliver_count, target))
     }
+}
+
+/// Returns the dead-letter topic of a subscription whose policy names none.
+pub fn default_dead_letter_topic(topic: &str, subscription: &str) -> Option<TopicName> {
+    default_of(&topic.parse::<TopicName>().ok()?.whole(), subscription)
+}
+
+fn default_of(whole: &TopicName, subscription: &str) -> Option<TopicName> {
+    let named = |subscription: &str| format!("{whole}-{subscription}{SUFFIX}").parse().ok();
+    named(subscription).or_else(|| named(&encode(subscription)))
 }
 
 #[cfg(test)]

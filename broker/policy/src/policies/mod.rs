@@ -22,16 +22,18 @@ mod values;
 
 pub use auto_scale::{AUTO_SCALE, AutoScale, Traffic};
 pub use ceilings::Ceilings;
-pub use dead_letter::{DEAD_LETTER_POLICIES, DEAD_LETTER_POLICY, DeadLetterPolicies, DeadLetterPolicy};
+pub use dead_letter::{
+    DEAD_LETTER_POLICIES, DEAD_LETTER_POLICY, DeadLetterPolicies, DeadLetterPolicy, default_dead_letter_topic,
+};
 pub use grants::{
     Action, GRANTS, Grants, NAMESPACE_GRANTS, NOBODY, SUBSCRIPTION_GRANTS, TOPIC_GRANTS, has_any_grant,
     restricted_to, revoke_everywhere, revoke_from_subscription, subscription_restrictions,
 };
 pub use kind::Kind;
 pub use rate::Rate;
-pub use read::{UNREAD_MEGABYTES_DEFAULT, pulsar_retention};
+pub use read::pulsar_retention;
 pub use replicas::RequestedReplicas;
 pub use replication::{REPLICATOR_PREFIX, Replication};
 pub use source::{Fixed, PolicyError, PolicySource};
-pub use table::{LENT_RETENTION, POLICIES, Policy, TopicPolicies};
+pub use table::{DEFAULT_RETENTION, LENT_RETENTION, POLICIES, Policy, TopicPolicies};
 pub use values::{AgeQuota, Inactive, Keeps, QuotaAction, RESOURCE_GROUP, ResourceGroup, StorageQuota};

@@ -151,17 +151,19 @@ pub(super) fn is_lent(records: &Records<'_>, property: &str) -> bool {
     records.topic.get(super::LENT_RETENTION).is_some_and(|lent| records.topic.get(property) == Some(lent))
 }
 
-/// A time of 0 turns the retention off. A size that is missing or 0 selects the default.
-pub(super) fn unread_retention(records: &Records<'_>, property: &str) -> Option<Retention> {
-    let mut retention = pulsar_retention(records.namespace.get(property)?);
-    if retention.size_bytes == Some(0) {
-        retention.size_bytes = Some(UNREAD_MEGABYTES_DEFAULT << 20);
-    }
-    (retention.time != Some(Duration::ZERO)).then_some(retention)
+/// Returns whether the topic's retention is still the default that it got from the protocol that created it.
+pub(super) fn is_default(records: &Records<'_>, property: &str) -> bool {
+    let Some(own) = records.topic.get(property) else { return false };
+    records.topic.get(super::DEFAULT_RETENTION) == Some(own)
+        || super::cleanup::is_default_retention(records.topic, pulsar_retention(own))
 }
 
-/// The default size up to which a topic without a subscription keeps its messages.
-pub const UNREAD_MEGABYTES_DEFAULT: u64 = 10 << 10;
+/// A time of 0 turns the retention off. A size that is missing or 0 is no limit.
+pub(super) fn unread_retention(records: &Records<'_>, property: &str) -> Option<Retention> {
+    let mut retention = pulsar_retention(records.namespace.get(property)?);
+    retention.size_bytes.take_if(|bytes| *bytes == 0);
+    (retention.time != Some(Duration::ZERO)).then_some(retention)
+}
 
 /// Reads Pulsar's retention policy. A negative limit is no limit.
 pub fn pulsar_retention(policy: &Value) -> Retention {

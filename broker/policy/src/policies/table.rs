@@ -27,6 +27,9 @@ const UNREAD_RETENTION: &str = "unread_retention";
 /// The property of a topic's record that holds a copy of the retention that an AMQP stream has set there.
 pub const LENT_RETENTION: &str = "magnetarStreamRetention";
 
+/// The property of a topic's record that holds a copy of the retention that RocketMQ's handler has given the new topic.
+pub const DEFAULT_RETENTION: &str = "magnetarDefaultRetention";
+
 /// The storage property, value type and admin API paths of one policy.
 pub struct Policy {
     /// The policy's property name, which is the same in namespace and topic records.
@@ -89,6 +92,9 @@ policies! {
         /// Whether the retention is that of a stream which was declared on the existing topic. It deletes only whole
         /// ledgers, and none that a consumer group needs.
         is_retention_lent: bool = is_lent("retention_policies");
+        /// Whether the retention is the default of Kafka or RocketMQ, which nobody has set. It too deletes only whole ledgers
+        /// that no consumer group needs.
+        is_retention_default: bool = is_default("retention_policies");
         /// The retention of the messages that nobody has consumed, in a topic without a retention policy.
         unread_retention: Option<Retention> = unread_retention(UNREAD_RETENTION);
         /// The message TTL. An older entry is acknowledged for every subscription and never delivered.
@@ -264,7 +270,8 @@ impl TopicPolicies {
         let Retention { time, size_bytes } = self.retention;
         let keeps_nothing = time == Some(Duration::ZERO) || size_bytes == Some(0);
         let has_limit = time.is_some() || size_bytes.is_some();
-        (has_limit && !keeps_nothing && !self.is_retention_lent).then_some(self.retention)
+        (has_limit && !keeps_nothing && !self.is_retention_lent && !self.is_retention_default)
+            .then_some(self.retention)
     }
 
     /// Returns the lowest backlog age that triggers an action: the message TTL or the backlog age quota.

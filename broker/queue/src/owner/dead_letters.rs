@@ -14,7 +14,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::Outcome;
 use crate::QueueLayer;
-use crate::definition::Queue;
+use crate::definition::{self, Queue};
+use crate::guards;
 use crate::handler::{RoutedLetter, UnroutedLetter};
 use crate::links::{LinkEvent, Links};
 use crate::neutral;
@@ -55,6 +56,7 @@ struct Copy {
 struct Publisher {
     layer: QueueLayer,
     source: Arc<Queue>,
+    target: definition::DeadLetterTarget,
     converter: Converter,
     links: Links<Copy>,
     in_flight: BTreeMap<u64, InFlight>,
@@ -66,19 +68,21 @@ struct Publisher {
 }
 
 impl DeadLetters {
-    /// Returns `None` if the queue has no target for dead letters.
+    /// Returns `None` if the queue has no target for dead letters. One that `has_jms_client` has a target for poisoned messages.
     pub(super) async fn start(
         layer: &QueueLayer,
         source: &Arc<Queue>,
         topic: &Handle,
+        has_jms_client: bool,
     ) -> Result<Option<DeadLetters>, TopicError> {
-        if source.settings.dead_letters.is_none() {
-            return Ok(None);
-        }
+        let of_jms =
+            || (has_jms_client && source.lacks_jms_dead_letters()).then(definition::DeadLetterTarget::of_jms);
+        let Some(target) = source.settings.dead_letters.clone().or_else(of_jms) else { return Ok(None) };
         let (sender, letters) = mpsc::unbounded_channel();
         let publisher = Publisher {
             layer: layer.clone(),
             source: Arc::clone(source),
+            target,
             converter: topic.converter().await?,
             links: Links::new(layer),
             in_flight: BTreeMap::new(),
@@ -172,8 +176,7 @@ impl Publisher {
     async fn publish(&mut self, flight: &mut InFlight) -> Result<(), String> {
         let Letter { message, entry, exit, .. } = &flight.letter;
         let source = &self.source;
-        let target =
-            source.settings.dead_letters.as_ref().expect("the task runs only for a queue with a target");
+        let target = &self.target;
         if source.settings.follows_jms && neutral::is_non_persistent(entry) {
             return Ok(());
         }
@@ -181,10 +184,11 @@ impl Publisher {
             return Err("this broker's copy of the bindings may be outdated".into());
         }
         let index = message.and_then(|message| message.part).map_or(0, |part| part.index as usize);
-        let letter = UnroutedLetter { source, entry, index, exit: *exit, converter: &self.converter };
+        let letter = UnroutedLetter { source, target, entry, index, exit: *exit, converter: &self.converter };
         let RoutedLetter { entry, queues } = self.layer.handler.route_dead_letter(letter).await?;
         // An empty entry stands for a batch without messages.
-        if queues.is_empty() && target.is_at_least_once && !entry.is_empty() {
+        let is_unrouted = queues.is_empty() && !entry.is_empty();
+        if guards::UNROUTED_DEAD_LETTER_IS_RETRIED.stops(is_unrouted && target.is_at_least_once) {
             return Err("the dead letter is routed to no queue, or in a cycle".into());
         }
         for queue in queues {
@@ -203,17 +207,16 @@ impl Publisher {
         self.window_bytes -= copy.bytes;
         match outcome {
             Outcome::Dropped | Outcome::QueueEnded
-                if self
-                    .source
-                    .settings
-                    .dead_letters
-                    .as_ref()
-                    .is_some_and(|target| target.is_at_least_once) =>
+                if guards::REFUSED_DEAD_LETTER_IS_RETRIED.stops(self.target.is_at_least_once) =>
             {
                 flight.failure = Some("a queue has refused the message; check its length limit".into());
             }
             Outcome::Stored | Outcome::Dropped | Outcome::QueueEnded => flight.done.push(copy.queue),
-            Outcome::Failed(error) => flight.failure = Some(error.reason),
+            Outcome::Failed(error) => {
+                if guards::FAILED_DEAD_LETTER_IS_RETRIED.stops(true) {
+                    flight.failure = Some(error.reason);
+                }
+            }
         }
         self.keep_or_finish(copy.letter, flight);
     }

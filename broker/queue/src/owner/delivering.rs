@@ -99,6 +99,7 @@ pub(super) struct Holder {
 fn options_of(layer: &QueueLayer, queue: &Queue, dead_letters: Option<DeadLetters>) -> QueueOptions {
     let codec = layer.handler.codec();
     let settings = &queue.settings;
+    let target = dead_letters.map(|target| Arc::new(target) as Arc<dyn topic::DeadLetterTarget>);
     QueueOptions {
         priority_max: settings.priority_max,
         message_ttl_ms: settings.message_ttl_ms,
@@ -110,7 +111,10 @@ fn options_of(layer: &QueueLayer, queue: &Queue, dead_letters: Option<DeadLetter
         retry_delay: settings.retry_delay,
         groups_of: settings.has_groups.then_some(codec.groups_of),
         describe: if settings.follows_jms { neutral::jms_traits } else { codec.traits },
-        dead_letters: dead_letters.map(|target| Arc::new(target) as _),
+        dead_letters: target.clone().filter(|_| settings.dead_letters.is_some()),
+        poisoned_letters: target,
+        keeps_exhausted: false,
+        is_always_attached: queue.is_declared(),
     }
 }
 
@@ -321,6 +325,7 @@ impl Engine {
         }
         let how = match how {
             Settlement::Acknowledge => topic::Settlement::Acknowledge,
+            Settlement::Reject if holder.form == Form::Neutral => topic::Settlement::Poison,
             Settlement::Reject => topic::Settlement::Reject,
             Settlement::Requeue => topic::Settlement::Requeue,
             Settlement::Release => topic::Settlement::Release,

@@ -95,10 +95,10 @@ impl Task {
                 ready = ready + amount;
                 self.write(client, publish);
             } else {
-                if let Some(letters) = self
-                    .dead_letters
-                    .as_ref()
-                    .filter(|_| self.queue.settings.overflow == Overflow::RejectToDeadLetters)
+                let settings = &self.queue.settings;
+                if settings.overflow == Overflow::RejectToDeadLetters
+                    && settings.dead_letters.is_some()
+                    && let Some(letters) = &self.dead_letters
                 {
                     if !decoded.is_dead_letter {
                         let answer = Answer::Refused(client, publish.number);

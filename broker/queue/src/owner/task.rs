@@ -26,6 +26,8 @@ use crate::QueueLayer;
 use crate::contract::Place;
 use crate::definition::Queue;
 use crate::error::{ErrorCode, QueueError};
+use crate::guards;
+use crate::neutral::Form;
 
 /// Maximum number of inputs of one kind that are handled before the other kinds get a turn.
 const BATCH_MAX: usize = 512;
@@ -67,6 +69,8 @@ pub(super) struct Task {
     /// The attachment to the topic's subscription. A stream has none.
     pub(super) engine: Option<Engine>,
     pub(super) dead_letters: Option<DeadLetters>,
+    /// Whether a client of JMS has used the queue since it was loaded.
+    has_jms_client: bool,
     pub(super) clients: BTreeMap<ClientId, Client>,
     /// The requests that have not begun, and the answers for which the others wait.
     pub(super) requests: Vec<(ClientId, Request)>,
@@ -125,7 +129,7 @@ impl Task {
         // The queue is in the registry already, so a later deletion or change reaches its inbox.
         let queue = &layer.current(queue).ok_or(Closed::Missing)?;
         let log = Log::open(layer, queue).await?;
-        let dead_letters = DeadLetters::start(layer, queue, &log.topic).await?;
+        let dead_letters = DeadLetters::start(layer, queue, &log.topic, false).await?;
         let mut engine = None;
         if queue.has_engine() {
             engine = Some(Engine::attach(layer, queue, &log.topic, dead_letters.clone(), start).await?);
@@ -143,6 +147,7 @@ impl Task {
             paging: None,
             engine,
             dead_letters,
+            has_jms_client: false,
             clients: BTreeMap::new(),
             requests: Vec::new(),
             answers: FuturesUnordered::new(),
@@ -270,6 +275,13 @@ impl Task {
                 if resumption.consumers > 0 {
                     self.awaited_clients = self.awaited_clients.saturating_sub(1);
                 }
+                if resumption.form == Form::Neutral
+                    && !std::mem::replace(&mut self.has_jms_client, true)
+                    && self.queue.lacks_jms_dead_letters()
+                {
+                    Box::pin(self.start_dead_letters()).await?;
+                    self.configure_engine();
+                }
                 let mut holder = Holder::default();
                 if let Some(engine) = &mut self.engine {
                     if let Some(place) = engine.started_at {
@@ -316,14 +328,24 @@ impl Task {
         let current = self.layer.current(&self.queue).ok_or(Closed::Missing)?;
         let earlier = std::mem::replace(&mut self.queue, current);
         if earlier.settings.dead_letters != self.queue.settings.dead_letters {
-            self.dead_letters = DeadLetters::start(&self.layer, &self.queue, &self.log.topic).await?;
+            self.start_dead_letters().await?;
         }
         // As in RabbitMQ, the time until the queue expires begins again.
         self.used_at = self.layer.service.clock.now();
+        self.configure_engine();
+        Ok(())
+    }
+
+    async fn start_dead_letters(&mut self) -> Result<(), Closed> {
+        self.dead_letters =
+            DeadLetters::start(&self.layer, &self.queue, &self.log.topic, self.has_jms_client).await?;
+        Ok(())
+    }
+
+    fn configure_engine(&mut self) {
         if let Some(engine) = &mut self.engine {
             engine.configure(&self.layer, &self.queue, self.dead_letters.clone());
         }
-        Ok(())
     }
 
     async fn on_command(&mut self, id: ClientId, command: Command) -> Result<(), Closed> {
@@ -416,7 +438,9 @@ impl Task {
     pub(super) fn review(&mut self, status: QueueStatus) -> Result<(), Closed> {
         let now = self.layer.service.clock.now();
         self.review_from = Some(now);
-        if status.leaving > 0 || !self.layer.service.may_route() {
+        if guards::QUEUE_OUTLASTS_ITS_DEAD_LETTERS.stops(status.leaving > 0)
+            || !self.layer.service.may_route()
+        {
             // The dead letters would be lost with the queue, or the policy that lets it expire may have changed.
             self.review_from = Some(now + RETRY_DELAY);
         } else if self.expires_at().is_some_and(|at| at <= now) {
@@ -458,7 +482,7 @@ impl Task {
         if self.delete_at.is_none_or(|at| at > self.layer.service.clock.now()) {
             return Ok(());
         }
-        if !self.await_dead_letters().await {
+        if guards::QUEUE_OUTLASTS_ITS_DEAD_LETTERS.stops(!self.await_dead_letters().await) {
             self.delete_at = Some(self.layer.service.clock.now() + RETRY_DELAY);
             return Ok(());
         }

@@ -24,6 +24,10 @@ const ENDS_MAX: usize = 64;
 const GAP_READ_ENTRIES: u64 = 1_000;
 const GAP_READ_BYTES: usize = 64 << 10;
 
+/// Limits of one read while the ledger is counted.
+const COUNT_READ_ENTRIES: usize = 4_000;
+const COUNT_READ_BYTES: usize = 1 << 20;
+
 /// Maximum batch size for which a bit set of the remaining messages is built. A larger batch can only have
 /// got its `compacted_batch_indexes` from its producer, and the bit set could take 256 MiB.
 const BIT_SET_MESSAGES_MAX: usize = 1 << 24;
@@ -101,6 +105,33 @@ impl Compacted {
         self.0.summary
     }
 
+    /// Returns whether the ledger was written while the topic was indexed, so that its entries have indexes.
+    pub(crate) fn has_indexes(&self) -> bool {
+        self.0.summary.end_index.is_some()
+    }
+
+    /// Returns the error for a reader by index while [`Self::has_indexes`] is false.
+    pub(crate) fn lacks_indexes() -> TopicError {
+        TopicError::NotReady("the topic's compacted messages are being given offsets; retry later".into())
+    }
+
+    /// Reads the whole ledger, and returns the number of offsets that its entries need.
+    pub(crate) async fn count_offsets(&self) -> Result<u64, TopicError> {
+        let mut offsets = 0;
+        let mut first = 0;
+        loop {
+            let read = self.read_stored(first, COUNT_READ_ENTRIES, COUNT_READ_BYTES).await;
+            let (entries, next) = read.map_err(|error| TopicError::Persistence(error.to_string()))?;
+            if entries.is_empty() {
+                return Ok(offsets);
+            }
+            for entry in entries {
+                offsets += u64::from(parse(entry.position, entry.bytes).summary.num_messages);
+            }
+            first = next;
+        }
+    }
+
     pub(crate) fn expired(&self) -> Option<Position> {
         *lock(&self.0.expired)
     }
@@ -170,8 +201,8 @@ impl Compacted {
         self.read_entries(first, max_entries, max_bytes).await
     }
 
-    /// Reads entries like [`Self::read`], from a message index on. Entries stored before the topic was
-    /// indexed have no index and are skipped.
+    /// Reads entries like [`Self::read`], from a message index on. It skips the entries that release 0.3.0 or an
+    /// earlier one has left without an index.
     pub(crate) async fn read_from_index(
         &self,
         from: u64,

@@ -24,8 +24,8 @@ pub(super) struct Input<'a> {
     former: Option<(&'a Compacted, u64)>,
     from: Position,
     last: Option<Position>,
-    /// Position and end index of the last entry read from the log, if the topic is indexed.
-    pub(super) located: Option<EntryIndex>,
+    /// Position and end index of the last entry that was read, if the topic is indexed.
+    located: Option<EntryIndex>,
 }
 
 impl<'a> Input<'a> {
@@ -39,11 +39,16 @@ impl<'a> Input<'a> {
         if self.job.stop.load(Ordering::Relaxed) {
             return Err(JobError::Closed);
         }
-        if let Some((former, first)) = &mut self.former {
-            let (mut entries, next) = former.read_stored(*first, READ_ENTRIES, READ_BYTES).await?;
-            *first = next;
+        if let Some((former, first)) = self.former {
+            let (mut entries, next) = former.read_stored(first, READ_ENTRIES, READ_BYTES).await?;
+            self.former = Some((former, next));
             if !entries.is_empty() {
                 entries.retain(|entry| Some(entry.position) > self.job.expired);
+                if self.job.locator.is_some() && !former.has_indexes() {
+                    for entry in &mut entries {
+                        entry.bytes = self.stamped(entry.position, entry.bytes.clone()).await?;
+                    }
+                }
                 return Ok(Some(entries));
             }
             self.former = None;
@@ -69,26 +74,54 @@ impl<'a> Input<'a> {
         Ok(Some(entries))
     }
 
-    /// Returns the entry's bytes with a stamp if the topic is indexed. An entry stored before indexing gets
-    /// its stamp here, or its index would be lost when its ledger is deleted.
+    /// Returns the index that follows the new horizon, if the topic is indexed. All entries must have been read.
+    pub(super) async fn end_index(&self) -> Result<Option<u64>, JobError> {
+        let Some(locator) = &self.job.locator else { return Ok(None) };
+        let list = locator.ledgers();
+        let of_former = self.job.former.as_ref().and_then(|former| former.summary().end_index);
+        Ok(match (self.located.filter(|last| last.position == self.job.to), of_former) {
+            (Some(last), _) => Some(last.end_index),
+            (None, Some(end)) => Some(end),
+            (None, None) if list.holds(self.job.to) => {
+                Some(locator.locate(self.job.to, None).await?.end_index)
+            }
+            (None, None) => list.iter().find_map(|(_, info)| Some(info.indexes?.first)).or(list.next_index()),
+        })
+    }
+
+    /// Returns the entry's bytes with its stamp. In an indexed topic, an entry stored before indexing gets its index here,
+    /// which would otherwise be lost when its ledger is deleted.
     async fn stamped(&mut self, position: Position, stored: Bytes) -> Result<Bytes, JobError> {
         let plain = headers_and_payload(&stored).map_err(|error| JobError::Entry(position, error))?;
-        if let Some(index) = Stamp::of(&stored).and_then(|stamp| stamp.time_max_ms.and(stamp.index)) {
+        let stamp = Stamp::of(&stored).filter(|stamp| stamp.time_max_ms.is_some());
+        if let Some(index) = stamp.as_ref().and_then(|stamp| stamp.index) {
             self.located = Some(EntryIndex { position, end_index: index + 1 });
             return Ok(stored);
         }
-        let Some(locator) = &self.job.locator else { return Ok(plain) };
+        let unnumbered = if stamp.is_some() { stored.clone() } else { plain };
+        let Some(locator) = &self.job.locator else { return Ok(unnumbered) };
         let entry = parse(position, stored);
-        let end_index = match self.located.filter(|known| after(known.position) == position) {
-            Some(known) => known.end_index + u64::from(entry.summary.num_messages),
-            None => locator.locate(position, None).await?.end_index,
+        let size = u64::from(entry.summary.num_messages);
+        let of_ledger = locator.ledgers().get(position.ledger_id).and_then(|info| info.indexes);
+        let by_count =
+            stamp.as_ref().zip(of_ledger).and_then(|(stamp, indexes)| stamp.index_from(indexes.first));
+        let end_index = match (by_count, self.located) {
+            (Some(index), _) => index + 1,
+            // Only the compacted ledger has the entry. Such entries share the indexes that were reserved before the log's.
+            (None, last) if of_ledger.is_none() => match last.map_or(0, |last| last.end_index) + size {
+                end_index if end_index <= self.job.reserved_indexes => end_index,
+                _ => return Ok(unnumbered),
+            },
+            (None, Some(last)) if after(last.position) == position => last.end_index + size,
+            (None, last) => locator.locate(position, last).await?.end_index,
         };
         self.located = Some(EntryIndex { position, end_index });
         if entry.bytes.is_empty() {
-            return Ok(plain);
+            return Ok(unnumbered);
         }
+        let estimated = || self.job.ages.span(locator.ledgers(), position, self.job.now_ms).time_of(&entry);
         let stamp = Stamp {
-            stored_ms: self.job.ages.span(locator.ledgers(), position, self.job.now_ms).time_of(&entry),
+            stored_ms: stamp.map_or_else(estimated, |stamp| stamp.stored_ms),
             index: Some(end_index - 1),
             time_max_ms: Some(entry.summary.publish_time),
             ..Stamp::default()

@@ -83,6 +83,8 @@ pub(super) struct Job {
     pub(super) replaces_log_at_ms: Option<u64>,
     /// Finds the message index of an entry. `None` if the topic is not indexed.
     pub(super) locator: Option<Locator>,
+    /// Number of indexes before those of the log, which the entries that only `former` has may take.
+    pub(super) reserved_indexes: u64,
     /// The entries of aborted transactions, which the job omits.
     pub(super) aborted: Option<Arc<PositionSet>>,
     pub(super) ages: StorageTimes,
@@ -229,11 +231,10 @@ impl Job {
         while writer.last_add_confirmed() < writer.last_add_pushed() {
             confirm(writer).await?;
         }
-        let former = self.former.as_ref().and_then(|former| former.summary().end_index);
         let summary = Summary {
             written_ms: Some(written_ms),
             bytes: Some(writer.length()),
-            end_index: input.located.map(|last| last.end_index).or(former),
+            end_index: input.end_index().await?,
             time_max_ms: Some(time_max_ms.unsigned_abs()),
             tombstone_ms,
             replaces_log_at_ms: self.replaces_log_at_ms,

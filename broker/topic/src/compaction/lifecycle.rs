@@ -21,6 +21,7 @@ use crate::actor::Topic;
 use crate::base::Base;
 use crate::delivery::after;
 use crate::error::TopicError;
+use crate::guards;
 use crate::index::Locator;
 use crate::operation::{Operation, Subject};
 use crate::request::Name;
@@ -29,6 +30,9 @@ use crate::subscription::{Durability, PendingWrite};
 
 /// The topic property that stores the position of the last expired entry of the compacted ledger.
 pub(super) const EXPIRED_PROPERTY: &str = "magnetar.compacted-expired";
+
+/// The topic property that stores how many indexes the first index has left free for the compacted ledger's messages.
+pub(crate) const RESERVED_INDEXES_PROPERTY: &str = "magnetar.compacted-indexes";
 
 /// Number of uncompacted ledgers above which one of the brokers' own topics is compacted, however small they are. Each
 /// move and each rollover starts a ledger, so a quiet topic would collect thousands before it reaches its threshold.
@@ -69,6 +73,12 @@ impl Compaction {
 
     pub(crate) fn compacted(&self) -> Option<&Compacted> {
         self.compacted.as_ref()
+    }
+
+    /// Returns whether the compacted ledger must be rewritten with indexes. The log stays until then, because it gives
+    /// its entries their indexes.
+    pub(crate) fn needs_indexes(&self, base: &Base) -> bool {
+        base.index.is_some() && self.compacted.as_ref().is_some_and(|compacted| !compacted.has_indexes())
     }
 
     pub(crate) fn counts(&self) -> &CompactionStats {
@@ -218,6 +228,10 @@ impl Topic {
             tombstones_ms,
             replaces_log_at_ms,
             locator: Locator::new(ml),
+            reserved_indexes: ml
+                .property(RESERVED_INDEXES_PROPERTY)
+                .and_then(|text| text.parse().ok())
+                .unwrap_or(0),
             aborted,
             ages: self.base.ages.clone(),
             now_ms,
@@ -309,24 +323,42 @@ impl Topic {
                     self.spawn_delete(former.ledger());
                 }
                 self.subscriptions.wake();
+                self.base.due.trim = true;
                 self.on_compacted();
             }
             waiting => running.stage = waiting,
         }
     }
 
-    /// Starts a compaction if the policies require one. Runs after each batch of events.
+    /// Starts a compaction if the policies or a new index require one. Runs after each batch of events.
     pub(crate) fn maintain_compaction(&mut self) {
-        if !self.base.policies.compacts() || !self.upkeep.take_compaction_check(self.base.now()) {
+        let needs_indexes =
+            self.compaction.as_ref().is_some_and(|compaction| compaction.needs_indexes(&self.base))
+                && !self.has_compaction_work();
+        if needs_indexes {
+            self.upkeep.request_compaction_check();
+        }
+        if !self.upkeep.take_compaction_check(&self.base) {
             return;
         }
-        if self.compaction.is_some() && !self.exceeds_threshold() {
+        let is_wanted =
+            self.base.policies.compacts() && (self.compaction.is_none() || self.exceeds_threshold());
+        if !needs_indexes && !is_wanted {
             return;
         }
-        if !self.base.has_current_policies() || self.base.operations.has(&Subject::Compaction) {
-            return self.upkeep.retry_compaction(&self.base);
+        if !self.base.has_current_policies(guards::CLEANING_NEEDS_CURRENT_POLICIES)
+            || self.base.operations.has(&Subject::Compaction)
+        {
+            self.upkeep.request_compaction_check();
+            return;
         }
-        let work = async |operation: Operation| operation.compact_above_threshold().await;
+        let work = async move |operation: Operation| {
+            if needs_indexes {
+                operation.number_compacted().await
+            } else {
+                operation.compact_above_threshold().await
+            }
+        };
         self.base.start_operation(Subject::Compaction, work, |topic, outcome| {
             if let Err(error) = outcome {
                 tracing::warn!(topic = %topic.base.name, %error, "could not start a compaction; retrying later");

@@ -38,6 +38,7 @@ mod thinning;
 pub(crate) use compacted::{Compacted, CompactedExpiry, surviving_messages};
 pub(crate) use deleting::delete_unloaded;
 pub(crate) use job::Event;
+pub(crate) use lifecycle::RESERVED_INDEXES_PROPERTY;
 pub(crate) use state::Compaction;
 pub use state::{CURSOR, CompactionState, CompactionStatus};
 pub use summary::Summary;

@@ -8,6 +8,7 @@ use super::lifecycle::EXPIRED_PROPERTY;
 use super::state::{CURSOR, CompactionStatus};
 use crate::actor::Topic;
 use crate::error::TopicError;
+use crate::guards;
 use crate::operation::Operation;
 use crate::subscription::{PendingWrite, RecordChange};
 
@@ -33,8 +34,16 @@ impl Operation {
             return Ok(());
         }
         self.ensure_compaction().await?;
-        let is_due = self.step(|topic| Ok(topic.exceeds_threshold() && topic.base.has_current_policies()));
+        let is_due = self.step(|topic| {
+            Ok(topic.exceeds_threshold()
+                && topic.base.has_current_policies(guards::CLEANING_NEEDS_CURRENT_POLICIES))
+        });
         if is_due.await? { self.compact().await } else { Ok(()) }
+    }
+
+    /// Starts to rewrite the compacted ledger with indexes, unless a compaction that does so too has begun meanwhile.
+    pub(super) async fn number_compacted(&self) -> Result<(), TopicError> {
+        self.step(|topic| if topic.is_compacting() { Ok(()) } else { topic.start_compaction(None) }).await
     }
 
     /// Starts a compaction of all durable entries that are older than the minimum compaction lag.
@@ -67,7 +76,7 @@ impl Operation {
     #[magnetar_common::boxed]
     pub(crate) async fn compact_up_to(&self, to: Option<Position>) -> Result<(), TopicError> {
         if self.step(|topic| Ok(topic.base.policies.cleanup.compaction.is_some())).await? {
-            // Index the topic first, because a message that is compacted without an index can never get one.
+            // Index the topic first, so that a message keeps the offset that it has in the log.
             self.index_now().await?;
         }
         self.ensure_compaction().await?;

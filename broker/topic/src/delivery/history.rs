@@ -13,6 +13,7 @@ use std::sync::Arc;
 use super::{Finder, after};
 use crate::compaction::Compacted;
 use crate::converter::Converter;
+use crate::counting::{Counter, MessageCount, Selection};
 use crate::error::TopicError;
 use crate::transactions::PositionSet;
 
@@ -35,6 +36,7 @@ pub struct History {
     /// A copy of a subscription's cursor, if only that subscription's backlog is browsed.
     cursor: Option<Cursor>,
     converter: Converter,
+    counter: Counter,
     /// The compacted ledger and its first position, if it is browsed and has entries from before the log.
     compacted: Option<(Compacted, Position)>,
 }
@@ -47,6 +49,7 @@ impl History {
         aborted: Option<Arc<PositionSet>>,
         cursor: Option<Cursor>,
         converter: Converter,
+        counter: Counter,
     ) -> Self {
         History {
             reader,
@@ -56,6 +59,7 @@ impl History {
             uncommitted: PositionSet::default(),
             cursor,
             converter,
+            counter,
             compacted: None,
         }
     }
@@ -125,6 +129,25 @@ impl History {
         }
         self.ledgers
             .count_after(MarkDelete { ledger_id: position.ledger_id, entry: position.entry_id.prev() })
+    }
+
+    /// Counts the messages of the log from a position on, without those that are aborted or that the subscription has
+    /// acknowledged. The messages of open transactions count. Cancel-safe.
+    pub async fn count_from(&self, from: Position) -> MessageCount {
+        self.count(from, None).await
+    }
+
+    /// Counts like [`Self::count_from`], from the start up to but excluding a position.
+    pub async fn count_before(&self, until: Position) -> MessageCount {
+        self.count(self.first(), Some(until)).await
+    }
+
+    #[magnetar_common::boxed]
+    async fn count(&self, from: Position, until: Option<Position>) -> MessageCount {
+        let aborted = self.aborted.as_deref();
+        self.counter
+            .count(Selection { ledgers: &self.ledgers, from, until, cursor: self.cursor.as_ref(), aborted })
+            .await
     }
 
     /// Returns whether the entry belongs to an aborted transaction, so that no consumer receives it.

@@ -38,6 +38,10 @@ pub(super) struct LedgerView {
     pub(super) id: LedgerId,
     /// Number of durable entries in the ledger, at least one.
     entries: u64,
+    /// The index of the ledger's first message, if its stamps have counts but no indexes.
+    counted_from: Option<u64>,
+    /// Whether each entry's index follows from its stamp. Otherwise an index is found by reading from the start.
+    pub(super) has_stamps: bool,
     reader: MlReader,
     /// The consumer's part in the topic's shared reads, or `None` if its reads are not shared.
     pub(super) catch_up: Option<Arc<CatchUp>>,
@@ -53,7 +57,19 @@ impl LedgerView {
     /// expired entries, because the index has its own start.
     pub(super) fn within(list: &LedgerList, reader: MlReader, id: LedgerId) -> Option<LedgerView> {
         let entries = list.confirmed_count(id);
-        (entries > 0).then(|| LedgerView { id, entries, reader: reader.with_expired(), catch_up: None })
+        let info = list.get(id).filter(|_| entries > 0)?;
+        let has_counts = info.tally.is_some_and(|tally| tally.is_stamped);
+        let counted_from =
+            info.indexes.filter(|indexes| has_counts && !indexes.is_stamped).map(|indexes| indexes.first);
+        let has_stamps = counted_from.is_some() || info.indexes.is_some_and(|indexes| indexes.is_stamped);
+        Some(LedgerView {
+            id,
+            entries,
+            counted_from,
+            has_stamps,
+            reader: reader.with_expired(),
+            catch_up: None,
+        })
     }
 
     /// Returns the newest ledger that starts at or before `index`, with its index range.
@@ -111,7 +127,10 @@ impl LedgerView {
     /// Returns an entry's first index and its stamp, or `None` if this system has not stamped the entry.
     pub(super) async fn stamp(&self, position: Position) -> Result<Option<(u64, Stamp)>, TopicError> {
         let (_, stored) = self.read_stored(position, 1, 1).await?.swap_remove(0);
-        let stamp = Stamp::of(&stored);
+        let mut stamp = Stamp::of(&stored);
+        if let Some((stamp, first)) = stamp.as_mut().zip(self.counted_from) {
+            stamp.index = stamp.index_from(first);
+        }
         let messages = parse(position, stored).summary.num_messages;
         Ok(stamp.and_then(|stamp| Some((stamp.first_index(messages)?, stamp))))
     }
@@ -147,7 +166,7 @@ impl LedgerView {
         indexes: Indexes,
         known: Option<IndexedPosition>,
     ) -> Result<IndexedPosition, TopicError> {
-        if indexes.is_stamped {
+        if self.has_stamps {
             return self.search(|stamp| stamp.index >= Some(index)).await;
         }
         let mut at = known.unwrap_or(IndexedPosition { position: self.position(0), index: indexes.first });
@@ -172,19 +191,6 @@ impl LedgerView {
             at = self.read(at, left as usize, READ_BYTES).await?.last().map_or(at, IndexedPosition::after);
         }
         Ok(at.index)
-    }
-
-    /// Reads the whole ledger and returns its index range, numbered from 0.
-    pub(super) async fn count(&self) -> Result<Indexes, TopicError> {
-        let mut at = IndexedPosition { position: self.position(0), index: 0 };
-        let mut time_max_ms = 0;
-        while at.position <= self.last() {
-            for entry in self.read(at, READ_ENTRIES, READ_BYTES).await? {
-                at = IndexedPosition::after(&entry);
-                time_max_ms = entry.summary.publish_time.max(time_max_ms);
-            }
-        }
-        Ok(Indexes { first: 0, end: at.index, time_max_ms, is_stamped: false })
     }
 
     /// Returns the ledger's index range from the stamps of its first and last entries, or `None` if this

@@ -45,7 +45,7 @@ impl Locator {
         let view = LedgerView::within(&self.list, self.reader.clone(), id).ok_or_else(gone)?;
         let end_index = if info.entries() == Some(position.entry_id.0 + 1) {
             indexes.end
-        } else if indexes.is_stamped {
+        } else if view.has_stamps {
             view.stamp(position).await?.and_then(|(_, stamp)| stamp.index).ok_or_else(gone)? + 1
         } else {
             let from = match known

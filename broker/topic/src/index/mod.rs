@@ -1,11 +1,11 @@
 //! Gives each message an index (a Kafka offset), for clients that read by offset and keep no cursor on the
 //! topic.
 //!
-//! A topic is indexed permanently from the first time such a client uses it. The entries stored until then
-//! are counted once, and each later entry carries a [`Stamp`] with its index. Topics without an index pay
-//! nothing for this module.
+//! A topic is indexed permanently from the first time such a client uses it. The ledgers stored until then get their
+//! indexes from their tallies, and each later entry's stamp has its index. Topics without an index pay nothing for this
+//! module.
 
-mod counting;
+mod building;
 mod idempotence;
 mod isolation;
 mod ledger_view;
@@ -21,21 +21,11 @@ mod tail;
 
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
-use magnetar_broker_log::managed_ledger::{
-    AppendRefused, Indexes, LedgerList, ManagedLedger, RESTORED_END_PROPERTY,
-};
-use magnetar_broker_message::conversion;
-use magnetar_broker_message::entry::with_checksum;
+use magnetar_broker_log::managed_ledger::{AppendRefused, LedgerList, ManagedLedger, RESTORED_END_PROPERTY};
 use magnetar_proto_base::ids::Position;
 use magnetar_proto_kafka_batch::batch::Header;
-use magnetar_proto_pulsar::transaction_stamp::TransactionStamp;
-
-use magnetar_proto_pulsar::message::Summary;
-use magnetar_proto_pulsar::stamp::Stamp;
 use tokio::sync::watch;
 
-pub(crate) use counting::LedgerIndexes;
 use idempotence::Producers;
 pub use idempotence::SequenceError;
 pub use isolation::Isolation;
@@ -45,6 +35,7 @@ pub use subscriptions::Screening;
 use tail::Tail;
 
 use super::actor::Topic;
+use super::publishing::NewEntry;
 use super::stats::{IndexStats, TopicStats};
 use super::upkeep::Groups;
 
@@ -211,17 +202,13 @@ impl Index {
         }
     }
 
-    /// Appends an entry prefixed with its stamp, and returns its position and its first index. `batch` is the
-    /// header if the entry is a Kafka batch.
+    /// Appends an entry, and returns its position and its first index.
     pub(super) fn append(
         &mut self,
         ml: &mut ManagedLedger,
-        entry: &Bytes,
-        summary: &Summary,
-        batch: Option<&Header>,
-        transaction: Option<TransactionStamp>,
-        now_ms: u64,
+        new: &NewEntry<'_>,
     ) -> Result<(Position, u64), AppendRefused> {
+        let NewEntry { bytes: entry, summary, batch, now_ms, .. } = *new;
         if !std::mem::replace(&mut self.has_noted_exact_times, true) {
             ml.set_property_lazily(EXACT_TIMES_PROPERTY, self.exact_times_from.to_string());
         }
@@ -239,34 +226,12 @@ impl Index {
         let snapshot =
             (is_due && entry.len() <= SNAPSHOT_CARRIER_BYTES_MAX).then(|| producers.snapshot(now_ms));
         let has_snapshot = snapshot.is_some();
-        let snapshot_at = self.snapshot_at;
-        let prefix = |indexes: Indexes| {
-            let first = indexes.end - u64::from(messages);
-            let stamp = Stamp {
-                stored_ms: now_ms,
-                index: Some(indexes.end - 1),
-                time_max_ms: Some(indexes.time_max_ms),
-                since_snapshot: if has_snapshot { Some(0) } else { snapshot_at.map(|at| first - at) },
-                snapshot: snapshot.unwrap_or_default(),
-            };
-            let mut prefix = BytesMut::with_capacity(96 + stamp.snapshot.len());
-            match transaction {
-                Some(transaction) => transaction.write_with(&stamp, &mut prefix),
-                None => stamp.write(&mut prefix),
-            }
-            if batch.is_some() {
-                conversion::write_metadata(summary, &mut prefix);
-            }
-            prefix.freeze()
-        };
-        let (body, time_ms) = match batch {
-            Some(header) => (entry.clone(), header.max_timestamp.max(0).unsigned_abs()),
-            // A marker has no record, so a search by time must not look for one.
-            None if summary.marker_type.is_some() => (with_checksum(entry.clone()), 0),
-            // With its checksum, the entry cannot be mistaken for a Kafka batch.
-            None => (with_checksum(entry.clone()), summary.publish_time),
-        };
-        let (position, first) = ml.append_indexed(body, messages, time_ms, prefix)?;
+        let first = ml.ledgers().next_index().expect("a topic with an index has an indexed log");
+        let since_snapshot = if has_snapshot { Some(0) } else { self.snapshot_at.map(|at| first - at) };
+        let (position, _) = new.append(ml, |stamp| {
+            stamp.since_snapshot = since_snapshot;
+            stamp.snapshot = snapshot.unwrap_or_default();
+        })?;
         assert!(first >= self.end, "a new entry must not reuse the index of a durable message");
         let end = first + u64::from(messages);
         if summary.marker_type.is_some() {

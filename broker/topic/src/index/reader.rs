@@ -459,6 +459,7 @@ impl Topic {
                     Plan::Ledger(view, indexes, amount)
                 }
             }
+            (None, Some(compacted)) if !compacted.has_indexes() => return Err(Compacted::lacks_indexes()),
             (None, Some(compacted)) => Plan::Compacted(compacted, self.log_from(from + 1)?, amount),
             _ => Plan::Done(Read::Gap(self.log_from(from + 1)?)),
         })

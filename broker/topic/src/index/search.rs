@@ -48,7 +48,7 @@ impl IndexReader {
         let Bounds { start, end, .. } = self.bounds().ok_or_else(TopicError::closed)?;
         let hints = self.topic().run_sync(move |topic| topic.hints(unix_ms)).await?;
         let mut from = match hints.ledger {
-            Some((view, indexes)) if indexes.is_stamped => {
+            Some((view, _)) if view.has_stamps => {
                 view.search(|stamp| stamp.time_max_ms >= Some(unix_ms)).await?.index
             }
             Some((_, indexes)) => indexes.first,

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 
 use super::{EntryIndex, IndexReader, Locator, Read};
 use crate::actor::Topic;
+use crate::compaction::Compacted;
 use crate::delivery::after;
 use crate::delivery::parse_all;
 use crate::dispatch::MessageId;
@@ -101,6 +102,9 @@ impl Handle {
             let first_in_log = list.next_after(list.earliest());
             let from = from.filter(|from| is_share_group && *from < first_in_log);
             let Some((from, compacted)) = from.zip(topic.compacted()) else { return Ok(None) };
+            if !compacted.has_indexes() {
+                return Err(Compacted::lacks_indexes());
+            }
             topic.subscriptions.use_without_consumer(&name, &topic.base);
             Ok(Some((compacted, from, first_in_log)))
         });
@@ -131,7 +135,10 @@ impl Handle {
     async fn is_compacted_only(&self, position: Position) -> Result<bool, TopicError> {
         self.run_sync(move |topic| {
             let list = topic.base.log.ledgers();
-            Ok(topic.compacted().is_some() && position < list.next_after(list.earliest()))
+            match topic.compacted().filter(|_| position < list.next_after(list.earliest())) {
+                Some(compacted) if !compacted.has_indexes() => Err(Compacted::lacks_indexes()),
+                found => Ok(found.is_some()),
+            }
         })
         .await
     }

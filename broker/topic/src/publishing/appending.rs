@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use bytes::BytesMut;
 use magnetar_broker_log::managed_ledger::LogQuota;
 use magnetar_broker_log::managed_ledger::{AppendErrorKind, AppendRefused};
 use magnetar_broker_message::entry::with_checksum;
@@ -18,15 +17,14 @@ use magnetar_proto_kafka_batch::batch::Header;
 use magnetar_proto_kafka_batch::batch::is_transactional;
 use magnetar_proto_pulsar::entry::{MAGIC_BROKER_METADATA, headers_and_payload};
 use magnetar_proto_pulsar::message::{Summary, summarize_entry};
-use magnetar_proto_pulsar::stamp::Stamp;
 use magnetar_proto_pulsar::transaction_stamp::TransactionStamp;
 
-use super::Publishing;
 use super::encryption::Encryption;
 use super::holding::{Membership, Queued};
 use super::identity::Identity;
 use super::interruption::Interruption;
 use super::sequences::{SendInfo, Verdict};
+use super::{NewEntry, Publishing};
 use super::{delays, sizes};
 use crate::base::Base;
 use crate::client::{Client, Receipt};
@@ -406,6 +404,7 @@ impl Publishing {
             if let Some((first, index)) = entry.index.zip(base.index.as_mut()) {
                 index.confirm(first, entry.summary.num_messages);
             }
+            base.counts.confirm(entry.position, &entry.summary);
             self.entries_added += 1;
             let stored = Entry {
                 position: entry.position,
@@ -507,19 +506,13 @@ pub(super) fn store(
     transaction: Option<TransactionStamp>,
     base: &mut Base,
 ) -> Result<(Position, Option<u64>), AppendRefused> {
-    let clock = &base.env.environment.clock;
-    let appended = match (&mut base.index, &mut base.log, transaction) {
-        (Some(index), Log::Stored(ml), _) => {
-            let appended = index.append(ml, entry, summary, batch, transaction, clock.unix_ms());
-            appended.map(|(position, first)| (position, Some(first)))
+    let new = NewEntry { bytes: entry, summary, batch, transaction, now_ms: base.now_ms() };
+    let appended = match (&mut base.log, &mut base.index) {
+        (Log::Stored(ml), Some(index)) => {
+            index.append(ml, &new).map(|(position, first)| (position, Some(first)))
         }
-        (None, Log::Stored(ml), Some(transaction)) => {
-            let mut prefix = BytesMut::with_capacity(48);
-            transaction.write_with(&Stamp { stored_ms: clock.unix_ms(), ..Stamp::default() }, &mut prefix);
-            // With its checksum, a stamped entry cannot be mistaken for a Kafka batch.
-            ml.append_prefixed(prefix.freeze(), with_checksum(entry.clone())).map(|position| (position, None))
-        }
-        (_, log, _) => log.append(entry.clone()).map(|position| (position, None)),
+        (Log::Stored(ml), None) => new.append(ml, |_| {}),
+        (Log::Nothing(log), _) => Ok((log.append(entry.clone()), None)),
     };
     if let (Ok((position, _)), Some(storage), Log::Stored(ml)) = (&appended, &base.storage, &mut base.log) {
         let copies = ml.apply_quota(position.ledger_id, storage.lowest_quota());

@@ -16,6 +16,7 @@ mod producers;
 mod progress;
 mod sequences;
 mod sizes;
+mod stamping;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -31,6 +32,7 @@ pub use mirroring::Copies;
 pub use names::ProducerNames;
 use producers::{Producer, Producers};
 pub use sizes::{LargeEntries, MESSAGE_SIZE_FLAG};
+pub(crate) use stamping::NewEntry;
 
 use super::base::Base;
 use super::client::ConnectionId;

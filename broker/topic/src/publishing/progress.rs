@@ -7,6 +7,7 @@ use prost::Message;
 
 use super::gaps::Gaps;
 use super::identity::{Identity, Place};
+use crate::guards;
 use crate::replication::SOURCE_LEDGERS_KEPT;
 
 /// The deduplication state of one sender. Snapshots store it in this protobuf encoding.
@@ -135,7 +136,8 @@ impl Progress {
         client: ClientTraits,
         highest_in_batch: impl FnOnce() -> Option<u64>,
     ) -> bool {
-        match client.id_reuse {
+        let reuses_ids = guards::REUSED_ID_IS_NO_DUPLICATE.stops(client.id_reuse != IdReuse::Never);
+        match if reuses_ids { client.id_reuse } else { IdReuse::Never } {
             // A new entry with a reused id is not older than the latest ones.
             IdReuse::AfterReconnect if client.is_reconnected => self.latest.as_ref().is_some_and(|latest| {
                 latest.contains(entry)

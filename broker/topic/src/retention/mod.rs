@@ -13,4 +13,4 @@ mod tests;
 pub(crate) use self::oldest::COMPACTION_READER;
 pub use oldest::OldestMessage;
 pub use record::{ReaderChange, ReaderKind, Role, TopicRecord};
-pub use rules::{Decision, Facts, Keeper, Reader, decide, groups_hold};
+pub use rules::{Decision, Facts, Keeper, Reader, decide, decide_for_one, groups_hold};

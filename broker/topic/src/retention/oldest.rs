@@ -99,7 +99,7 @@ impl OldestMessage {
         }
 
         let is_newest = ledgers.iter().next_back().is_some_and(|(id, _)| id == ledger);
-        let stays = is_newest && !decision.has_subscription && !is_by_message;
+        let stays = is_newest && decision.keeps_newest;
         let rule = describe_keeper(decision);
         match decision.retention {
             Retention { time: None, size_bytes: None } => explain(rule, "nothing".into(), None),

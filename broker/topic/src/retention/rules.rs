@@ -7,13 +7,11 @@ use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete, Retention};
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
 use super::record::{ReaderKind, Role, TopicRecord};
-use crate::policies::{Keeps, TopicPolicies, UNREAD_MEGABYTES_DEFAULT};
+use crate::policies::{Keeps, TopicPolicies};
 
 /// The retention of a stream without a policy, in a cluster that has turned the unread period off. The time is Kafka's default.
-const STREAM_RETENTION: Retention = Retention {
-    time: Some(Duration::from_secs(7 * 24 * 60 * 60)),
-    size_bytes: Some(UNREAD_MEGABYTES_DEFAULT << 20),
-};
+const STREAM_RETENTION: Retention =
+    Retention { time: Some(Duration::from_secs(7 * 24 * 60 * 60)), size_bytes: None };
 const BEFORE_ALL: MarkDelete = MarkDelete::before(LedgerId(0));
 
 /// Everything that the decision about one partition depends on.
@@ -79,8 +77,9 @@ pub struct Decision {
     pub consumed_retention: Retention,
     /// The place up to which no existing subscription has consumed the messages.
     pub unread_through: MarkDelete,
-    /// Whether the topic has a subscription. If not, its newest ledger stays for a future one.
-    pub has_subscription: bool,
+    /// Whether the newest ledger stays for a future subscription, because the topic has neither one nor a retention that
+    /// limits the age of every message.
+    pub keeps_newest: bool,
     /// Whether the topic is compacted, so that no ledger may be deleted from the middle of its log.
     pub is_compacted: bool,
     /// The time without clients after which the topic is deleted, or the reason why it never is.
@@ -172,10 +171,27 @@ pub fn decide(facts: Facts<'_>) -> Decision {
         retention,
         consumed_retention,
         unread_through,
-        has_subscription,
+        keeps_newest: !has_subscription && !policies.is_retention_default && !groups_expire(policies),
         is_compacted: facts.is_compacted(),
         inactive_after,
     }
+}
+
+/// Decides for a partition whose only reader is of this kind and has read nothing, or for one without a reader.
+pub fn decide_for_one(policies: &TopicPolicies, kind: Option<ReaderKind>) -> Decision {
+    let mut record = TopicRecord::default();
+    if kind.is_some_and(|kind| kind.is_group_with_cursor() || kind.is_at_coordinator()) {
+        record.role = Role::Stream;
+    }
+    let reader = kind.map(|kind| Reader { has_backlog: true, ..Reader::at("", kind, Some(BEFORE_ALL)) });
+    decide(Facts {
+        policies,
+        record: &record,
+        ledgers: &LedgerList::default(),
+        readers: Vec::from_iter(reader),
+        compacted_through: None,
+        has_state: true,
+    })
 }
 
 /// Returns the place after which a reader keeps the log, or `None` if it keeps nothing.

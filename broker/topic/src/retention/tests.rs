@@ -8,7 +8,7 @@ use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use serde_json::{Map, Value, json};
 
 use super::*;
-use crate::policies::{LENT_RETENTION, TopicPolicies};
+use crate::policies::{DEFAULT_RETENTION, LENT_RETENTION, TopicPolicies};
 
 const MANUAL: &str = include_str!("../../../../docs/reference/retention.md");
 const ROLES: [(&str, Role); 3] =
@@ -20,7 +20,7 @@ const READERS: [(&str, ReaderKind); 5] = [
     ("share group", ReaderKind::ShareGroup),
     ("RocketMQ group", ReaderKind::RocketMqGroup),
 ];
-const POLICIES: [&str; 5] = ["none", "zero", "limited", "unlimited", "lent"];
+const POLICIES: [&str; 6] = ["none", "zero", "limited", "unlimited", "lent", "default"];
 const UNREAD_PERIOD: Duration = Duration::from_secs(600);
 const POLICY_TIME: Duration = Duration::from_secs(60);
 const MESSAGE: Position = Position { ledger_id: LedgerId(1), entry_id: EntryId(0) };
@@ -36,6 +36,7 @@ fn policies(name: &str, mut namespace: Value) -> TopicPolicies {
         "limited" => json!({ "retention_policies": retention(1, -1) }),
         "unlimited" => json!({ "retention_policies": retention(-1, -1) }),
         "lent" => json!({ "retention_policies": retention(1, -1), LENT_RETENTION: retention(1, -1) }),
+        "default" => json!({ "retention_policies": retention(1, -1), DEFAULT_RETENTION: retention(1, -1) }),
         other => panic!("the policy {other:?} is unknown"),
     };
     namespace["unread_retention"] = retention(10, -1);
@@ -143,7 +144,7 @@ fn a_group_that_has_never_committed_gets_the_unread_period_in_every_role() {
 #[test]
 fn a_stream_keeps_consumed_messages_where_the_unread_period_is_off() {
     let kept = decision(Role::Stream, &TopicPolicies::default(), Vec::new()).retention;
-    assert_eq!(kept, Retention { time: Some(Duration::from_secs(7 * 86_400)), size_bytes: Some(10 << 30) });
+    assert_eq!(kept, Retention { time: Some(Duration::from_secs(7 * 86_400)), size_bytes: None });
 }
 
 #[test]

@@ -165,6 +165,7 @@ impl Subscriptions {
             base.aborted().cloned(),
             cursor,
             base.converter().clone(),
+            base.counter()?,
         ))
     }
 }

@@ -8,7 +8,7 @@ use magnetar_proto_base::ids::Position;
 use super::dead_letter::Verdict;
 use super::preparing::Prepared;
 use super::state::{DELAYED_REPLAY_MAX, Subscription, tag};
-use super::{Context, Subscriptions};
+use super::{Context, Exit, Subscriptions};
 use crate::client::{Addressee, Delivery};
 use crate::compaction;
 use crate::delivery::{ReadAhead, RunRequest, Runs, Source, after, expired_before_ms};
@@ -447,17 +447,21 @@ impl Subscription {
         }
         if !self.read_compacted && self.has_expired(entry.position, entry.time_ms(), cx) {
             // The TTL may have changed, so the entry can be neither removed nor delivered until the policies are current.
-            if !cx.topic.env.policies_validity.holds_at(cx.now) {
+            let has_policies = cx.topic.env.policies_validity.holds_at(cx.now);
+            if has_policies && !self.remove_through_queue(position, Exit::Expired, cx.now_ms) {
+                self.counters.expired.add(u64::from(entry.summary.num_messages), entry.bytes.len());
+                self.counters.last_expire_ms = cx.now_ms;
+                if self.durability.is_some() {
+                    cx.topic.count_unread("ttl", entry.summary.num_messages.into());
+                }
+                self.ack_entry(position, cx);
+                return Outcome::Handled;
+            }
+            // An entry that becomes a dead letter also waits until its queue is attached.
+            if !has_policies || self.queue.is_none() {
                 self.expiry_retry_at = Some(cx.now + crate::validity::RETRY_DELAY);
                 return Outcome::Refused;
             }
-            self.counters.expired.add(u64::from(entry.summary.num_messages), entry.bytes.len());
-            self.counters.last_expire_ms = cx.now_ms;
-            if self.durability.is_some() {
-                cx.topic.count_unread("ttl", entry.summary.num_messages.into());
-            }
-            self.ack_entry(position, cx);
-            return Outcome::Handled;
         }
         if !self.is_of_wanted_keys(entry) {
             // A reader acknowledges entries outside its hash ranges. A durable subscription leaves them for

@@ -6,9 +6,9 @@ use std::time::Duration;
 use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete};
 use magnetar_proto_base::ids::Position;
 
-use super::Subscriptions;
 use super::durability::{PendingWrite, RecordChange};
 use super::state::Subscription;
+use super::{Exit, Subscriptions};
 use crate::base::Base;
 use crate::delivery::after;
 use crate::request::Name;
@@ -61,11 +61,21 @@ impl Subscriptions {
         exempt.map(|s| s.name.clone()).collect()
     }
 
-    /// Acknowledges all entries up to `last` for every durable subscription that is not in `exempt`.
-    pub(crate) fn expire_up_to(&mut self, last: Position, exempt: &BTreeSet<Name>, base: &Base) -> u64 {
+    /// Acknowledges all entries up to `last` for every durable subscription that is not in `exempt`. A queue with dead letters
+    /// lets them leave by `exit` instead.
+    pub(crate) fn expire_up_to(
+        &mut self,
+        last: Position,
+        exit: Exit,
+        exempt: &BTreeSet<Name>,
+        base: &Base,
+    ) -> u64 {
         let mut total = 0;
         let expiring = |s: &&mut Subscription| s.durability.is_some() && !exempt.contains(&s.name);
         for subscription in self.by_name.values_mut().filter(expiring) {
+            if subscription.remove_through_queue(last, exit, base.now_ms()) {
+                continue;
+            }
             let expired = subscription.skip_through(last, base.log.ledgers());
             if expired == 0 {
                 continue;

@@ -15,6 +15,7 @@ use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use prost::Message;
 
 use super::Subscriptions;
+use super::queue::{EarlierTtl, Exit, QueueTtl};
 use super::state::Subscription;
 use crate::dispatch::{Deadlines, Leases, MessageId, Part};
 
@@ -39,6 +40,10 @@ pub(super) struct QueueHistory {
     pub(super) had_consumers: bool,
     /// Whether the last queue refused messages when it was full. The next one must count its backlog before it accepts any.
     pub(super) refuses_when_full: bool,
+    /// Whether the last queue made dead letters of its expired messages, and is attached again soon.
+    pub(super) has_dead_letters: bool,
+    /// The last entry that the topic's TTL or backlog quota has left to the queue. It is found again after a load.
+    pub(super) overdue: Option<(Position, Exit)>,
     /// The ends of the leases that have a deadline. They are in force whenever the queue is attached.
     pub(super) deadlines: Deadlines,
     /// The rejected messages whose dead letters the last queue had not stored when it ended.
@@ -77,6 +82,24 @@ struct Stored {
     origin_ledger: Option<i64>,
     #[prost(int64, tag = "13")]
     origin_entry: i64,
+    #[prost(bool, tag = "14")]
+    has_dead_letters: bool,
+    /// The queue's time to live plus one, or 0 without one. Releases up to 0.3.0 have not saved it.
+    #[prost(uint64, optional, tag = "15")]
+    ttl_ms_plus_one: Option<u64>,
+    #[prost(message, repeated, tag = "16")]
+    earlier_ttls: Vec<StoredTtl>,
+}
+
+/// The stored form of an [`EarlierTtl`].
+#[derive(Message)]
+struct StoredTtl {
+    #[prost(uint64, tag = "1")]
+    ledger: u64,
+    #[prost(uint64, tag = "2")]
+    entry: u64,
+    #[prost(uint64, tag = "3")]
+    ms: u64,
 }
 
 /// Consecutive entries in the same state. If `batch_size` is not 0, they are consecutive messages of one entry instead.
@@ -144,13 +167,23 @@ impl Stored {
 
 /// Returns the record of a subscription that is created at this time and place.
 pub(super) fn first_record(now_ms: u64, origin: MarkDelete) -> Bytes {
-    let stored = Stored { version: VERSION, set_at_ms: now_ms, ..Stored::default() };
+    let stored =
+        Stored { version: VERSION, set_at_ms: now_ms, ttl_ms_plus_one: Some(0), ..Stored::default() };
     stored.with_origin(Some(origin)).encode_to_vec().into()
 }
 
 /// Returns the place after which a stored cursor's subscription has received every message, or `None` for the topic's start.
 pub fn saved_origin(cursor: &Cursor) -> Option<MarkDelete> {
     Stored::decode_known(cursor)?.origin()
+}
+
+pub(super) fn saved_queue_ttl(cursor: &Cursor) -> QueueTtl {
+    let stored = Stored::decode_known(cursor).unwrap_or_default();
+    let earlier = stored.earlier_ttls.into_iter().map(|StoredTtl { ledger, entry, ms }| EarlierTtl {
+        through: Position::new(LedgerId(ledger), EntryId(entry)),
+        ms,
+    });
+    QueueTtl { ms: stored.ttl_ms_plus_one.map(|ms| ms.wrapping_sub(1)), earlier: earlier.collect() }
 }
 
 impl Subscriptions {
@@ -190,6 +223,11 @@ impl Subscription {
             holders: history.holders.clone(),
             had_consumers: history.had_consumers,
             refuses_when_full: history.refuses_when_full,
+            has_dead_letters: history.has_dead_letters,
+            ttl_ms_plus_one: self.queue_ttl.ms.map(|ms| ms.wrapping_add(1)),
+            earlier_ttls: Vec::from_iter(self.queue_ttl.earlier.iter().map(|&EarlierTtl { through, ms }| {
+                StoredTtl { ledger: through.ledger_id.0, entry: through.entry_id.0, ms }
+            })),
             version: VERSION,
             set_at_ms: self.set_at_ms,
             protocol_state: self.protocol_state.clone(),
@@ -260,6 +298,8 @@ impl Subscription {
                 holders: stored.holders,
                 had_consumers: stored.had_consumers,
                 refuses_when_full: stored.refuses_when_full,
+                has_dead_letters: stored.has_dead_letters,
+                overdue: None,
                 deadlines,
                 rejected,
             }));

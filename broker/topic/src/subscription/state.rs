@@ -98,6 +98,7 @@ pub(super) struct Subscription {
     /// The options and the state of a queue, while a protocol uses the subscription as one.
     pub(super) queue: Option<Box<Queue>>,
     pub(super) history: Option<Box<QueueHistory>>,
+    pub(super) queue_ttl: super::queue::QueueTtl,
     /// The routing tags of the entries that were due for redelivery while open transactions had acknowledged all
     /// their messages. The limit on pending acknowledgements bounds the map.
     pub(super) withheld: BTreeMap<Position, Option<u32>>,

@@ -343,6 +343,7 @@ impl Subscriptions {
         let subscription = Subscription {
             began_at: Some(cursor.mark_delete()),
             origin: super::saved_origin(&cursor),
+            queue_ttl: super::saved::saved_queue_ttl(&cursor),
             name: name.clone(),
             kind,
             read_compacted: false,

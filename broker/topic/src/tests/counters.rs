@@ -1,5 +1,8 @@
+use bytes::BytesMut;
 use magnetar_broker_log::managed_ledger::MlConfig;
+use magnetar_common::clock::Clock;
 use magnetar_proto_pulsar::api;
+use magnetar_proto_pulsar::stamp::Stamp;
 
 use crate::testing::*;
 use crate::*;
@@ -26,7 +29,15 @@ async fn a_backlog_is_measured_to_the_byte_and_its_age_to_the_millisecond() {
     let positions = producer.receipts(25).await;
     let mut sizes = Vec::new();
     for position in &positions {
-        sizes.push(topic.read(*position).await.unwrap().unwrap().headers_and_payload.len() as u64);
+        let stamp = Stamp {
+            stored_ms: world.clock.unix_ms(),
+            time_max_ms: Some(1_000),
+            messages: Some(1),
+            ..Stamp::default()
+        };
+        let mut stored = BytesMut::from(topic.read(*position).await.unwrap().unwrap().headers_and_payload);
+        stamp.write(&mut stored);
+        sizes.push(stored.len() as u64);
     }
     for (name, is_acked) in SUBSCRIPTIONS {
         let acked = positions.iter().enumerate().filter(|(n, _)| is_acked(*n)).map(|(_, at)| *at);

@@ -40,7 +40,7 @@ impl Elsewhere {
 }
 
 impl DeadLetterWriter for Elsewhere {
-    fn store(&self, topic: TopicName, entry: Bytes) -> BoxFuture<'static, Result<(), String>> {
+    fn store(&self, topic: TopicName, entry: Bytes, _: bool) -> BoxFuture<'static, Result<(), String>> {
         let stored = Arc::clone(&self.stored);
         let permits = Arc::clone(&self.permits);
         let fails = Arc::clone(&self.fails);

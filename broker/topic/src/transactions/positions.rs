@@ -27,6 +27,10 @@ impl PositionSet {
         self.find(position).is_some()
     }
 
+    pub(crate) fn of_ledger(&self, id: LedgerId) -> Option<&RoaringBitmap> {
+        self.0.get(&id)
+    }
+
     fn find(&self, position: Position) -> Option<(&RoaringBitmap, u32)> {
         let entry = u32::try_from(position.entry_id.0).ok()?;
         self.0.get(&position.ledger_id).filter(|bitmap| bitmap.contains(entry)).map(|bitmap| (bitmap, entry))

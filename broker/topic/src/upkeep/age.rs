@@ -1,6 +1,6 @@
-//! Estimates when an entry was stored, without trusting its producer's clock.
+//! Estimates when an entry without a stamp was stored, without trusting its producer's clock.
 //!
-//! An entry carries its producer's timestamp, which may be wrong. The broker knows that the entry was stored
+//! Such an entry of an earlier release or of Apache Pulsar carries only its producer's timestamp, which may be wrong. The broker knows that the entry was stored
 //! after the previous ledger was closed, before its own ledger was closed, and between two of the samples in
 //! [`StorageTimes`]. A timestamp outside these bounds is ignored. Pulsar does the same with ledger times and with the
 //! broker timestamps that it can prefix to entries, which are used here too.

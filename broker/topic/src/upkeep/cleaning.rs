@@ -26,6 +26,7 @@ use crate::actor::Topic;
 use crate::base::Base;
 use crate::compaction::{Compacted, Compaction, Summary};
 use crate::error::TopicError;
+use crate::guards;
 use crate::index::Locator;
 use crate::operation::{Operation, Subject};
 use crate::retention::ReaderKind;
@@ -213,7 +214,7 @@ impl Topic {
         if due_at > now {
             return None;
         }
-        if !self.base.has_current_policies() {
+        if !self.base.has_current_policies(guards::CLEANING_NEEDS_CURRENT_POLICIES) {
             self.upkeep.cleaning.due_at = Some(now + validity::RETRY_DELAY);
             return None;
         }
@@ -343,7 +344,7 @@ impl Topic {
         if generation != cleaning.generation {
             return;
         }
-        if !self.base.has_current_policies() {
+        if !self.base.has_current_policies(guards::CLEANING_NEEDS_CURRENT_POLICIES) {
             cleaning.is_stale = true;
             return;
         }
@@ -407,8 +408,8 @@ impl Topic {
         let generation = self.upkeep.cleaning.generation;
         let work = async move |operation: Operation| {
             let is_current = operation.step(move |topic| {
-                let is_current =
-                    topic.upkeep.cleaning.generation == generation && topic.base.has_current_policies();
+                let is_current = topic.upkeep.cleaning.generation == generation
+                    && topic.base.has_current_policies(guards::CLEANING_NEEDS_CURRENT_POLICIES);
                 topic.upkeep.cleaning.is_stale |= !is_current;
                 Ok(is_current && !topic.is_compacting())
             });
@@ -475,7 +476,7 @@ impl Topic {
     /// Moves the share groups and RocketMQ's groups past the entries that Kafka's consumers can no longer read.
     pub(crate) fn expire_groups(&mut self) {
         if self.base.record.subscriptions.is_empty()
-            || !self.base.has_current_policies()
+            || !self.base.has_current_policies(guards::CLEANING_NEEDS_CURRENT_POLICIES)
             || self.base.is_held_for_backup()
         {
             return;
@@ -490,7 +491,7 @@ impl Topic {
 
     /// Hides the entries that are known to have expired or to be replaced by the compacted ledger.
     fn release(&mut self) {
-        if !self.base.has_current_policies() {
+        if !self.base.has_current_policies(guards::CLEANING_NEEDS_CURRENT_POLICIES) {
             self.upkeep.cleaning.needs_plan = true;
             return;
         }

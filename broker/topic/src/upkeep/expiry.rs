@@ -13,6 +13,8 @@ use super::age_search::AgeSearch;
 use super::{TopicParts, Upkeep};
 use crate::base::Base;
 use crate::error::TopicError;
+use crate::guards;
+use crate::subscription::Exit;
 use crate::validity;
 
 /// Minimum interval between backlog age checks, which is the precision of expiry. Delivery is exact, because
@@ -125,12 +127,12 @@ impl Upkeep {
             return self.check_age_soon(parts.base);
         }
         if let Some(last) = found.expired.min(parts.base.readable_up_to()) {
-            if !parts.base.has_current_policies() {
+            if !parts.base.has_current_policies(guards::TTL_NEEDS_CURRENT_POLICIES) {
                 self.age_check_at = Some(parts.base.now() + validity::RETRY_DELAY);
                 return;
             }
             let exempt = parts.subscriptions.exempt(parts.base);
-            let expired = parts.subscriptions.expire_up_to(last, &exempt, parts.base);
+            let expired = parts.subscriptions.expire_up_to(last, Exit::Expired, &exempt, parts.base);
             parts.base.count_unread("ttl", expired);
             parts.base.due.release = true;
         }

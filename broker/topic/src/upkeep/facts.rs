@@ -48,14 +48,16 @@ fn facts<'a>(
     let list = base.log.ledgers();
     readers.extend(subscriptions.readers(base));
     let deduplication = publishing.deduplication().map(Deduplication::durable_mark_delete);
-    // The whole log is also kept if the policies require compaction and its cursor could not be created yet.
-    let wanted = || base.policies.compacts().then(|| list.earliest());
+    // The whole log is also kept if the policies require compaction and its cursor could not be created yet, and
+    // until the compacted ledger of a newly indexed topic has indexes.
+    let is_log_needed =
+        compaction.map_or(base.policies.compacts(), |compaction| compaction.needs_indexes(base));
     for (name, kind, position) in [
         ("deduplication", ReaderKind::Recovery, deduplication),
         ("the table of transactions", ReaderKind::Recovery, base.transactions_mark()),
         ("replication", ReaderKind::Recovery, base.replicators_mark(subscriptions)),
         (COMPACTION_READER, ReaderKind::Compaction, compaction.map(Compaction::durable_mark_delete)),
-        (COMPACTION_READER, ReaderKind::Recovery, if compaction.is_none() { wanted() } else { None }),
+        (COMPACTION_READER, ReaderKind::Recovery, is_log_needed.then(|| list.earliest())),
     ] {
         if position.is_some() {
             readers.push(Reader::at(name, kind, position));

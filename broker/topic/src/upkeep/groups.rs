@@ -14,6 +14,7 @@ use super::TopicParts;
 use crate::base::Base;
 use crate::error::TopicError;
 use crate::event::Event;
+use crate::guards;
 use crate::handle::Handle;
 use crate::readers::GroupOffset;
 use crate::retention::{Decision, Reader, ReaderKind, TopicRecord, groups_hold};
@@ -67,7 +68,11 @@ impl Base {
         let Some(groups) = self.holding_groups() else { return Vec::new() };
         match &groups.answer {
             Some((readers, at)) if self.now() < *at + ANSWER_LIFETIME => readers.clone(),
-            _ => vec![Reader::at("", ReaderKind::UnknownGroups, Some(self.log.ledgers().earliest()))],
+            _ => {
+                let unknown =
+                    || Reader::at("", ReaderKind::UnknownGroups, Some(self.log.ledgers().earliest()));
+                Vec::from_iter(guards::UNKNOWN_GROUPS_HOLD_THE_LOG.stops(true).then(unknown))
+            }
         }
     }
 
@@ -159,7 +164,7 @@ impl Handle {
 
 impl TopicParts<'_> {
     /// Asks for the groups' offsets in the background, if only the groups can still need a ledger. It runs after each trim.
-    pub(super) fn ask_groups_if_due(&mut self, decision: &Decision, is_read_by_all: bool) {
+    pub(super) fn ask_groups_if_due(&mut self, decision: &Decision, may_delete_newest: bool) {
         if self.base.holding_groups().is_none() {
             return;
         }
@@ -169,8 +174,8 @@ impl TopicParts<'_> {
         let list = ml.ledgers();
         let newest = list.iter().next_back().map(|(id, _)| id);
         let may_delete =
-            ml.last_trimmable(slowest).is_some_and(|last| is_read_by_all || Some(last) != newest)
-                || ml.tidy_deadline(slowest, is_read_by_all).is_some_and(|at| at <= now)
+            ml.last_trimmable(slowest).is_some_and(|last| may_delete_newest || Some(last) != newest)
+                || ml.tidy_deadline(slowest, may_delete_newest).is_some_and(|at| at <= now)
                 || !self.hole_candidates(decision).is_empty();
         // A group that appears after the question needs the entries that are stored from now on.
         let later_groups = Reader::at("", ReaderKind::UnknownGroups, Some(list.latest()));

@@ -10,6 +10,7 @@ use super::{READER_GRACE_PERIOD, TopicParts, Upkeep};
 use crate::actor::Topic;
 use crate::base::Base;
 use crate::error::TopicError;
+use crate::guards;
 use crate::operation::{Operation, Subject};
 use crate::policies::Keeps;
 use crate::retention::Reader;
@@ -123,7 +124,7 @@ impl Upkeep {
         if self.inactivity_deadline(now, parts.base, parts.subscriptions).is_none_or(|at| at > now) {
             return;
         }
-        if !parts.base.has_current_policies() {
+        if !parts.base.has_current_policies(guards::INACTIVITY_NEEDS_CURRENT_POLICIES) {
             self.inactivity.postponed_until = now + validity::RETRY_DELAY;
             return;
         }
@@ -191,7 +192,7 @@ impl Upkeep {
         let Some(since) = self.inactivity.unused_since.filter(|_| !is_used) else {
             return kept("it has producers or consumers connected");
         };
-        if !base.has_current_policies() {
+        if !base.has_current_policies(guards::INACTIVITY_NEEDS_CURRENT_POLICIES) {
             return kept("its policies may have changed");
         }
         if base.has_open_transactions() {
@@ -239,7 +240,10 @@ impl Operation {
         for name in expired {
             let checked = name.clone();
             let has_expired = move |Topic { subscriptions, base, .. }: &mut Topic| {
-                let age = base.policies.subscription_expiry.filter(|_| base.has_current_policies());
+                let age = base
+                    .policies
+                    .subscription_expiry
+                    .filter(|_| base.has_current_policies(guards::INACTIVITY_NEEDS_CURRENT_POLICIES));
                 Ok(age.is_some_and(|age| subscriptions.is_unused_for(&checked, age, base)))
             };
             if self.delete_subscription(name.clone(), has_expired).await? {

@@ -174,6 +174,7 @@ impl Upkeep {
     /// Restarts the retention review after the topic was indexed, because the expired entries must be found
     /// again with their indexes.
     pub(super) fn on_indexed(&mut self, base: &Base) {
+        self.compaction_checked_at = None;
         self.cleaning.on_policies(base);
     }
 
@@ -214,13 +215,17 @@ impl Upkeep {
 
     /// Returns whether the compaction threshold is due for a check, and if so records that the check happens
     /// now.
-    pub(super) fn take_compaction_check(&mut self, now: Duration) -> bool {
-        let is_due = self.compaction_at().is_some_and(|at| at <= now);
+    pub(super) fn take_compaction_check(&mut self, base: &Base) -> bool {
+        let is_due = self.compaction_at().is_some_and(|at| at <= base.now());
         if is_due {
             self.compaction_due = false;
-            self.compaction_checked_at = Some(now);
+            self.compaction_checked_at = Some(base.now());
         }
         is_due
+    }
+
+    pub(super) fn request_compaction_check(&mut self) {
+        self.compaction_due = true;
     }
 
     /// Schedules another check of the compaction threshold after a compaction failed or could not start.
@@ -304,7 +309,7 @@ impl Upkeep {
             let slowest = parts.apply_decision().needed_by(|kind| !kind.is_at_coordinator());
             let Ok(ml) = parts.base.log.stored() else { return };
             let earliest = self.tidied_at.map_or(Duration::ZERO, |at| at + TRIM_INTERVAL);
-            let due = ml.tidy_deadline(slowest, self.is_read_by_all(parts));
+            let due = ml.tidy_deadline(slowest, self.may_delete_newest(parts));
             let due = due.map(|due| due.max(earliest));
             let back = Some(self.reader_grace_end).filter(|_| self.waits_for_readers(parts.base));
             self.tidy_at = due.into_iter().chain(back).min();
@@ -324,6 +329,12 @@ impl Upkeep {
         !self.waits_for_readers(parts.base)
             && parts.base.index_readers() == 0
             && parts.subscriptions.durable_cursors_cover_all(parts.base.log.ledgers())
+    }
+
+    /// Returns whether a trim may delete the last ledger too. Under a protocol's default retention, other readers have had days.
+    fn may_delete_newest(&self, parts: &TopicParts<'_>) -> bool {
+        self.is_read_by_all(parts)
+            || (parts.base.policies.is_retention_default && !self.waits_for_readers(parts.base))
     }
 
     /// Saves the idempotent producers before their ledgers are trimmed. Returns whether the trim may proceed.
@@ -387,6 +398,7 @@ impl Upkeep {
     fn trim(&mut self, parts: &mut TopicParts<'_>, decision: &Decision) {
         let slowest = decision.needed_after();
         let is_read_by_all = self.is_read_by_all(parts);
+        let may_delete_newest = self.may_delete_newest(parts);
         let waits = self.waits_for_readers(parts.base) && parts.base.log.ledgers().expired().is_none();
         let slowest_cursor = decision.needed_by(|kind| !kind.is_at_coordinator());
         let start = parts.base.unread_start(decision).filter(|_| self.truncate.is_none());
@@ -404,13 +416,14 @@ impl Upkeep {
             None => {
                 match slowest.filter(|_| is_read_by_all) {
                     Some(slowest) => ml.trim_all(slowest),
+                    None if may_delete_newest => ml.trim_with_newest(slowest),
                     None => ml.trim(slowest),
                 };
             }
         }
         parts.base.note_retention(start);
         self.make_holes(parts, decision);
-        parts.ask_groups_if_due(decision, is_read_by_all);
+        parts.ask_groups_if_due(decision, may_delete_newest);
         self.plan_due = true;
     }
 }

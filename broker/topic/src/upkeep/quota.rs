@@ -3,11 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use magnetar_broker_log::managed_ledger::ManagedLedger;
 use magnetar_proto_base::ids::Position;
 
 use super::{TopicParts, Upkeep};
 use crate::error::TopicError;
+use crate::guards;
+use crate::handle::Handle;
 use crate::policies::QuotaAction;
+use crate::subscription::{Exit, Subscriptions};
 
 /// Percentage of the size quota to which an eviction shrinks the backlog, so that not every further entry
 /// triggers another eviction.
@@ -58,6 +62,27 @@ impl QuotaViolation {
     }
 }
 
+/// Returns the last entry that an evicting quota of this size removes now.
+fn last_evicted(ml: &ManagedLedger, subscriptions: &Subscriptions, quota_bytes: u64) -> Option<Position> {
+    subscriptions.slowest_mark().filter(|mark| ml.bytes_after(*mark) > quota_bytes)?;
+    ml.position_leaving(quota_bytes / 100 * EVICT_TO_PERCENT)
+}
+
+impl Handle {
+    /// Returns the last entry that an evicting backlog quota of this size would remove now.
+    pub async fn last_evicted(&self, quota_bytes: u64) -> Result<Option<Position>, TopicError> {
+        self.run_sync(move |topic| {
+            Ok(last_evicted(topic.base.log.stored()?, &topic.subscriptions, quota_bytes))
+        })
+        .await
+    }
+
+    /// Returns the last entry that is not among the newest `bytes` of the log.
+    pub async fn last_beyond(&self, bytes: u64) -> Result<Option<Position>, TopicError> {
+        self.run_sync(move |topic| Ok(topic.base.log.stored()?.position_leaving(bytes))).await
+    }
+}
+
 impl Upkeep {
     /// Enforces the backlog size quota. Also clears an exceeded age quota if the backlog is empty or that
     /// quota was removed.
@@ -71,8 +96,7 @@ impl Upkeep {
         match parts.base.policies.storage_quota {
             Some(quota) if bytes > quota.bytes => match quota.action {
                 QuotaAction::Evict => {
-                    let keep = quota.bytes / 100 * EVICT_TO_PERCENT;
-                    if let Some(last) = ml.position_leaving(keep) {
+                    if let Some(last) = last_evicted(ml, parts.subscriptions, quota.bytes) {
                         self.evict(last, parts);
                     }
                 }
@@ -113,7 +137,7 @@ impl Upkeep {
 
     /// Evicts the entries up to `wanted`, except for those that consumers have had no chance to receive.
     fn evict(&mut self, wanted: Position, parts: &mut TopicParts<'_>) {
-        if !parts.base.has_current_policies() {
+        if !parts.base.has_current_policies(guards::EVICTION_NEEDS_CURRENT_POLICIES) {
             self.quota_due = true;
             return;
         }
@@ -127,7 +151,7 @@ impl Upkeep {
         self.quota_due |= self.eviction_limit.is_some();
         let allowed = self.eviction_limit.map_or(readable, |limit| limit.last);
         let Some(last) = allowed.min(Some(wanted)) else { return };
-        let evicted = parts.subscriptions.expire_up_to(last, &BTreeSet::new(), parts.base);
+        let evicted = parts.subscriptions.expire_up_to(last, Exit::Dropped, &BTreeSet::new(), parts.base);
         if evicted > 0 {
             tracing::warn!(topic = %parts.base.name, up_to = %last, "the backlog exceeds its quota; evicting its oldest entries");
             parts.base.count_unread("backlog_quota", evicted);

@@ -90,7 +90,7 @@ async function change(form, body, next) {
     const response = await call(form.action, { method: "POST", body: JSON.stringify(body) });
     const { reason, id, entries, left } = await response.json();
     if (!response.ok) return showNotice(reason);
-    const stay = left ? ` ${left} were not replayed: they have no original topic, or you may not publish to it.` : "";
+    const stay = left ? ` ${left} were not replayed: their original topic is unknown or was deleted, or you may not publish to it.` : "";
     await show(next, id ? `Published as ${id}.` : `Replayed ${entries}.${stay}`);
   } catch (error) {
     showNotice(`No response (${error.message}). Check whether the operation succeeded before you retry.`);

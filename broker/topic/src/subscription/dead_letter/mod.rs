@@ -25,6 +25,7 @@ pub(super) use queue::{DeadLetterQueue, Target};
 use super::Context;
 use super::state::Subscription;
 use crate::dispatch::{Leases, MessageId};
+use crate::guards;
 use crate::replication::is_replicator;
 use crate::request::Name;
 
@@ -33,7 +34,14 @@ pub trait DeadLetterWriter: Send + Sync + 'static {
     /// Stores an entry (its bytes from the checksum magic 0x0e01 on) in `topic`. Resolves once the entry is
     /// durable there and a subscription of that topic retains it. After an error the entry may or may not be
     /// stored. The future has its own timeout, which allows a few seconds more than the topic needs.
-    fn store(&self, topic: TopicName, entry: Bytes) -> BoxFuture<'static, Result<(), String>>;
+    ///
+    /// With `must_exist`, a missing topic is created regardless of the namespace's policy on auto-creation.
+    fn store(
+        &self,
+        topic: TopicName,
+        entry: Bytes,
+        must_exist: bool,
+    ) -> BoxFuture<'static, Result<(), String>>;
 }
 
 /// The result of an attempt to store an entry in the dead-letter topic.
@@ -115,7 +123,7 @@ impl Subscription {
     ) -> Verdict {
         let position = message.position;
         let mut letter = DeadLetter { target, entry: entry.bytes.clone(), tag: self.tag_of(entry) };
-        if let Target::Topic(target) = &letter.target {
+        if let Target::Topic(target) | Target::DefaultTopic(target) = &letter.target {
             let Some(built) = self.draft_letter(entry, ack_set, reason, cx) else { return Verdict::Waits };
             letter.entry = match built {
                 Ok(entry) => entry,
@@ -136,7 +144,8 @@ impl Subscription {
 
     fn store_dead_letter(&self, message: MessageId, letter: DeadLetter, cx: &Context<'_>) {
         let store = match letter.target {
-            Target::Topic(topic) => cx.topic.env.dead_letters.store(topic, letter.entry),
+            Target::Topic(topic) => cx.topic.env.dead_letters.store(topic, letter.entry, false),
+            Target::DefaultTopic(topic) => cx.topic.env.dead_letters.store(topic, letter.entry, true),
             Target::Protocol(exit) => {
                 let target = self.queue.as_ref().and_then(|queue| queue.dead_letter_target());
                 let target = target.expect("a protocol's dead letters end with its queue or its target");
@@ -161,12 +170,12 @@ impl Subscription {
         if done.token != self.dead_letters.token() {
             return;
         }
-        match done.result {
-            Ok(()) => {
+        match done.result.err().filter(|_| guards::MESSAGE_OUTLASTS_FAILED_DEAD_LETTER.stops(true)) {
+            None => {
                 self.dead_letters.stored(message, cx.now);
                 self.ack_message(message, cx);
             }
-            Err(error) => match self.dead_letters.abandon(message) {
+            Some(error) => match self.dead_letters.abandon(message) {
                 Some(letter) => self.take_back(vec![(message, letter)], cx.ledgers()),
                 None if self.dead_letters.failed(message, &error, cx.now) => {
                     let topic = &cx.topic.name;
@@ -192,7 +201,8 @@ impl Subscription {
     /// Handles a change of the dead-letter policy. Entries whose dead-letter write has failed are redelivered
     /// to the consumers, and their counts restart.
     pub(crate) fn recall_dead_letters(&mut self, ledgers: &LedgerList) {
-        let recalled = self.dead_letters.recall(|target| matches!(target, Target::Topic(_)));
+        let recalled =
+            self.dead_letters.recall(|target| matches!(target, Target::Topic(_) | Target::DefaultTopic(_)));
         self.take_back(recalled, ledgers);
     }
 

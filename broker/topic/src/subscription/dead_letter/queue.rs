@@ -27,6 +27,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
     Topic(TopicName),
+    /// A topic that no policy has asked for, so the writer creates it even if its namespace forbids auto-creation.
+    DefaultTopic(TopicName),
     /// The queue's protocol builds the dead letter from the original entry, and chooses where to store it.
     Protocol(Exit),
 }

@@ -120,8 +120,8 @@ impl Subscription {
             queue.sorting = None;
             self.rewind(cx.topic.log.ledgers());
         }
-        self.note_overflow(cx.now);
-        if self.queue().options.dead_letters.is_none() {
+        self.note_options(cx.topic);
+        if self.queue().dead_letter_target().is_none() {
             self.recall_protocol_dead_letters(cx.ledgers());
         }
     }
@@ -281,7 +281,8 @@ impl Subscription {
             _ => {
                 self.dispatcher.attempts_mut().add_one(message);
                 self.note_change(cx);
-                self.make_leave(message, Exit::Rejected, cx);
+                let exit = if how == Settlement::Poison { Exit::Poisoned } else { Exit::Rejected };
+                self.make_leave(message, exit, cx);
             }
         }
     }

@@ -37,6 +37,13 @@ pub struct QueueOptions {
     pub describe: fn(&Entry) -> Traits,
     /// The protocol's target for dead letters. Without one, rejected and exhausted messages follow the dead-letter policy.
     pub dead_letters: Option<Arc<dyn DeadLetterTarget>>,
+    /// The protocol's target for poisoned messages that have neither of those.
+    pub poisoned_letters: Option<Arc<dyn DeadLetterTarget>>,
+    /// Whether exhausted messages that have neither of those go to the default dead-letter topic.
+    pub keeps_exhausted: bool,
+    /// Whether the queue is attached whenever its topic is served. If it has a target for dead letters, the topic's TTL and
+    /// backlog quota then remove messages only through the queue.
+    pub is_always_attached: bool,
 }
 
 /// Returns the hash of the group of each message of an entry. A message that is missing from the list has no group.
@@ -57,6 +64,9 @@ impl Default for QueueOptions {
             is_deleted_when_unused: false,
             describe: |_| Traits::default(),
             dead_letters: None,
+            poisoned_letters: None,
+            keeps_exhausted: false,
+            is_always_attached: false,
         }
     }
 }
@@ -131,8 +141,10 @@ pub struct Traits {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
     Rejected,
+    /// A client has given the message up, and expects the broker to keep it.
+    Poisoned,
     Expired,
-    /// The queue was over its length limit.
+    /// The queue was over its length limit, or the topic over its backlog quota.
     Dropped,
     /// The message had too many failed attempts.
     Exhausted,
@@ -166,6 +178,8 @@ pub struct QueueOpened {
 pub enum Settlement {
     Acknowledge,
     Reject,
+    /// Works like `Reject`, but falls back on [`QueueOptions::poisoned_letters`].
+    Poison,
     /// The message returns to its place, and the attempt counts as failed.
     Requeue,
     /// The message returns to its place as it was, because the application has never seen it.
@@ -175,8 +189,8 @@ pub enum Settlement {
 /// A command to a queue. A holder is a client that holds messages, and a consumer is named by the id in its key.
 #[derive(Debug)]
 pub enum QueueCommand {
-    /// Replaces the options, which then also apply to the messages that are waiting. The priorities, the groups and
-    /// the single active consumer must stay the same.
+    /// Replaces the options, which then also apply to the messages that are waiting, except for a shorter time to live. The
+    /// priorities, the groups and the single active consumer must stay the same.
     Configure(Box<QueueOptions>),
     /// Adds a holder, with the messages that it got from an earlier owner. A `name` other than 0 is stored, and the next
     /// owner delivers nothing until [`Self::Resumed`] has named it or a timeout has passed.

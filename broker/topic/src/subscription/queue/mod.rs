@@ -9,6 +9,7 @@ mod browsing;
 mod commands;
 mod compacted;
 mod contract;
+mod limits;
 mod offering;
 mod prefetch;
 mod pulling;
@@ -25,6 +26,7 @@ use tokio::sync::oneshot;
 
 pub use self::browsing::QueueBrowser;
 pub use self::contract::*;
+pub(super) use self::limits::{EarlierTtl, QueueTtl};
 use self::pulling::{Pull, Watcher};
 use super::saved::QueueHistory;
 use super::state::Subscription;
@@ -198,7 +200,7 @@ impl Queue {
     }
 
     pub(super) fn dead_letter_target(&self) -> Option<&Arc<dyn DeadLetterTarget>> {
-        self.options.dead_letters.as_ref()
+        self.options.dead_letters.as_ref().or(self.options.poisoned_letters.as_ref())
     }
 
     pub(super) fn removed_client(&self) -> (ConsumerId, RemovedClient) {
@@ -387,7 +389,7 @@ impl Subscriptions {
             charge: base.charge.account().charge(Purpose::Queues, 0),
             options,
         }));
-        subscription.note_overflow(base.now());
+        subscription.note_options(base);
         subscription.restore_rejections(&base.context(None));
         subscription.restore_deadlines(&base.context(None));
         self.consumers.insert(key, (name.clone(), id));
@@ -417,17 +419,6 @@ impl Subscription {
 
     fn queue_mut(&mut self) -> &mut Queue {
         self.queue.as_deref_mut().expect("the caller has checked that the subscription is a queue")
-    }
-
-    /// Saves whether the attached queue refuses messages when it is full, for the time in which none is attached.
-    fn note_overflow(&mut self, now: Duration) {
-        let refuses = self.queue().options.refuses_when_full();
-        if let Some(history) = &mut self.history
-            && std::mem::replace(&mut history.refuses_when_full, refuses) != refuses
-            && let Some(durability) = &mut self.durability
-        {
-            durability.changed(None, now);
-        }
     }
 
     /// Takes all messages from their holders, and reads the backlog again from its start.

@@ -11,6 +11,7 @@ use super::sorting::Audience;
 use super::{Exit, LEASE_BYTES, Opening, PullTerms, Stage, Traits, count_parts, has_part};
 use crate::delivery::{Runs, after};
 use crate::dispatch::{ConsumerId, Lane, Leases, MessageId, Part, Ranking};
+use crate::policies::default_dead_letter_topic;
 use crate::subscription::Context;
 use crate::subscription::dead_letter::{Target, Verdict};
 use crate::subscription::dispatching::Outcome;
@@ -339,9 +340,12 @@ impl Subscription {
             self.queue_mut().wake_by(cx.now + crate::validity::RETRY_DELAY);
         }
         let queue = self.queue();
-        let due_ms = entry.time_ms().max(entry.summary.deliver_at_time.unwrap_or(0).max(0).unsigned_abs());
+        let due_ms = cx
+            .topic
+            .stored_ms_of(entry)
+            .max(entry.summary.deliver_at_time.unwrap_or(0).max(0).unsigned_abs());
         let before_restore_ms = cx.topic.restored_ms.saturating_sub(due_ms);
-        let queue_ttl_ms = queue.options.message_ttl_ms.map(|ms| ms.saturating_add(before_restore_ms));
+        let queue_ttl_ms = self.queue_ttl_ms(entry.position).map(|ms| ms.saturating_add(before_restore_ms));
         let ttl_ms = traits.ttl_ms.into_iter().chain(queue_ttl_ms).min();
         let is_new = self.dispatcher.attempts().of(message) == 0;
         let reservation = queue.reservation.filter(|_| is_new);
@@ -376,6 +380,8 @@ impl Subscription {
         }
         let exit = if has_expired {
             Exit::Expired
+        } else if let Some(exit) = self.overdue_exit(entry.position) {
+            exit
         } else if self.is_exhausted(message, cx) {
             Exit::Exhausted
         } else if dropped_ms.is_some_and(|at_ms| at_ms <= cx.now_ms) {
@@ -489,27 +495,36 @@ impl Subscription {
 
     /// Returns where a message goes that leaves for this reason, or `None` if it is discarded.
     pub(super) fn target_of(&self, exit: Exit, cx: &Context<'_>) -> Option<Target> {
-        if self.queue().options.dead_letters.is_some() {
+        let options = &self.queue().options;
+        if options.dead_letters.is_some() {
             return Some(Target::Protocol(exit));
         }
-        if matches!(exit, Exit::Expired | Exit::Dropped) {
-            return None;
+        let of_policy = cx.topic.policies.dead_letters.of(&cx.topic.name, &self.name);
+        match (exit, of_policy) {
+            (Exit::Expired | Exit::Dropped, _) => None,
+            (_, Some((_, topic))) => Some(Target::Topic(topic)),
+            (Exit::Poisoned, None) => options.poisoned_letters.as_ref().map(|_| Target::Protocol(exit)),
+            (Exit::Exhausted, None) if options.keeps_exhausted => {
+                default_dead_letter_topic(&cx.topic.name, &self.name).map(Target::DefaultTopic)
+            }
+            (Exit::Exhausted | Exit::Rejected, None) => None,
         }
-        cx.topic.policies.dead_letters.of(&cx.topic.name, &self.name).map(|(_, topic)| Target::Topic(topic))
     }
 
     /// Discards a message, or begins to store its dead letter. Returns false if that must wait.
     fn leave(&mut self, entry: &Entry, message: MessageId, exit: Exit, cx: &Context<'_>) -> bool {
         if let Some(target) = self.target_of(exit, cx) {
             let reason = match exit {
-                Exit::Rejected => "rejected by a consumer".to_owned(),
+                Exit::Rejected | Exit::Poisoned => "rejected by a consumer".to_owned(),
                 _ => format!("given back {} times", self.dispatcher.attempts().of(message)),
             };
             if self.dead_letters.is_full() {
                 return false;
             }
             match self.begin_dead_letter(entry, message, &message.ack_set(), target, &reason, cx) {
-                Verdict::DeadLettered if exit == Exit::Rejected => self.dead_letters.mark_rejected(message),
+                Verdict::DeadLettered if matches!(exit, Exit::Rejected | Exit::Poisoned) => {
+                    self.dead_letters.mark_rejected(message)
+                }
                 Verdict::DeadLettered => {}
                 Verdict::Waits => return false,
                 Verdict::Deliver => {

@@ -13,7 +13,8 @@ impl Subscription {
     /// Returns whether a message was rejected, and the attached queue has yet to store its dead letter.
     pub(in crate::subscription) fn is_leaving_rejected(&self, message: MessageId) -> bool {
         let Some(queue) = &self.queue else { return false };
-        queue.leaving.get(&message) == Some(&Exit::Rejected) || self.dead_letters.is_rejected(message)
+        matches!(queue.leaving.get(&message), Some(Exit::Rejected | Exit::Poisoned))
+            || self.dead_letters.is_rejected(message)
     }
 
     /// Records the unfinished rejections of a queue that is about to end.

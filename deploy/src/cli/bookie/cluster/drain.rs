@@ -9,7 +9,7 @@ use magnetar_proto_bookkeeper::BookieId;
 use super::{connect, print_line};
 use crate::bookie::drain_plan::Facts;
 use crate::bookie::drain_progress;
-use crate::plan::Approval;
+use crate::plan::PlanFlags;
 
 /// Flags of `magnetar bookie drain`.
 #[derive(Debug, clap::Args)]
@@ -28,7 +28,7 @@ pub(in crate::cli::bookie) struct Args {
     #[arg(long, conflicts_with = "cancel")]
     force: bool,
     #[command(flatten)]
-    approval: Approval,
+    plan: PlanFlags,
 }
 
 pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> {
@@ -51,7 +51,7 @@ pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> 
     if let Some(reason) = facts.refusal(&bookie).filter(|_| !args.force) {
         anyhow::bail!(reason);
     }
-    if !args.approval.review(&facts.plan(&bookie)).await? {
+    if !args.plan.approval().review(&facts.plan(&bookie)).await? {
         return Ok(ExitCode::SUCCESS);
     }
     drain::request(&store, &bookie).await?;

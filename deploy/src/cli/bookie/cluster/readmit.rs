@@ -7,7 +7,7 @@ use magnetar_ledger::replication::readmission::{self, LedgersAtRisk};
 use magnetar_proto_bookkeeper::BookieId;
 
 use super::{connect, print_line};
-use crate::plan::{Approval, Plan};
+use crate::plan::{Plan, PlanFlags};
 
 /// Maximum number of ledger ids listed in the warning about possible data loss.
 const EXAMPLES: usize = 10;
@@ -20,7 +20,7 @@ pub(in crate::cli::bookie) struct Args {
     #[command(flatten)]
     metadata: super::Store,
     #[command(flatten)]
-    approval: Approval,
+    plan: PlanFlags,
 }
 
 pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> {
@@ -37,7 +37,7 @@ pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> 
     if !at_stake.is_nothing() {
         plan.warnings.push(format!("{}.", warning(&at_stake)));
     }
-    if !args.approval.review(&plan).await? {
+    if !args.plan.approval().review(&plan).await? {
         return Ok(ExitCode::SUCCESS);
     }
     readmission::allow(&store, &bookie).await?;

@@ -10,6 +10,7 @@ use magnetar_ledger::replication::rebalance::{self, Progress, Settings, Usage};
 
 use super::{BookieTls, check_tls, print_line};
 use crate::cli::units;
+use crate::plan::{Plan, PlanFlags};
 
 /// Minimum interval between two lines of progress.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
@@ -25,9 +26,8 @@ pub(in crate::cli::bookie) struct Args {
     /// Percentage by which a bookie may store more or less than its share, 1 to 100
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..=100), value_name = "PERCENT")]
     tolerance: u8,
-    /// Show what would be moved, without moving it
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    plan: PlanFlags,
     #[command(flatten)]
     tls: BookieTls,
 }
@@ -37,7 +37,14 @@ pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> 
     check_tls(&client).await?;
     let env = Environment::system();
     let tolerance = f64::from(args.tolerance) / 100.0;
-    let settings = Settings { bytes_per_second: args.rate, tolerance, is_dry_run: args.dry_run };
+    let approval = args.plan.approval();
+    let settings = Settings { bytes_per_second: args.rate, tolerance, is_dry_run: approval.dry_run };
+    if !approval.dry_run {
+        approval.review(&Plan::default()).await?;
+    } else if approval.prints_json {
+        let progress = rebalance::run(&client, settings, |_| {}).await?;
+        return approval.review(&plan_of(&progress)).await.map(|_| ExitCode::SUCCESS);
+    }
 
     let started = env.clock.now();
     let mut reported = env.clock.now();
@@ -45,7 +52,7 @@ pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> 
         let now = env.clock.now();
         if progress.moves == 0 {
             print_usage(&progress.usage);
-        } else if now >= reported + REPORT_INTERVAL && !args.dry_run {
+        } else if now >= reported + REPORT_INTERVAL && !approval.dry_run {
             reported = now;
             print_line(&progress_line(progress, now - started));
         }
@@ -58,7 +65,7 @@ pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> 
         print_line(&format!("{found} ledgers were in too few racks; {moved} of them were moved"));
     }
     if progress.moves > 0 {
-        let verb = if args.dry_run { "would move" } else { "moved" };
+        let verb = if approval.dry_run { "would move" } else { "moved" };
         print_line(&format!("{verb} {} in {} ledger replicas", size(progress.moved_bytes), progress.moves));
         print_usage(&progress.usage);
     }
@@ -75,11 +82,24 @@ pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> 
             "bookie {bookie} did not drop its moved ledgers; it frees their space within two days"
         ));
     }
-    match progress.last_failure.filter(|_| progress.failures > 0) {
+    match progress.last_failure.as_ref().filter(|_| progress.failures > 0) {
         Some(failure) => {
             anyhow::bail!("{} moves failed, and their ledgers are unchanged; {failure}", progress.failures)
         }
-        None => Ok(ExitCode::SUCCESS),
+        None => approval.end_dry_run(&plan_of(&progress)).map(|()| ExitCode::SUCCESS),
+    }
+}
+
+fn plan_of(progress: &Progress) -> Plan {
+    let effect =
+        format!("The rebalance moves {} in {} ledger replicas.", size(progress.moved_bytes), progress.moves);
+    let unavailable =
+        |bookie| format!("The ledgers of bookie {bookie} cannot be moved, because it is not running.");
+    let warnings = Vec::from_iter(progress.unavailable.iter().map(unavailable));
+    Plan {
+        changes_nothing: progress.moves == 0 && warnings.is_empty(),
+        warnings,
+        ..Plan::with_effect(effect)
     }
 }
 

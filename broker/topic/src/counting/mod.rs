@@ -1,0 +1,99 @@
+//! Counts stored messages exactly, from the tallies of whole ledgers and the stamps at the ends of a range.
+//!
+//! Lags and plans use it through [`crate::History`], and the first index uses the tallies. A ledger without stamps is read
+//! once in the background, and its number of messages is unknown until then. This module never estimates.
+
+mod ranges;
+mod scan;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use magnetar_broker_log::managed_ledger::MlReader;
+use magnetar_common::clock::SharedClock;
+use magnetar_proto_base::ids::{EntryId, Position};
+use magnetar_proto_pulsar::message::Summary;
+use magnetar_proto_pulsar::stamp::Count;
+use tokio::sync::Mutex;
+
+pub(crate) use self::ranges::Selection;
+pub(crate) use self::scan::read_tally;
+use self::scan::{Checkpoints, Scan};
+use crate::base::Base;
+use crate::error::TopicError;
+use crate::event::Events;
+
+/// Maximum number of entries per read. `READ_BYTES` limits their size.
+const READ_ENTRIES: u64 = 4_000;
+const READ_BYTES: usize = 512 << 10;
+
+/// A number of messages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MessageCount {
+    pub messages: u64,
+    /// Whether there are more, whose number is not known yet.
+    pub is_incomplete: bool,
+}
+
+/// The state that a topic keeps for counting.
+#[derive(Default)]
+pub(crate) struct Counts {
+    /// The newest entry that this owner has stored, and the contents of its ledger up to it.
+    confirmed: Option<(Position, Count)>,
+    /// The lock is held while a ledger without stamps is read, so that a topic reads one at a time.
+    checkpoints: Arc<Mutex<Checkpoints>>,
+}
+
+impl Counts {
+    /// Counts the next entry, which has become durable. An owner writes each of its ledgers from the start.
+    pub(crate) fn confirm(&mut self, position: Position, summary: &Summary) {
+        let before = self.confirmed.filter(|(last, _)| last.ledger_id == position.ledger_id);
+        self.confirmed =
+            Some((position, before.map_or(Count::default(), |(_, count)| count) + Count::of(summary)));
+    }
+}
+
+/// A snapshot for counting outside the topic's task.
+#[derive(Clone)]
+pub(crate) struct Counter {
+    reader: MlReader,
+    confirmed: Option<(Position, Count)>,
+    checkpoints: Arc<Mutex<Checkpoints>>,
+    events: Events,
+    clock: SharedClock,
+}
+
+impl Base {
+    pub(crate) fn counter(&self) -> Result<Counter, TopicError> {
+        Ok(Counter {
+            reader: self.log.stored()?.reader().with_expired(),
+            confirmed: self.counts.confirmed,
+            checkpoints: Arc::clone(&self.counts.checkpoints),
+            events: self.events.clone(),
+            clock: self.env.environment.clock.clone(),
+        })
+    }
+}
+
+impl Counter {
+    /// Returns the right to read ledgers without stamps, unless another task has it.
+    pub(crate) fn try_scan(&self) -> Option<Scan> {
+        let checkpoints = Arc::clone(&self.checkpoints).try_lock_owned().ok()?;
+        Some(Scan { reader: self.reader.clone(), events: self.events.clone(), checkpoints })
+    }
+}
+
+/// Reads one or more entries of a ledger, from exactly `from` up to at most the entry `last`.
+async fn read(
+    reader: &MlReader,
+    from: Position,
+    last: EntryId,
+) -> Result<Vec<(Position, Bytes)>, TopicError> {
+    let entries = (last.0 - from.entry_id.0 + 1).min(READ_ENTRIES);
+    let read = reader.read(from, entries as usize, READ_BYTES, Position { entry_id: last, ..from }).await;
+    let read = read.map_err(|error| TopicError::Persistence(error.to_string()))?;
+    match read.first() {
+        Some((first, _)) if *first == from => Ok(read),
+        _ => Err(TopicError::NotReady(format!("entry {from} was deleted while it was counted; retry"))),
+    }
+}

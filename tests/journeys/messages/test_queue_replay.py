@@ -1,0 +1,50 @@
+"""A replayed dead letter returns to its queue as it was, or stays where it is."""
+
+import unittest
+
+import pika
+from stage import Stage, wait_for
+
+
+class QueueReplay(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.on = cls.enterClassContext(Stage()).broker("standalone --amqp-port 0")
+
+    def setUp(self):
+        parameters = pika.URLParameters(f"amqp://{self.on.process.told['amqp']}")
+        self.channel = self.enterContext(pika.BlockingConnection(parameters)).channel()
+        self.channel.confirm_delivery()
+
+    def ready(self, queue):
+        return self.channel.queue_declare(queue, passive=True).method.message_count
+
+    def reject(self, queue, bodies, **arguments):
+        """Makes dead letters in the queue of the same name with the suffix `-dead`."""
+        channel = self.channel
+        channel.queue_declare(f"{queue}-dead", durable=True)
+        arguments |= {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": f"{queue}-dead"}
+        channel.queue_declare(queue, durable=True, arguments=arguments)
+        channel.queue_bind(queue, "amq.direct", f"to-{queue}")
+        for body in bodies:
+            channel.basic_publish("amq.direct", f"to-{queue}", body)
+            channel.basic_reject(channel.basic_get(queue)[0].delivery_tag, requeue=False)
+        wait_for(lambda: self.ready(f"{queue}-dead") == len(bodies))
+
+    def test_letters_stay_if_their_queue_was_deleted(self):
+        self.reject("gone", "abc")
+        self.channel.queue_delete("gone")
+        self.assertEqual(self.on.admin("topics replay-dead-letters gone-dead -s amqp"), {"entries": 0, "left": 3})
+        self.assertEqual(self.ready("gone-dead"), 3)
+        self.assertNotIn("persistent://public/default/gone", self.on.admin("topics list public/default"))
+
+    def test_a_replay_keeps_to_the_length_limit_and_restores_the_exchange(self):
+        self.reject("short", "abc", **{"x-max-length": 2})
+        replay = "admin topics replay-dead-letters short-dead -s amqp"
+        self.assertIn("maximum length", self.on.attempt(replay).stderr)
+        received = [self.channel.basic_get("short", auto_ack=True) for _ in range(2)]
+        self.on.run(replay)
+        received.append(self.channel.basic_get("short", auto_ack=True))
+        places = [(method.exchange, method.routing_key, body) for method, _, body in received]
+        self.assertEqual(places, [("amq.direct", "to-short", body) for body in (b"a", b"b", b"c")])
+        self.assertEqual((self.ready("short"), self.ready("short-dead")), (0, 0))
