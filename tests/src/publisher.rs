@@ -52,7 +52,13 @@ pub fn message(number: u64) -> Message {
 
 /// Returns the event that a numbered message is sent for the first time.
 pub fn sent(number: u64) -> Event {
-    Event::Sent { message: message(number), key: String::new(), is_tombstone: false, not_before: None }
+    Event::Sent {
+        message: message(number),
+        key: String::new(),
+        bytes: 0,
+        is_tombstone: false,
+        not_before: None,
+    }
 }
 
 /// Returns the event for a receipt. The receipt of a duplicate has no position.

@@ -70,6 +70,13 @@ pub struct Register {
     pub scope: Scope,
 }
 
+/// The size or the age from which a backlog's messages are evicted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Limit {
+    Bytes(u64),
+    Age(Duration),
+}
+
 /// A request that changes what later observations may show.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
@@ -89,6 +96,11 @@ pub enum Change {
     /// Removes any of a topic's messages for all readers. The topic may forget its idempotent producers.
     Purge {
         topic: TopicId,
+    },
+    /// Sets a backlog quota that removes the oldest messages. The topic may forget its idempotent producers.
+    Evict {
+        topic: TopicId,
+        limit: Limit,
     },
     /// Removes any of a partition's messages, and hides all of them from Kafka's consumers.
     DeleteRecords {
@@ -123,7 +135,8 @@ pub enum Outcome {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A producer sends a message for the first time. `not_before` is its delivery time, if it is delayed.
-    Sent { message: Message, key: String, is_tombstone: bool, not_before: Option<Duration> },
+    /// `bytes` is the size of its value.
+    Sent { message: Message, key: String, bytes: u64, is_tombstone: bool, not_before: Option<Duration> },
     /// A message that was just sent is part of a transaction.
     Enlisted { transaction: Transaction, message: Message },
     /// A client begins to send the request that commits its transaction.

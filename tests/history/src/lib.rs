@@ -11,7 +11,7 @@ mod workload;
 
 pub use check::check;
 pub use event::{
-    Change, Entry, Event, Message, Outcome, Position, Register, RequestId, Scope, Session, Transaction,
+    Change, Entry, Event, Limit, Message, Outcome, Position, Register, RequestId, Scope, Session, Transaction,
 };
 pub use rule::{Rule, Violation};
 pub use workload::{

@@ -48,7 +48,9 @@ fn cleanup_due(model: &Model<'_>, message: Message) -> Option<Duration> {
     let stored = model.stored_by(message)?;
     let expired = match topic.retention {
         Retention::Time(time) => Some(stored + time),
-        Retention::Unlimited | Retention::AtLeast(_) | Retention::UntilConsumed(_) => None,
+        Retention::Unlimited | Retention::AtLeast(_) | Retention::Bytes(..) | Retention::UntilConsumed(_) => {
+            None
+        }
     };
     let replaced = match topic.compaction {
         Compaction::ReplacesLog { lag_max } => {

@@ -153,7 +153,7 @@ pub(super) fn held_messages_are_released_once(model: &Model<'_>) -> Verdict {
         let Event::HeldOnce { message } = *event else { continue };
         let own = model.producer(message).topic;
         let topic = model.topic(own);
-        let is_removal = |change: &Change| matches!(*change, Change::Purge { topic } | Change::DeleteRecords { topic, .. } if topic == own);
+        let is_removal = |change: &Change| matches!(*change, Change::Purge { topic } | Change::Evict { topic, .. } | Change::DeleteRecords { topic, .. } if topic == own);
         if topic.retention == Retention::Unlimited
             && topic.compaction == Compaction::Never
             && model.windows(is_removal).next().is_none()

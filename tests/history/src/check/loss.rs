@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::{Model, Verdict, storage};
 use crate::{
-    Change, ClientId, Compaction, Event, Message, Order, Position, Retention, Rule, Session, Source,
-    Violation,
+    Change, ClientId, Compaction, Duplicates, Event, Limit, Message, Order, Position, Retention, Rule,
+    Session, Source, Violation,
 };
 use crate::{Entry, TopicId};
 
@@ -149,6 +149,7 @@ pub(super) fn may_be_removed(
 ) -> bool {
     let reader = model.workload.readers[&reader_id];
     let topic = model.topic(reader.topic);
+    let sent = model.messages[&message].sent;
     let lifetime = match (reader.source, topic.retention) {
         (Source::Subscription, _) => topic.message_ttl,
         (_, Retention::UntilConsumed(_))
@@ -158,9 +159,21 @@ pub(super) fn may_be_removed(
             return true;
         }
         (_, Retention::Time(time) | Retention::AtLeast(time) | Retention::UntilConsumed(time)) => Some(time),
+        (_, Retention::Bytes(limit, _)) if bytes_max(model, reader.topic, sent, time) >= limit => {
+            return true;
+        }
+        (_, Retention::Bytes(_, time)) => Some(time),
         (_, Retention::Unlimited) => None,
     };
-    let sent = model.messages[&message].sent;
+    let evicts = |change: &Change| match *change {
+        Change::Evict { topic, .. } if topic != reader.topic => false,
+        // An eviction estimates its end from the mean size of a ledger's entries, so the older messages count too.
+        Change::Evict { limit: Limit::Bytes(limit), .. } => {
+            bytes_max(model, reader.topic, Duration::ZERO, time) >= limit
+        }
+        Change::Evict { limit: Limit::Age(age), .. } => sent + age <= time + model.clock_error(),
+        _ => false,
+    };
     let partition = model.producer(message).partition.unwrap_or_default();
     let removals = [
         Change::Skip { reader: reader_id },
@@ -170,8 +183,34 @@ pub(super) fn may_be_removed(
     topic.is_non_persistent
         || model.options(reader_id).unselected == Some(message.producer)
         || lifetime.is_some_and(|lifetime| sent + lifetime <= time + model.clock_error())
-        || model.may_change(sent, time, |change| removals.contains(change))
+        || model.may_change(sent, time, |change| removals.contains(change) || evicts(change))
         || model.may_be_deleted(message, time)
+}
+
+/// Returns the most bytes that a topic can have stored between two times.
+fn bytes_max(model: &Model<'_>, topic: TopicId, from: Duration, to: Duration) -> u64 {
+    /// The most that a key, metadata, a stamp and a transaction's marker add to a message.
+    const OVERHEAD_BYTES: u64 = 400;
+    /// The shortest time between two stored copies of a message that its producer resends.
+    const RESEND_INTERVAL_MS: u64 = 200;
+    let mut total = 0;
+    for (message, lifetime) in &model.messages {
+        let producer = model.producer(*message);
+        let receipt = lifetime.receipt.filter(|_| producer.duplicates != Duplicates::AnyTime);
+        let last_copy = receipt.map_or(to, |receipt| receipt.at.min(to));
+        if producer.topic != topic || lifetime.sent > to || last_copy < from {
+            continue;
+        }
+        let sending = lifetime.receipt.map_or(to, |receipt| receipt.at).saturating_sub(lifetime.sent);
+        let copies = match producer.duplicates {
+            Duplicates::Never => 1,
+            // The application may send it once more after its receipt.
+            Duplicates::AnyTime => 2 + sending.as_millis() as u64 / RESEND_INTERVAL_MS,
+            _ => 1 + sending.as_millis() as u64 / RESEND_INTERVAL_MS,
+        };
+        total += copies * (lifetime.bytes + OVERHEAD_BYTES);
+    }
+    total
 }
 
 /// Returns whether a subscription can have received the message by `time`, or a policy or a request has removed it for one.

@@ -21,6 +21,7 @@ pub(super) struct Model<'a> {
 
 pub(super) struct Lifetime<'a> {
     pub(super) key: &'a str,
+    pub(super) bytes: u64,
     pub(super) is_tombstone: bool,
     pub(super) sent: Duration,
     pub(super) not_before: Option<Duration>,
@@ -59,10 +60,10 @@ impl<'a> Model<'a> {
         let mut messages = BTreeMap::new();
         for (at, event) in history {
             match *event {
-                Event::Sent { message, ref key, is_tombstone, not_before } => {
+                Event::Sent { message, ref key, bytes, is_tombstone, not_before } => {
                     messages.insert(
                         message,
-                        Lifetime { key, is_tombstone, sent: *at, not_before, receipt: None },
+                        Lifetime { key, bytes, is_tombstone, sent: *at, not_before, receipt: None },
                     );
                 }
                 Event::Stored { message, partition, .. } => {

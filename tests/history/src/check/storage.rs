@@ -107,7 +107,7 @@ fn duplicates(model: &Model<'_>, message: Message) -> Duplicates {
         }
         Duplicates::OnNewTopic
             if model.may_change(model.messages[&message].sent, time, |change| {
-                *change == Change::Purge { topic: producer.topic }
+                matches!(*change, Change::Purge { topic } | Change::Evict { topic, .. } if topic == producer.topic)
             }) =>
         {
             Duplicates::AnyTime

@@ -69,7 +69,13 @@ impl Story {
     }
 
     fn send(self, number: u64, is_tombstone: bool, not_before: Option<Duration>) -> Self {
-        self.then(Event::Sent { message: message(number), key: "key".into(), is_tombstone, not_before })
+        self.then(Event::Sent {
+            message: message(number),
+            key: "key".into(),
+            bytes: 600,
+            is_tombstone,
+            not_before,
+        })
     }
 
     fn store(self, number: u64, entry: u64) -> Self {
@@ -180,6 +186,21 @@ fn a_backlog_must_hold_every_unacknowledged_message() {
     let delivered = || story().store(0, 0).deliver(0, 0).reconnect();
     assert_eq!(inspect(delivered()), Some(Rule::NothingLost));
     assert_eq!(inspect(delivered().deliver(0, 0)), None);
+}
+
+#[test]
+fn a_limit_on_the_size_excuses_a_loss_only_if_enough_was_stored() {
+    let story = story().with(|story| story.producer.duplicates = Duplicates::Never);
+    for (limit, violated) in [(2_000, None), (2_001, Some(Rule::NothingLost))] {
+        let retained = story.clone().with(|story| {
+            story.topic.retention = Retention::Bytes(limit, seconds(1_000));
+            story.reader.source = Source::Log;
+        });
+        let evicted = story.clone().request(Change::Evict { topic: 0, limit: Limit::Bytes(limit) }, None);
+        for story in [retained, evicted] {
+            assert_eq!(story.store(0, 0).store(1, 1).consume(1, 1).violated_rule(), violated);
+        }
+    }
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! simulated. `docs/contribute/simulation.md` explains how to run the program and how to add a feature to it.
 
 mod access;
+mod aimed;
 mod clients;
 mod cluster;
 mod content;
@@ -12,6 +13,7 @@ mod dice;
 mod history;
 mod lifecycle;
 mod plan;
+mod probes;
 mod progress;
 mod queues;
 mod recovery;
@@ -86,6 +88,22 @@ enum Command {
         #[arg(long, default_value = "off")]
         log: Targets,
     },
+    /// Runs one seed that aims a fault or a request at a guard against a loss.
+    Aim {
+        seed: u64,
+        /// The case, in place of the seed's own.
+        #[arg(long)]
+        case: Option<aimed::Case>,
+        /// The log lines to print, for example `info`.
+        #[arg(long, default_value = "off")]
+        log: Targets,
+    },
+    /// Removes each guard in turn, and searches for the loss that follows.
+    RemoveGuards {
+        /// The real time for each guard.
+        #[arg(long, default_value_t = 3)]
+        minutes: u64,
+    },
     /// Runs one seed with damaged records, and checks that no confirmed message is lost.
     Damage(SeedOptions),
     /// Runs one seed in which topics are idle, grow and move, and checks that their readers keep their places.
@@ -134,6 +152,10 @@ fn main() -> ExitCode {
         Command::Mirror(SeedOptions { seed, log }) => run::run_two_sites(seed, log, two_sites::mirror::run),
         Command::Recover(SeedOptions { seed, log }) => run::run_recovery(seed, log),
         Command::Progress { seed, fault, log } => run::run_progress(seed, fault, log),
+        Command::Aim { seed, case, log } => run::run_case(seed, case, log),
+        Command::RemoveGuards { minutes } => {
+            search::remove_guards(Duration::from_secs(minutes.saturating_mul(60)))
+        }
         Command::Damage(SeedOptions { seed, log }) => run::run_routes(seed, RouteScenario::Damage, log),
         Command::Lifecycle(SeedOptions { seed, log }) => run::run_routes(seed, RouteScenario::Lifecycle, log),
         Command::Retention(SeedOptions { seed, log }) => run::run_routes(seed, RouteScenario::Retention, log),

@@ -14,6 +14,7 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
+use crate::aimed::Case;
 use crate::clients::{ClientSettings, Context, Phase};
 use crate::cluster::{Cluster, Site};
 use crate::dice::Dice;
@@ -167,6 +168,23 @@ pub(crate) fn run_routes(seed: u64, scenario: RouteScenario, log: Targets) -> Ex
     ExitCode::SUCCESS
 }
 
+/// Runs one aimed case, and prints its figures.
+pub(crate) fn run_case(seed: u64, case: Option<Case>, log: Targets) -> ExitCode {
+    let case = case.unwrap_or_else(|| Case::of_seed(seed));
+    let mut plan = Plan::generate(seed);
+    plan.cluster.has_all_protocols = true;
+    case.adapt(&mut plan.cluster, seed);
+    println!("{case:?} in {:?}", plan.cluster);
+    simulate(seed, &Arc::new(plan), log, Duration::ZERO, move |context| async move {
+        let dice = &Dice::new(context.cluster.world.dice.seed());
+        sleep(START_TIME).await;
+        let messages = within(SCENARIO_TIMEOUT, Box::pin(case.run(&context, dice))).await;
+        let messages = messages.expect("the cluster must finish the scenario");
+        println!("{PASSED} seconds={} faults=1 messages={messages}", now().as_secs());
+    });
+    ExitCode::SUCCESS
+}
+
 /// Starts the plan's cluster and runs `clients` to its end. Returns the world and what the clients have recorded.
 fn simulate<F: Future<Output = ()> + Send>(
     seed: u64,
@@ -184,6 +202,7 @@ fn simulate<F: Future<Output = ()> + Send>(
         std::process::exit(1);
     }));
 
+    crate::probes::install();
     system_calls::take_over(seed);
     let world = World::new(seed, plan.cluster.latency, step_min);
     let host = Host::new("clients".into(), Ipv4Addr::new(10, 0, 0, 1));

@@ -9,9 +9,12 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use magnetar_common::clock::{Clock, SystemClock};
+use magnetar_common::guards::{Guard, REMOVED_GUARD};
 use parking_lot::Mutex;
 
+use crate::aimed::{self, Case};
 use crate::plan::{Action, Plan, Step, StepId};
+use crate::probes;
 use crate::run::{FAILED, PASSED};
 
 /// The real time after which a run counts as hung. A run usually takes about a second, apart from its idle time.
@@ -33,15 +36,17 @@ pub(crate) enum Scenario {
     Queues,
     Access,
     Reload,
+    Aim,
 }
 
 impl Scenario {
-    /// The length of the rotation has no factor in common with the number of lasting faults, so each of those occurs.
+    /// The length of the rotation has no factor in common with the number of lasting faults or of cases, so each of
+    /// those occurs.
     fn of_seed(seed: u64) -> Self {
-        use Scenario::{Access, Damage, Lifecycle, Progress, Queues, Reload, Retention, Run};
+        use Scenario::{Access, Aim, Damage, Lifecycle, Progress, Queues, Reload, Retention, Run};
         let turns = [
-            Run, Progress, Damage, Run, Lifecycle, Progress, Run, Access, Progress, Run, Reload, Retention,
-            Queues,
+            Run, Progress, Damage, Aim, Run, Lifecycle, Progress, Aim, Run, Access, Progress, Aim, Run,
+            Reload, Retention, Queues, Aim,
         ];
         turns[(seed % turns.len() as u64) as usize]
     }
@@ -56,12 +61,13 @@ struct Report(String);
 
 impl Report {
     fn of(seed: u64, left_out: &BTreeSet<StepId>) -> Self {
-        Self::of_command(seed, arguments(seed, left_out))
+        Self::of_command(seed, arguments(seed, left_out), None)
     }
 
-    fn of_command(seed: u64, arguments: Vec<String>) -> Self {
+    fn of_command(seed: u64, arguments: Vec<String>, removed: Option<Guard>) -> Self {
         let mut child = Command::new(std::env::current_exe().expect("this program has a path"))
             .args(arguments)
+            .envs(removed.map(|guard| (REMOVED_GUARD, guard.0)))
             .stdout(Stdio::piped())
             .spawn()
             .expect("this program can start itself");
@@ -112,6 +118,8 @@ struct Totals {
     /// The sums of the [`FIGURES`].
     figures: [u64; FIGURES.len()],
     failed_seeds: BTreeSet<u64>,
+    /// The names of the guards that have stopped something.
+    guards: BTreeSet<String>,
 }
 
 /// Runs `seeds` until they or the time are used up. Without `keep_going`, stops at the first failure and shrinks it.
@@ -133,8 +141,9 @@ pub(crate) fn search(
     let work = || {
         while let Some(seed) = next_seed() {
             let command = scenario_of(seed).command();
-            let report = Report::of_command(seed, vec![command.clone(), seed.to_string()]);
+            let report = Report::of_command(seed, vec![command.clone(), seed.to_string()], None);
             let mut totals = totals.lock();
+            totals.guards.extend(probes::reached_in(&report.0).map(str::to_owned));
             totals.runs += 1;
             for (sum, name) in totals.figures.iter_mut().zip(FIGURES) {
                 *sum += report.figure(name);
@@ -151,7 +160,7 @@ pub(crate) fn search(
         }
     });
 
-    let Totals { runs, figures, failed_seeds } = totals.into_inner();
+    let Totals { runs, figures, failed_seeds, guards } = totals.into_inner();
     let [seconds, suspended, messages, commits, operations, events, faults] = figures;
     println!(
         "{} of {runs} seeds failed in {:.0?}; the others covered {:.1} simulated hours and {} days of suspension, \
@@ -162,11 +171,46 @@ pub(crate) fn search(
         seconds as f64 / 3600.0,
         suspended / 86_400,
     );
+    let unreached =
+        Vec::from_iter(aimed::guards().iter().map(|guard| guard.0).filter(|name| !guards.contains(*name)));
+    if !unreached.is_empty() {
+        println!("no seed has reached these guards: {}", unreached.join(", "));
+    }
     match failed_seeds.first() {
         None => ExitCode::SUCCESS,
         Some(seed) if keep_going || scenario_of(*seed) != Scenario::Run => ExitCode::FAILURE,
         Some(seed) => shrink(*seed),
     }
+}
+
+/// Removes each guard in turn, and reports the first seed that then fails. Only the cases that reach a guard are run.
+pub(crate) fn remove_guards(time_limit: Duration) -> ExitCode {
+    let aim = |seed: u64, removed| {
+        Report::of_command(seed, vec![Scenario::Aim.command(), seed.to_string()], removed)
+    };
+    let cases = Case::all().len() as u64;
+    let intact = Vec::from_iter((0..cases).map(|seed| aim(seed, None)));
+    let guards = aimed::guards();
+    let mut found = 0;
+    for guard in &guards {
+        let reaches =
+            |seed: &u64| probes::reached_in(&intact[(seed % cases) as usize].0).any(|name| name == guard.0);
+        let clock = SystemClock::default();
+        let seeds = (0..).take_while(|_| clock.now() < time_limit).filter(reaches);
+        let mut reports = seeds.map(|seed| (seed, aim(seed, Some(*guard))));
+        // A seed that also fails with the guard says nothing about it.
+        match reports.find(|(seed, report)| {
+            report.violated_rule().is_some() && aim(*seed, None).violated_rule().is_none()
+        }) {
+            Some((seed, report)) => {
+                found += 1;
+                println!("{} after {:.0?}: aim {seed} {}", guard.0, clock.now(), report.last_line());
+            }
+            None => println!("{}: its removal was not found", guard.0),
+        }
+    }
+    println!("{found} of {} removals were found", guards.len());
+    if found == guards.len() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Leaves out as many steps as possible while the seed still violates the same rule, and prints that run.

@@ -20,11 +20,12 @@ fn summary(arguments: &[&str]) -> String {
     simulate(arguments).lines().last().expect("a run prints a summary").to_owned()
 }
 
-fn search(scenario: &str, seeds: u64, full_seeds: u64) {
+fn search(scenario: &str, seeds: u64, full_seeds: u64) -> String {
     let seeds = if is_full_run() { full_seeds } else { seeds }.to_string();
     let report =
         simulate(&["search", "--scenario", scenario, "--seeds", &seeds, "--minutes", "600", "--jobs", "1"]);
     assert!(report.starts_with(&format!("0 of {seeds} seeds failed")), "{report}");
+    report
 }
 
 #[test]
@@ -42,6 +43,20 @@ fn a_seed_gives_the_same_trace_in_another_process_and_with_logging() {
 #[test]
 fn no_guarantee_is_violated_under_fixed_seeds() {
     search("run", 12, 1_000);
+}
+
+#[test]
+fn every_guard_against_a_loss_is_reached_and_holds() {
+    // Consecutive seeds have different cases.
+    let report = search("aim", 23, 460);
+    assert!(!report.contains("no seed has reached"), "{report}");
+}
+
+#[test]
+fn the_removal_of_any_guard_is_found() {
+    if is_full_run() {
+        simulate(&["remove-guards"]);
+    }
 }
 
 #[test]

@@ -108,11 +108,17 @@ impl<'a> Application<'a> {
         let message = Message { producer: self.step, number: self.created };
         self.created += 1;
         let is_tombstone = may_be_tombstone && self.dice.percent(self.plan.tombstone_percent);
-        self.context.history.record(Event::Sent { message, key: key.into(), is_tombstone, not_before });
+        let size = if is_tombstone { 0 } else { 1 + self.dice.index(self.plan.payload_bytes_max) };
+        self.context.history.record(Event::Sent {
+            message,
+            key: key.into(),
+            bytes: size as u64,
+            is_tombstone,
+            not_before,
+        });
         if let Some(transaction) = self.transaction {
             self.context.history.record(Event::Enlisted { transaction, message });
         }
-        let size = if is_tombstone { 0 } else { 1 + self.dice.index(self.plan.payload_bytes_max) };
         Content { message, key: key.into(), size }
     }
 

@@ -98,6 +98,10 @@ impl Cluster {
                 self.metadata.silence_watches(self.host(node), duration);
                 sleep(duration).await;
             }
+            Fault::StallWrites { node, applies_late, duration } => {
+                self.metadata.stall_writes(self.host(node), applies_late, duration);
+                sleep(duration).await;
+            }
             Fault::FillDisk { bookie, duration } => {
                 let disk = self.bookies[bookie].state.lock().disk.clone();
                 disk.set_free(dice.pick(&[0, 4 << 10]));

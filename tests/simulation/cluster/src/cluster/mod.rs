@@ -176,6 +176,14 @@ impl Cluster {
         objects.remove(&name);
     }
 
+    pub(crate) fn remove_backups(&self) {
+        self.objects.store.objects.lock().retain(|name, _| !name.starts_with("backups/"));
+    }
+
+    pub(crate) fn disk(&self, bookie: usize) -> MemoryStorage {
+        self.bookies[bookie].state.lock().disk.clone()
+    }
+
     /// Returns the number of tasks in each broker.
     pub(crate) fn broker_tasks(&self) -> Vec<usize> {
         self.brokers

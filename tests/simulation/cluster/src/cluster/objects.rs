@@ -48,7 +48,7 @@ pub(super) fn tier(server: ObjectServer, plan: StorePlan, environment: &Environm
     let info = StoreInfo {
         name: "store".into(),
         bucket: "store".into(),
-        accepts_offloading: true,
+        accepts_offloading: plan.accepts_offloading,
         ..StoreInfo::default()
     };
     let settings = TierSettings {

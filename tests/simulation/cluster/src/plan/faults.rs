@@ -76,6 +76,12 @@ pub(crate) enum Fault {
         node: Node,
         duration: Duration,
     },
+    /// The server's writes to the metadata store hang, while its reads are served. They take effect at the end, or never.
+    StallWrites {
+        node: Node,
+        applies_late: bool,
+        duration: Duration,
+    },
     FillDisk {
         bookie: usize,
         duration: Duration,

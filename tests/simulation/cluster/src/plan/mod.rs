@@ -69,6 +69,7 @@ pub(crate) struct StorePlan {
     pub(crate) latency: Duration,
     pub(crate) cache_bytes: usize,
     pub(crate) upload_bytes_per_second: u64,
+    pub(crate) accepts_offloading: bool,
 }
 
 impl ClusterPlan {
@@ -81,7 +82,12 @@ impl ClusterPlan {
 
 impl Default for StorePlan {
     fn default() -> Self {
-        StorePlan { latency: Duration::from_millis(5), cache_bytes: 16 << 20, upload_bytes_per_second: 0 }
+        StorePlan {
+            latency: Duration::from_millis(5),
+            cache_bytes: 16 << 20,
+            upload_bytes_per_second: 0,
+            accepts_offloading: true,
+        }
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use magnetar_test_history::Limit;
+
 use super::StepId;
 
 #[derive(Clone, Debug)]
@@ -81,9 +83,9 @@ pub(crate) enum Setting {
 pub(crate) enum Restriction {
     /// A policy of the topic, with its path in the REST API and its value as JSON.
     Policy(&'static str, &'static str),
-    /// A backlog quota of the namespace, with its type and its action.
+    /// A backlog quota of the namespace, with its limit and its action.
     Quota {
-        by_age: bool,
+        limit: Limit,
         action: &'static str,
     },
     NoDeduplication,

@@ -15,6 +15,9 @@ use super::{
 /// The time for which a new cluster keeps the messages that nobody has consumed.
 const UNREAD_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
+/// The default of Kafka's `retention.ms`, which also applies beside a `retention.bytes`.
+const KAFKA_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+
 impl Plan {
     pub(crate) fn workload(&self) -> Workload {
         Workload {
@@ -124,7 +127,7 @@ fn topic(plan: &TopicPlan) -> Topic {
         RetentionPlan::Unlimited => Retention::Unlimited,
         RetentionPlan::None if matches!(compaction, Compaction::ReplacesLog { .. }) => Retention::Unlimited,
         RetentionPlan::None => Retention::UntilConsumed(UNREAD_RETENTION),
-        RetentionPlan::KafkaBytes(_) => Retention::AtLeast(Duration::ZERO),
+        RetentionPlan::KafkaBytes(bytes) => Retention::Bytes(bytes, KAFKA_RETENTION),
         RetentionPlan::OneMinute => finite(Duration::from_secs(60)),
         RetentionPlan::KafkaTime(time) => finite(time),
     };

@@ -42,6 +42,8 @@ pub(crate) struct MetadataServer {
     lossy_until: Mutex<Duration>,
     /// The time until which the watches of each host get no events, although its requests are served.
     silent_until: Mutex<BTreeMap<IpAddr, Duration>>,
+    /// The time until which the transactions of each host hang, and whether they take effect then.
+    stalled_until: Mutex<BTreeMap<IpAddr, (Duration, bool)>>,
 }
 
 impl MetadataServer {
@@ -56,6 +58,7 @@ impl MetadataServer {
             runtime: Handle::current(),
             lossy_until: Mutex::default(),
             silent_until: Mutex::default(),
+            stalled_until: Mutex::default(),
         })
     }
 
@@ -71,6 +74,10 @@ impl MetadataServer {
     /// Holds back the events of a host's watches, as a member of etcd does whose disk hangs.
     pub(crate) fn silence_watches(&self, host: &Host, duration: Duration) {
         extend(self.silent_until.lock().entry(host.address).or_default(), duration);
+    }
+
+    pub(crate) fn stall_writes(&self, host: &Host, applies_late: bool, duration: Duration) {
+        self.stalled_until.lock().insert(host.address, (now() + duration, applies_late));
     }
 
     fn silent_until(&self, host: &Host) -> Duration {
@@ -281,7 +288,16 @@ impl MetadataStore for Client {
         self.server.traffic.lock().add_write();
         let writers = self.server.writers.clone();
         let address = self.host.address;
-        self.call(async move |store| store.transact(ops).await.inspect(|_| drop(writers.send(address))))
+        let stall = self.server.stalled_until.lock().get(&address).copied().filter(|(end, _)| now() < *end);
+        self.call(async move |store| {
+            if let Some((end, applies_late)) = stall {
+                sleep_until(end).await;
+                if !applies_late {
+                    return Err(MetadataError::Unavailable("the request was dropped".into()));
+                }
+            }
+            store.transact(ops).await.inspect(|_| drop(writers.send(address)))
+        })
     }
 
     fn next_sequence<'a>(&'a self, parent: &'a str) -> BoxFuture<'a, Result<u64>> {

@@ -1,7 +1,7 @@
 //! Performs the operations of a plan.
 
 use hyper::StatusCode;
-use magnetar_test_history::{Change, Outcome};
+use magnetar_test_history::{Change, Limit, Outcome};
 use serde_json::{Value, json};
 
 use super::NO_BODY;
@@ -120,11 +120,14 @@ impl Context {
         // No response is recorded, because a broker may apply the policy until the cluster has healed.
         let body = match restriction {
             Restriction::Policy(_, value) => serde_json::from_str(value).expect("a policy's value is JSON"),
-            Restriction::Quota { by_age, action } => {
+            Restriction::Quota { limit, action } => {
                 if action == EVICTION {
-                    self.history.request(Change::Purge { topic });
+                    self.history.request(Change::Evict { topic, limit });
                 }
-                json!({ (if by_age { "limitTime" } else { "limitSize" }): if by_age { 2 } else { 1_000 }, "policy": action })
+                match limit {
+                    Limit::Age(age) => json!({ "limitTime": age.as_secs(), "policy": action }),
+                    Limit::Bytes(bytes) => json!({ "limitSize": bytes, "policy": action }),
+                }
             }
             Restriction::NoDeduplication => {
                 self.history.request(Change::SuspendDeduplication { topic });
@@ -156,8 +159,8 @@ impl Context {
                 let name = pulsar::consumer::subscription_name(reader);
                 format!("{}/reader/{name}/pause?groupNamespace=none", self.topic_path(topic))
             }
-            Restriction::Quota { by_age, .. } => {
-                let kind = if by_age { "message_age" } else { "destination_storage" };
+            Restriction::Quota { limit, .. } => {
+                let kind = if matches!(limit, Limit::Age(_)) { "message_age" } else { "destination_storage" };
                 format!("{}/backlogQuota?backlogQuotaType={kind}", self.namespace_path(topic))
             }
         }

@@ -20,6 +20,7 @@ use crate::world::sleep;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 const ACCEPT: i8 = 1;
+const RELEASE: i8 = 2;
 
 pub(crate) struct ShareMember<'a>(pub(crate) Partition<'a>);
 
@@ -35,11 +36,20 @@ impl ShareMember<'_> {
 
     /// Accepts every record that the member acquires.
     pub(crate) async fn consume(&self, received: &Received) -> Result<Infallible, Retry> {
+        self.settle_all(ACCEPT, received).await
+    }
+
+    /// Gives every record back, as a member does whose database is down.
+    pub(crate) async fn fail_all(&self) -> Result<Infallible, Retry> {
+        self.settle_all(RELEASE, &Received::default()).await
+    }
+
+    async fn settle_all(&self, settlement: i8, received: &Received) -> Result<Infallible, Retry> {
         let id = self.new_id();
         let assigned = watch::Sender::default();
         let fetch = async {
             let topic_id = *assigned.subscribe().wait_for(Option::is_some).await?;
-            self.fetch(&id, topic_id.expect("the topic is assigned"), received).await
+            self.fetch(&id, topic_id.expect("the topic is assigned"), settlement, received).await
         };
         tokio::select! {
             biased;
@@ -77,7 +87,13 @@ impl ShareMember<'_> {
         }
     }
 
-    async fn fetch(&self, id: &str, topic_id: u128, received: &Received) -> Result<Infallible, Retry> {
+    async fn fetch(
+        &self,
+        id: &str,
+        topic_id: u128,
+        settlement: i8,
+        received: &Received,
+    ) -> Result<Infallible, Retry> {
         let mut leader = self.0.to_leader().await?;
         let mut share_session_epoch = 0;
         let mut accepted = Vec::new();
@@ -120,7 +136,7 @@ impl ShareMember<'_> {
                     accepted.push(AcknowledgementBatch {
                         first_offset: acquired.first_offset,
                         last_offset: acquired.last_offset,
-                        acknowledge_types: vec![ACCEPT],
+                        acknowledge_types: vec![settlement],
                         ..Default::default()
                     });
                 }

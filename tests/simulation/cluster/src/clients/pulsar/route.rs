@@ -16,6 +16,43 @@ pub(crate) struct PulsarRoute<'a> {
 
 pub(crate) struct Producer(Connection);
 
+impl PulsarRoute<'_> {
+    async fn send_number(
+        &self,
+        connection: &mut Connection,
+        sequence_id: u64,
+        number: u64,
+    ) -> Result<(), Retry> {
+        let metadata = api::MessageMetadata {
+            producer_name: "numbers".into(),
+            sequence_id,
+            publish_time: self.context.cluster.clients.unix_ms(),
+            ..Default::default()
+        };
+        let entry = entry::build(&metadata, number.to_string().as_bytes());
+        connection.send_entry(api::CommandSend { sequence_id, ..Default::default() }, &entry);
+        match in_time(connection.receive()).await?.command {
+            Command::SendReceipt(_) => Ok(()),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Connects a named producer of this client library once more, and sends a message with the sequence id 0.
+    pub(crate) async fn send_with_first_id(&self, library: &str, number: u64) -> Result<(), Retry> {
+        let mut connection = Connection::to_owner_as(self.context, &self.topic, library).await?;
+        let request = api::CommandProducer {
+            topic: self.topic.clone(),
+            producer_name: Some("numbers".into()),
+            epoch: Some(number),
+            ..Default::default()
+        };
+        match connection.request(request).await? {
+            Command::ProducerSuccess(_) => self.send_number(&mut connection, 0, number).await,
+            other => Err(unexpected(&other)),
+        }
+    }
+}
+
 impl Route for PulsarRoute<'_> {
     type Producer = Producer;
 
@@ -29,18 +66,7 @@ impl Route for PulsarRoute<'_> {
     }
 
     async fn send(&self, Producer(connection): &mut Producer, sequence_id: u64) -> Result<(), Retry> {
-        let metadata = api::MessageMetadata {
-            producer_name: "numbers".into(),
-            sequence_id,
-            publish_time: self.context.cluster.clients.unix_ms(),
-            ..Default::default()
-        };
-        let entry = entry::build(&metadata, sequence_id.to_string().as_bytes());
-        connection.send_entry(api::CommandSend { sequence_id, ..Default::default() }, &entry);
-        match in_time(connection.receive()).await?.command {
-            Command::SendReceipt(_) => Ok(()),
-            other => Err(unexpected(&other)),
-        }
+        self.send_number(connection, sequence_id, sequence_id).await
     }
 
     async fn consume(&self, received: &Received) -> Result<Infallible, Retry> {

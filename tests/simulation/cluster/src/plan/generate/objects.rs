@@ -23,6 +23,7 @@ impl Generator {
             },
             cache_bytes,
             upload_bytes_per_second: self.dice.pick(&[0, 0, 1 << 20]),
+            accepts_offloading: true,
         });
         for topic in 0..self.plan.topics.len() {
             if self.dice.percent(80) {

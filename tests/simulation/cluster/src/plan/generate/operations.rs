@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use magnetar_test_history::Limit;
+
 use super::{Focus, Generator};
 use crate::plan::{
     Action, CompactionPlan, Deletion, EVICTION, Movement, Operation, Restriction, Setting, Stage, StepId,
@@ -87,7 +89,12 @@ impl Generator {
         };
         let quota = || {
             let action = dice.pick(&["producer_request_hold", "producer_exception", EVICTION]);
-            (12, Operation::Restrict(Restriction::Quota { by_age: dice.percent(40), action }))
+            let limits = [
+                (2, Limit::Age(Duration::from_secs(2))),
+                (2, Limit::Bytes(1_000)),
+                (1, Limit::Bytes(50_000)),
+            ];
+            (12, Operation::Restrict(Restriction::Quota { limit: dice.weighted(&limits), action }))
         };
         match plan.kind {
             TopicKind::NonPersistent => operations.push((30, Operation::UnloadTopic)),
