@@ -112,8 +112,13 @@ impl Stamp {
 
     /// Appends the stamp to `out`, preceded by its magic number and its length.
     pub fn write(&self, out: &mut BytesMut) {
-        out.put_u16(MAGIC_BROKER_METADATA);
-        out.put_u32(self.encoded_len() as u32);
-        self.encode_raw(out);
+        let length = self.encoded_len();
+        let start = out.len();
+        out.resize(start + size_of::<u16>() + size_of::<u32>() + length, 0);
+        // Protobuf is written byte by byte, which is inlined for a slice but is a call for each byte of a `BytesMut`.
+        let mut rest = &mut out[start..];
+        rest.put_u16(MAGIC_BROKER_METADATA);
+        rest.put_u32(length as u32);
+        self.encode_raw(&mut rest);
     }
 }

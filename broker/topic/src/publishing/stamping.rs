@@ -1,5 +1,7 @@
 //! Stores an entry behind its stamp, which has the broker's time and a running count of messages.
 
+use std::cell::RefCell;
+
 use bytes::{Bytes, BytesMut};
 use magnetar_broker_log::managed_ledger::{AppendRefused, ManagedLedger};
 use magnetar_broker_message::conversion;
@@ -12,6 +14,14 @@ use magnetar_proto_pulsar::transaction_stamp::TransactionStamp;
 
 /// Enough for a stamp without a snapshot, and for the metadata of a Kafka batch.
 const PREFIX_BYTES: usize = 112;
+
+/// Size of one allocation for prefixes. It is freed once the bookies have confirmed all its entries.
+const ARENA_BYTES: usize = 1024;
+
+thread_local! {
+    /// The memory from which prefixes are cut. An allocation for each would cost small messages several percent of CPU time.
+    static ARENA: RefCell<BytesMut> = RefCell::default();
+}
 
 /// An entry that is about to be appended to a stored log.
 pub(crate) struct NewEntry<'a> {
@@ -34,15 +44,7 @@ impl NewEntry<'_> {
         let prefix = |mut stamp: Stamp| {
             stamp.stored_ms = self.now_ms;
             complete(&mut stamp);
-            let mut prefix = BytesMut::with_capacity(PREFIX_BYTES + stamp.snapshot.len());
-            match self.transaction {
-                Some(transaction) => transaction.write_with(&stamp, &mut prefix),
-                None => stamp.write(&mut prefix),
-            }
-            if self.batch.is_some() {
-                conversion::write_metadata(self.summary, &mut prefix);
-            }
-            prefix.freeze()
+            ARENA.with_borrow_mut(|arena| self.write_prefix(&stamp, arena))
         };
         let (body, time_ms) = match self.batch {
             Some(header) => (self.bytes.clone(), header.max_timestamp.max(0).unsigned_abs()),
@@ -52,5 +54,20 @@ impl NewEntry<'_> {
             None => (with_checksum(self.bytes.clone()), self.summary.publish_time),
         };
         ml.append_stamped(body, Count::of(self.summary), time_ms, prefix)
+    }
+
+    fn write_prefix(&self, stamp: &Stamp, arena: &mut BytesMut) -> Bytes {
+        let needed = PREFIX_BYTES + stamp.snapshot.len();
+        if arena.capacity() < needed {
+            *arena = BytesMut::with_capacity(needed.max(ARENA_BYTES));
+        }
+        match self.transaction {
+            Some(transaction) => transaction.write_with(stamp, arena),
+            None => stamp.write(arena),
+        }
+        if self.batch.is_some() {
+            conversion::write_metadata(self.summary, arena);
+        }
+        arena.split().freeze()
     }
 }
