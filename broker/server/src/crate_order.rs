@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 /// The shared broker crates, in dependency order: each may depend only on those before it. Every other crate
 /// below `broker/` is a protocol or the admin API, except this one, which assembles them.
@@ -125,38 +124,6 @@ fn the_shared_crates_are_built_without_the_generated_messages_of_kafka() {
     for name in SHARED {
         let codecs = dependencies(&workspace().join("broker").join(name), "magnetar-proto-");
         assert!(!codecs.contains("kafka"), "{name} may use only Kafka's record batches");
-    }
-}
-
-#[test]
-fn the_binary_depends_on_no_facade() {
-    let arguments = "tree --offline --package magnetar --edges normal,build --prefix none".split(' ');
-    let tree = Command::new(env!("CARGO")).args(arguments).current_dir(workspace()).output().unwrap();
-    let printed = String::from_utf8_lossy(&tree.stdout);
-    let crates = BTreeSet::from_iter(printed.lines().filter_map(|line| line.split(' ').next()));
-    assert!(crates.contains("magnetar-broker-server"), "{}", String::from_utf8_lossy(&tree.stderr));
-    for facade in ["magnetar-broker", "magnetar-proto"] {
-        assert!(!crates.contains(facade), "the binary depends on {facade}");
-    }
-}
-
-#[test]
-fn no_internal_crate_has_items_for_an_earlier_release() {
-    let marks = [concat!("#[doc(", "hidden)]"), concat!("#[", "deprecated"), concat!("mod ", "compat;")];
-    let mut paths = Vec::new();
-    for parent in ["broker", "proto"] {
-        for entry in fs::read_dir(workspace().join(parent)).unwrap() {
-            paths.extend(Some(entry.unwrap().path().join("src")).filter(|source| source.exists()));
-        }
-    }
-    assert!(paths.len() > SHARED.len(), "{paths:?}");
-    while let Some(path) = paths.pop() {
-        if path.is_dir() {
-            paths.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
-            let source = fs::read_to_string(&path).unwrap();
-            assert_eq!(marks.iter().find(|mark| source.contains(**mark)), None, "{}", path.display());
-        }
     }
 }
 

@@ -3,8 +3,6 @@
 //! The broker's AMQP handler calls this crate. Methods and field tables come from `amq-protocol`, which limits
 //! their nesting to 64 levels. Bodies and properties stay slices of the input. This crate must never do IO or know
 //! what a method means.
-//!
-//! This crate is internal: its interface may change in any release.
 
 pub mod frame;
 pub mod properties;

@@ -2,9 +2,6 @@
 //!
 //! Every codec crate uses this crate, and so do the bookie and `common`. It must never depend on the messages
 //! of any protocol.
-//!
-//! This crate is internal. Programs use it as `magnetar_proto::{checksum, ids}`.
-#![warn(missing_docs)]
 
 pub mod checksum;
 pub mod ids;

@@ -2,9 +2,6 @@
 //!
 //! The bookie, the ledger client and the bookie directory use this crate. It only converts between bytes and
 //! requests, responses or records, and must never track ledger state or quorums.
-//!
-//! This crate is internal. Programs use it as `magnetar_proto::bookkeeper`.
-#![warn(missing_docs)]
 
 pub mod bookie_id;
 pub mod code;

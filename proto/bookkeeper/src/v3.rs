@@ -6,7 +6,6 @@ use prost::Message;
 
 pub use generated::*;
 
-#[expect(missing_docs, reason = "generated code; the .proto schema documents it")]
 #[allow(
     clippy::all,
     clippy::pedantic,

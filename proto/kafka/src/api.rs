@@ -6,7 +6,6 @@ macro_rules! apis {
     ($($name:ident = $key:literal, $versions:expr;)*) => {
         /// A Kafka request type. The discriminant is the API key.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[expect(missing_docs, reason = "the variants have the names of Kafka's APIs")]
         pub enum Api { $($name = $key,)* }
 
         impl Api {

@@ -3,9 +3,6 @@
 //! The broker uses this crate, which is the only one that depends on `kacrab_protocol`. Produce requests and
 //! Fetch responses carry payloads and have hand-written codecs here; all other messages use the generated
 //! ones. This crate must never track session state.
-//!
-//! This crate is internal. Programs use it as `magnetar_proto::kafka`.
-#![warn(missing_docs)]
 
 mod api;
 pub mod client;

@@ -45,7 +45,6 @@ const COUNT_RULE: &str = "a batch must have 1 to 1048576 records, with one offse
 
 /// The compression codec of a batch's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the variants have the names of Kafka's codecs")]
 pub enum Codec {
     None,
     Gzip,

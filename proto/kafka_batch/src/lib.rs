@@ -2,9 +2,6 @@
 //!
 //! Topics, the conversion of entries and `magnetar_proto_kafka` use this crate. It must never depend on Kafka's
 //! generated messages, because the broker's shared crates would then wait for them in every build.
-//!
-//! This crate is internal. Programs use it as `magnetar_proto::kafka::{batch, record}`.
-#![warn(missing_docs)]
 
 pub mod batch;
 pub mod record;

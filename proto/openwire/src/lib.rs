@@ -2,8 +2,6 @@
 //!
 //! The broker's handler and the tests call [`frame`]. Only the loose encoding without a cache is implemented, because a client
 //! uses the others only if the broker agrees. This crate must never do IO, or decode the body of an object message.
-//!
-//! This crate is internal: its interface may change in any release.
 
 pub mod commands;
 mod field;

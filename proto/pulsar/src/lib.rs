@@ -3,9 +3,6 @@
 //!
 //! The broker, Magnetar's client and readers of stored entries use this crate. It must never track session
 //! state: the caller decides which commands are allowed and what ids refer to.
-//!
-//! This crate is internal. Programs use it as `magnetar_proto::pulsar`.
-#![warn(missing_docs)]
 
 pub mod batch;
 pub mod command;
@@ -19,7 +16,6 @@ pub use command::Command;
 
 /// The protocol messages, generated from `schema/pulsar.proto`. A required field that a peer omitted decodes
 /// to its default value.
-#[expect(missing_docs, reason = "generated code; the .proto schema documents it")]
 #[allow(
     clippy::all,
     clippy::pedantic,
@@ -33,7 +29,6 @@ pub mod api {
 }
 
 /// The records that managed ledgers and cursors persist, generated from `schema/managed_ledger.proto`.
-#[expect(missing_docs, reason = "generated code; the .proto schema documents it")]
 #[allow(
     clippy::all,
     clippy::pedantic,

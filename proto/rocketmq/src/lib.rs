@@ -2,8 +2,6 @@
 //!
 //! The broker's RocketMQ handler calls this crate. Bodies stay slices of the input. This crate must never do IO or know
 //! what a request does.
-//!
-//! This crate is internal: its interface may change in any release.
 
 pub mod codes;
 pub mod fields;

@@ -11,7 +11,6 @@ pub use generated::{
 };
 pub use ledger_metadata::{LedgerMetadata, LedgerMetadataError, LedgerState};
 
-#[expect(missing_docs, reason = "generated code; the .proto schema documents it")]
 #[allow(
     clippy::all,
     clippy::pedantic,

@@ -2,14 +2,14 @@
 //! LAC, length 5, the payload "hello" and an empty password.
 
 use bytes::{Bytes, BytesMut};
-use magnetar_proto::bookkeeper::entry::{BodyHeader, Digest, DigestMismatch, DigestType, Sealed};
-use magnetar_proto::bookkeeper::metadata_format::{LedgerMetadata, LedgerMetadataError, LedgerState};
-use magnetar_proto::bookkeeper::v2::{
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::entry::{BodyHeader, Digest, DigestMismatch, DigestType, Sealed};
+use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerMetadataError, LedgerState};
+use magnetar_proto_bookkeeper::v2::{
     Flags, PacketError, Request, Response, decode_request, decode_response, encode_add_header,
     encode_request, encode_response,
 };
-use magnetar_proto::bookkeeper::{BookieId, Code, frame, master_key, v3};
-use magnetar_proto::ids::{EntryId, LedgerId};
+use magnetar_proto_bookkeeper::{BookieId, Code, frame, master_key, v3};
 
 use crate::hex;
 

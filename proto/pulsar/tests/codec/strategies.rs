@@ -1,23 +1,14 @@
 //! Provides proptest strategies that generate well-formed protocol values.
 
 use bytes::Bytes;
-use magnetar_proto::ids::{EntryId, LedgerId};
-use magnetar_proto::pulsar::Command;
-use magnetar_proto::pulsar::api::*;
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api::*;
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 
 pub(crate) fn bytes(max_len: usize) -> impl Strategy<Value = Bytes> {
     vec(any::<u8>(), 0..=max_len).prop_map(Bytes::from)
-}
-
-pub(crate) fn ledger_id() -> impl Strategy<Value = LedgerId> {
-    (0..=i64::MAX as u64).prop_map(LedgerId)
-}
-
-pub(crate) fn entry_id() -> impl Strategy<Value = EntryId> {
-    (0..=i64::MAX as u64).prop_map(EntryId)
 }
 
 fn key_values() -> impl Strategy<Value = Vec<KeyValue>> {

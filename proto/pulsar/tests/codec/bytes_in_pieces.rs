@@ -1,8 +1,7 @@
-//! Tests the Pulsar and BookKeeper frame decoders with fragmented streams, false lengths and random bytes.
+//! Tests the frame decoder with fragmented streams, false lengths and random bytes.
 
 use bytes::{Bytes, BytesMut};
-use magnetar_proto::bookkeeper;
-use magnetar_proto::pulsar::frame::{Decoder, Frame, FrameError, FrameTooLarge, encode, encode_with_payload};
+use magnetar_proto_pulsar::frame::{Decoder, Frame, FrameError, FrameTooLarge, encode, encode_with_payload};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -79,33 +78,13 @@ proptest! {
         buf.extend_from_slice(&noise);
         let _ = Decoder::new(1 << 16).decode(&mut buf);
     }
-
-    #[test]
-    fn bookkeeper_frames_arrive_whole_wherever_the_stream_is_cut(
-        frames in vec(bytes(100), 1..6),
-        cut in 1usize..50,
-    ) {
-        let mut stream = Vec::new();
-        for frame in &frames {
-            stream.extend_from_slice(&(frame.len() as u32).to_be_bytes());
-            stream.extend_from_slice(frame);
-        }
-        let mut decoder = bookkeeper::frame::Decoder::new(100);
-        let mut buf = BytesMut::new();
-        let mut received = Vec::new();
-        for piece in stream.chunks(cut) {
-            buf.extend_from_slice(piece);
-            received.extend(std::iter::from_fn(|| decoder.decode(&mut buf).unwrap()));
-        }
-        prop_assert_eq!(received, frames);
-    }
 }
 
 #[test]
 fn every_single_cut_of_a_frame_waits_for_the_rest() {
     let payload = Some(Bytes::from_static(b"payload"));
     let command =
-        magnetar_proto::pulsar::api::CommandSend { producer_id: 1, sequence_id: 2, ..Default::default() };
+        magnetar_proto_pulsar::api::CommandSend { producer_id: 1, sequence_id: 2, ..Default::default() };
     let frames = [Frame { command: command.into(), payload }];
     let stream = stream_of(&frames);
     for cut in 0..stream.len() {
@@ -120,7 +99,7 @@ fn every_single_cut_of_a_frame_waits_for_the_rest() {
 #[test]
 fn a_payload_is_a_slice_of_the_read_buffer() {
     let payload = Bytes::from(vec![7; 1000]);
-    let command = magnetar_proto::pulsar::api::CommandSend::default();
+    let command = magnetar_proto_pulsar::api::CommandSend::default();
     let mut buf = stream_of(&[Frame { command: command.into(), payload: Some(payload) }]);
     let read_buffer = buf.as_ptr_range();
     let decoded = Decoder::new(1 << 20).decode(&mut buf).unwrap().unwrap().payload.unwrap();
@@ -133,7 +112,6 @@ fn a_frame_over_the_limit_is_refused_before_anything_is_allocated() {
     let mut buf = BytesMut::from(&[0xff; 4][..]);
     let error = FrameTooLarge { size: u32::MAX as usize, max: 1000 };
     assert_eq!(Decoder::new(1000).decode(&mut buf), Err(FrameError::TooLarge(error)));
-    assert_eq!(bookkeeper::frame::Decoder::new(1000).decode(&mut buf), Err(error));
     assert!(buf.capacity() < 1000);
 }
 

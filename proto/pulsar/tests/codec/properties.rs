@@ -2,9 +2,9 @@
 //! decoder panic.
 
 use bytes::{Bytes, BytesMut};
-use magnetar_proto::pulsar::api::*;
-use magnetar_proto::pulsar::message::{Chunk, MetadataError, Summary, summarize, summarize_entry};
-use magnetar_proto::pulsar::{batch, entry};
+use magnetar_proto_pulsar::api::*;
+use magnetar_proto_pulsar::message::{Chunk, MetadataError, Summary, summarize, summarize_entry};
+use magnetar_proto_pulsar::{batch, entry};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use prost::Message;
@@ -112,7 +112,7 @@ proptest! {
 
     #[test]
     fn cursor_records_round_trip(ids in any::<(i64, i64)>(), words in vec(any::<i64>(), 0..4)) {
-        use magnetar_proto::pulsar::managed_ledger::{BatchedEntryDeletionIndexInfo, NestedPositionInfo, PositionInfo};
+        use magnetar_proto_pulsar::managed_ledger::{BatchedEntryDeletionIndexInfo, NestedPositionInfo, PositionInfo};
         let position = NestedPositionInfo { ledger_id: ids.0, entry_id: ids.1 };
         let record = PositionInfo {
             ledger_id: ids.0,

@@ -2,18 +2,29 @@
 //! panic.
 
 use bytes::{Bytes, BytesMut};
-use magnetar_proto::bookkeeper::entry::{BodyHeader, Digest, DigestType};
-use magnetar_proto::bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
-use magnetar_proto::bookkeeper::v2::{
+use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_base::read_buffer::FrameTooLarge;
+use magnetar_proto_bookkeeper::entry::{BodyHeader, Digest, DigestType};
+use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
+use magnetar_proto_bookkeeper::v2::{
     Flags, Request, Response, decode_request, decode_response, encode_request, encode_response,
 };
-use magnetar_proto::bookkeeper::{BookieId, Code, v3};
-use magnetar_proto::ids::EntryId;
+use magnetar_proto_bookkeeper::{BookieId, Code, frame, v3};
 use proptest::collection::{btree_map, vec};
 use proptest::option;
 use proptest::prelude::*;
 
-use crate::strategies::{bytes, entry_id, ledger_id};
+fn bytes(max_len: usize) -> impl Strategy<Value = Bytes> {
+    vec(any::<u8>(), 0..=max_len).prop_map(Bytes::from)
+}
+
+fn ledger_id() -> impl Strategy<Value = LedgerId> {
+    (0..=i64::MAX as u64).prop_map(LedgerId)
+}
+
+fn entry_id() -> impl Strategy<Value = EntryId> {
+    (0..=i64::MAX as u64).prop_map(EntryId)
+}
 
 fn digest_type() -> impl Strategy<Value = DigestType> {
     prop_oneof![
@@ -230,7 +241,37 @@ proptest! {
         let _ = LedgerMetadata::decode(&[b"BookieMetadataFormatVersion\t3\n", &noise[..]].concat());
         for digest_type in [DigestType::Crc32, DigestType::Hmac, DigestType::Crc32c, DigestType::Dummy] {
             let digest = Digest::new(digest_type, b"");
-            let _ = digest.open(noise.clone(), magnetar_proto::ids::LedgerId(0), None);
+            let _ = digest.open(noise.clone(), LedgerId(0), None);
         }
     }
+}
+
+proptest! {
+    #[test]
+    fn frames_arrive_whole_wherever_the_stream_is_cut(
+        frames in vec(bytes(100), 1..6),
+        cut in 1usize..50,
+    ) {
+        let mut stream = Vec::new();
+        for frame in &frames {
+            stream.extend_from_slice(&(frame.len() as u32).to_be_bytes());
+            stream.extend_from_slice(frame);
+        }
+        let mut decoder = frame::Decoder::new(100);
+        let mut buf = BytesMut::new();
+        let mut received = Vec::new();
+        for piece in stream.chunks(cut) {
+            buf.extend_from_slice(piece);
+            received.extend(std::iter::from_fn(|| decoder.decode(&mut buf).unwrap()));
+        }
+        prop_assert_eq!(received, frames);
+    }
+}
+
+#[test]
+fn a_frame_over_the_limit_is_refused_before_anything_is_allocated() {
+    let mut buf = BytesMut::from(&[0xff; 4][..]);
+    let error = FrameTooLarge { size: u32::MAX as usize, max: 1000 };
+    assert_eq!(frame::Decoder::new(1000).decode(&mut buf), Err(error));
+    assert!(buf.capacity() < 1000);
 }

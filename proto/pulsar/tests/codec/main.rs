@@ -1,13 +1,10 @@
-//! Tests the codecs with golden vectors and properties. The golden bytes were derived from the protocol
-//! descriptions or produced by other programs, not by this crate, so a change that breaks one breaks
+//! Tests the codec with golden vectors and properties. The golden bytes were derived from the protocol's
+//! description or produced by other programs, not by this crate, so a change that breaks one breaks
 //! compatibility with peers.
 
-mod bookkeeper_golden;
-mod bookkeeper_properties;
 mod bytes_in_pieces;
-mod compat;
-mod pulsar_golden;
-mod pulsar_properties;
+mod golden;
+mod properties;
 mod strategies;
 
 /// Decodes hex digits into bytes, and ignores whitespace.

@@ -1,10 +1,10 @@
 //! Tests Pulsar frames and entries against golden bytes.
 
 use bytes::{Bytes, BytesMut};
-use magnetar_proto::checksum::crc32;
-use magnetar_proto::pulsar::api::*;
-use magnetar_proto::pulsar::frame::{Decoder, FrameError, MAX_FRAME_SIZE, encode, encode_with_payload};
-use magnetar_proto::pulsar::{Command, batch, entry, message};
+use magnetar_proto_base::checksum::crc32;
+use magnetar_proto_pulsar::api::*;
+use magnetar_proto_pulsar::frame::{Decoder, FrameError, MAX_FRAME_SIZE, encode, encode_with_payload};
+use magnetar_proto_pulsar::{Command, batch, entry, message};
 
 use crate::hex;
 
