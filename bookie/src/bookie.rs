@@ -19,14 +19,14 @@ use magnetar_common::open_files::Peers;
 use magnetar_common::restore_mode::ListLedgers;
 use magnetar_common::runtime::spawn_blocking;
 use magnetar_common::storage::{SparingStorage, Storage};
-use magnetar_proto_base::ids::{EntryId, LedgerId};
+use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::BookieId;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use crate::config::Config;
 use crate::control::{BookieInfo, Control, GrpcPort, Guard, HttpPort, Phase, Port, ReadOnlySwitch};
-use crate::cookie::{self, LossPolicy};
+use crate::cookie;
 use crate::engine::background::Background;
 use crate::engine::compaction::{self, Compactor};
 use crate::engine::gc;
@@ -76,9 +76,9 @@ pub enum StartError {
     Bind(#[from] BindError),
     #[error("cannot reach the metadata store: {0}")]
     Metadata(#[from] MetadataError),
-    /// The [`Welcome`] callback rejected the bookie id, or a bookie with that id is running.
+    /// A bookie with this id is running, or the cluster has forgotten it.
     #[error("{0}")]
-    Unwelcome(String),
+    IdRejected(String),
     /// The async runtime shut down during startup.
     #[error("bookie startup was interrupted because the process is shutting down")]
     Interrupted,
@@ -88,16 +88,12 @@ impl From<RegistrationError> for StartError {
     fn from(error: RegistrationError) -> Self {
         match error {
             RegistrationError::Twin { .. } | RegistrationError::Forgotten(_) => {
-                StartError::Unwelcome(error.to_string())
+                StartError::IdRejected(error.to_string())
             }
             RegistrationError::Metadata(error) => StartError::Metadata(error),
         }
     }
 }
-
-/// A callback that runs before a bookie without data first claims its id. If the callback returns an error,
-/// the bookie does not start and the error is shown to the user. The next start runs the callback again.
-pub type Welcome = Box<dyn FnOnce(BookieId) -> BoxFuture<'static, Result<(), String>> + Send>;
 
 /// Opens the storage engine, with or without its threads.
 type OpenEngine =
@@ -114,17 +110,6 @@ pub struct Bookie {
     control: Arc<Control>,
     checks: gc::Checks,
     components: Option<Components>,
-}
-
-/// A handle to the list of damaged entries found by scrubbing. The handle may outlive the bookie.
-#[derive(Clone)]
-pub struct FoundDamage(Shards);
-
-impl FoundDamage {
-    /// Returns up to 10,000 damaged entries that are not yet repaired, each with the id of its entry log.
-    pub fn entries(&self) -> Vec<(LedgerId, EntryId, u64)> {
-        self.0.bad_copies(LISTED_DAMAGED_ENTRIES_MAX)
-    }
 }
 
 /// The running components that a shutdown must stop.
@@ -144,62 +129,28 @@ impl Bookie {
     ///
     /// Must be called inside a tokio runtime. Not cancel-safe: a cancelled start leaves its components
     /// running until the process exits.
+    ///
+    /// The caller must pass [`damage`](Self::damage) to re-replication. A known bookie starts with empty directories only
+    /// after an operator has readmitted it. After the loss of a disk or of journal records, it fences its ledgers and
+    /// stays writable for new ones.
+    #[magnetar_common::boxed]
     pub async fn start(
         config: Config,
         metadata: SharedMetadata,
         env: Environment,
     ) -> Result<Bookie, StartError> {
-        Self::start_if_welcome(config, metadata, env, Box::new(|_| Box::pin(async { Ok(()) }))).await
-    }
-
-    /// Starts the bookie like [`start`](Self::start), but first calls `welcome` if the bookie has no data
-    /// yet.
-    #[magnetar_common::boxed]
-    pub async fn start_if_welcome(
-        config: Config,
-        metadata: SharedMetadata,
-        env: Environment,
-        welcome: Welcome,
-    ) -> Result<Bookie, StartError> {
-        Self::start_with(config, Vec::new(), metadata, env, LossPolicy::Welcome(welcome), Engine::open).await
-    }
-
-    /// Starts the bookie like [`start`](Self::start), in a process that passes [`damage`](Self::damage) to
-    /// re-replication. The bookie may then start with empty directories once an operator has readmitted it. After
-    /// the loss of a disk or of journal records, it fences its ledgers and stays writable for new ones.
-    #[magnetar_common::boxed]
-    pub async fn start_repairable(
-        config: Config,
-        metadata: SharedMetadata,
-        env: Environment,
-    ) -> Result<Bookie, StartError> {
-        Self::start_with_journals(config, Vec::new(), metadata, env).await
-    }
-
-    /// Starts the bookie like [`start_repairable`](Self::start_repairable), with a shard of its ledgers for each journal
-    /// directory. The number and the order of the directories must stay those of the first start.
-    #[doc(hidden)]
-    #[magnetar_common::boxed]
-    pub async fn start_with_journals(
-        config: Config,
-        extra_journal_dirs: Vec<PathBuf>,
-        metadata: SharedMetadata,
-        env: Environment,
-    ) -> Result<Bookie, StartError> {
-        Self::start_with(config, extra_journal_dirs, metadata, env, LossPolicy::Repair, Engine::open).await
+        Self::start_with(config, metadata, env, Engine::open).await
     }
 
     /// Starts a bookie whose storage engines are opened by `open_engine`.
     pub(crate) async fn start_with(
         config: Config,
-        extra_journal_dirs: Vec<PathBuf>,
         metadata: SharedMetadata,
         env: Environment,
-        policy: LossPolicy,
         open_engine: OpenEngine,
     ) -> Result<Bookie, StartError> {
         config.check().map_err(|error| StartError::Config(error.to_string()))?;
-        let journal_dirs = [vec![config.journal_dir.clone()], extra_journal_dirs].concat();
+        let journal_dirs = config.journal_dirs();
         check_journal_dirs(&journal_dirs, &config.ledger_dirs)?;
         let authenticator = config.auth.clone().map(|auth| Authenticator::load(auth, env.clock.clone()));
         let authenticator = authenticator.transpose()?.map(Arc::new);
@@ -221,10 +172,9 @@ impl Bookie {
             metadata: metadata.clone(),
             env: env.clone(),
         };
-        let is_repairable = matches!(policy, LossPolicy::Repair);
         let address = format!("{host}:{port}");
         let cookie::Established { identity, locks, last_seen } =
-            claim.establish(config.bookie_id.clone(), &address, policy).await?;
+            claim.establish(config.bookie_id.clone(), &address).await?;
 
         // The registration checks this again. A copy must not get as far as to report its missing entries.
         registration::check_has_no_twin(&metadata, &env, &identity.bookie, &address).await?;
@@ -249,7 +199,7 @@ impl Bookie {
         }
         let switch = Arc::new(ReadOnlySwitch::new(storage, config.journal_dir.clone()));
         let shards = open_shards(disks, &config, &env, &switch, open_engine).await?;
-        if is_repairable && shards.all().iter().any(|shard| shard.is_incomplete()) {
+        if shards.all().iter().any(|shard| shard.is_incomplete()) {
             limit_loss(&shards, &metadata, &env, &identity.bookie).await.inspect_err(|_| shards.abandon())?;
         }
 
@@ -284,7 +234,7 @@ impl Bookie {
             frame_bytes_max: config.accepted_frame_bytes(),
             ttl: config.lease_ttl,
             mode: shards.watch_mode(),
-            is_guarded: is_repairable,
+            is_guarded: config.restores_registration,
             displaced: None,
         };
         let registration = match announcement.start().await {
@@ -366,7 +316,6 @@ impl Bookie {
 
     /// Makes garbage collection keep a ledger that lists only other bookies, unless `is_surplus` returns true for it.
     /// Only the first call has an effect.
-    #[doc(hidden)]
     pub fn set_surplus_check(
         &self,
         is_surplus: impl Fn(LedgerId) -> BoxFuture<'static, bool> + Send + Sync + 'static,
@@ -375,7 +324,6 @@ impl Bookie {
     }
 
     /// Returns a function that lists the bookie's ledgers, for the restore mode. It may outlive the bookie.
-    #[doc(hidden)]
     pub fn ledger_lister(&self) -> ListLedgers {
         self.checks.restore.clone().lister(self.shards.clone())
     }
@@ -384,11 +332,6 @@ impl Bookie {
     /// flush fails. A failed bookie sends no more responses, and its process should exit. Cancel-safe.
     pub async fn failed(&self) -> FatalError {
         self.shards.failed().await
-    }
-
-    /// Returns a handle to the damaged entries that scrubbing has found.
-    pub fn found_damage(&self) -> FoundDamage {
-        FoundDamage(self.shards.clone())
     }
 
     /// Returns the bookie's damaged ledgers, for re-replication. The handle may outlive the bookie.

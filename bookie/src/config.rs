@@ -32,6 +32,12 @@ pub struct Config {
     pub bookie_id: Option<BookieId>,
     /// The journal directory. Put it on the fastest disk, and on a dedicated disk if possible.
     pub journal_dir: PathBuf,
+    /// Further journal directories, each with its own shard of the ledgers. Their number and order must stay those of the
+    /// first start.
+    pub extra_journal_dirs: Vec<PathBuf>,
+    /// Whether the bookie registers again when its registration is removed or replaced. Default true. Tests turn it off to
+    /// hide a bookie, or to put a proxy before it.
+    pub restores_registration: bool,
     /// The directories for entry logs. Each also holds a copy of the checkpoint. Their order must not change
     /// between starts.
     pub ledger_dirs: Vec<PathBuf>,
@@ -126,12 +132,19 @@ pub struct Config {
 }
 
 impl Config {
+    /// Returns the journal directory of each shard.
+    pub fn journal_dirs(&self) -> Vec<PathBuf> {
+        std::iter::once(&self.journal_dir).chain(&self.extra_journal_dirs).cloned().collect()
+    }
+
     /// Returns the default configuration for these directories. The bookie listens on any free port of the
     /// loopback address.
     pub fn new(journal_dir: PathBuf, ledger_dirs: Vec<PathBuf>) -> Self {
         Config {
             bookie_id: None,
             journal_dir,
+            extra_journal_dirs: Vec::new(),
+            restores_registration: true,
             ledger_dirs,
             bind: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
             advertise: None,

@@ -15,19 +15,11 @@ use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::cookie::Cookie;
 
-use crate::bookie::{StartError, Welcome};
+use crate::bookie::StartError;
 use crate::identity::{self, FoundIdentity, Identity, IdentityError, InstanceId};
 use crate::restore_check::LastSeen;
 use crate::shards::claim::{self, ShardClaim};
 use crate::shards::layout::shard_dirs;
-
-/// The way in which a bookie that lacks data is made safe.
-pub(crate) enum LossPolicy {
-    /// The caller does it. The callback runs before a bookie first starts under its id.
-    Welcome(Welcome),
-    /// The bookie records the ledgers that may have lost entries, and re-replication restores them.
-    Repair,
-}
 
 pub(crate) struct IdentityClaim {
     pub(crate) storage: Arc<dyn Storage>,
@@ -65,7 +57,6 @@ impl IdentityClaim {
         &self,
         configured: Option<BookieId>,
         advertised: &str,
-        policy: LossPolicy,
     ) -> Result<Established, StartError> {
         let shards = shard_dirs(&self.journal_dirs, &self.ledger_dirs);
         let mut shards = Vec::from_iter(shards.into_iter().map(ShardClaim::new));
@@ -78,10 +69,7 @@ impl IdentityClaim {
         let journal_dir = self.journal_dirs[0].clone();
         let last_seen = self.on_disk(move |storage| Ok(LastSeen::read(&**storage, &journal_dir))).await?;
         let is_rejoining = cookie.is_none() && last_seen.is_ahead_of(&self.metadata, &bookie).await?;
-        let readmission = match policy {
-            LossPolicy::Repair => self.metadata.get(&layout::readmission(&bookie)).await?,
-            LossPolicy::Welcome(_) => None,
-        };
+        let readmission = self.metadata.get(&layout::readmission(&bookie)).await?;
         let mut is_readmitted = false;
         if let Some(cookie) = &cookie {
             is_readmitted = readmission.as_ref().is_some_and(|found| found.bytes == cookie.value.bytes);
@@ -115,16 +103,8 @@ impl IdentityClaim {
             cookie.as_ref().map(|cookie| &cookie.instance)
         };
         let known = check_identity(&bookie, &found, expected.map(String::as_str))?;
-        let has_lost_all = match (&known, policy) {
-            (Some(_), _) => false,
-            (None, LossPolicy::Repair) => {
-                !assigned_ledgers(&self.metadata, &self.env, &bookie).await?.is_empty()
-            }
-            (None, LossPolicy::Welcome(welcome)) => {
-                welcome(bookie.clone()).await.map_err(StartError::Unwelcome)?;
-                false
-            }
-        };
+        let has_lost_all =
+            known.is_none() && !assigned_ledgers(&self.metadata, &self.env, &bookie).await?.is_empty();
         let identity = match found {
             FoundIdentity::Stamped { identity, .. } => identity,
             FoundIdentity::Empty => Identity { instance: InstanceId::random(&*self.env.random), bookie },

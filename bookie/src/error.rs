@@ -26,6 +26,9 @@ pub enum FatalError {
          find them; restore the directory or mount its volume", dir.display()
     )]
     DirectoryLost { dir: PathBuf, problem: &'static str },
+    /// The bookie may not register, so readers would not find the entries that it accepts.
+    #[error("{0}")]
+    Unregistered(String),
     /// The storage engine was closed during the call.
     #[error("the bookie was stopped")]
     Stopped,

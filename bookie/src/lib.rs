@@ -6,7 +6,6 @@
 mod bookie;
 mod cache;
 mod checkpoint;
-mod compat;
 mod config;
 mod control;
 mod cookie;
@@ -14,11 +13,9 @@ mod engine;
 mod entry_log;
 mod error;
 mod files;
-#[doc(hidden)]
 pub mod fuzzing;
 #[cfg(test)]
 mod golden_tests;
-#[doc(hidden)]
 pub mod guards;
 mod identity;
 mod index;
@@ -29,7 +26,6 @@ mod registration;
 mod restore_check;
 mod server;
 mod shards;
-#[doc(hidden)]
 pub mod simulated;
 #[cfg(test)]
 mod testing;
@@ -41,10 +37,8 @@ pub mod control_api {
     tonic::include_proto!("magnetar.bookie.control.v1");
 }
 
-pub use self::bookie::{Bookie, FoundDamage, StartError, Welcome};
+pub use self::bookie::{Bookie, StartError};
 pub use self::checkpoint::{FormatError as CheckpointFormatError, ReadError as CheckpointError};
-#[expect(deprecated, reason = "released names stay available at these paths")]
-pub use self::compat::{LedgerReport, LogReport, ScrubCounts, SpaceReport};
 pub use self::config::Config;
 pub use self::engine::{Mode, ReadOnlyReason};
 pub use self::entry_log::{FormatError as EntryLogFormatError, OpenError as EntryLogError};

@@ -5,7 +5,6 @@
 //! A copy that cannot reach its original takes it for crashed, and replaces its registration. The original has the newer
 //! data, so it writes its registration again. The copy then sees that the session that it displaced is alive, and stops.
 
-use std::io;
 use std::time::Duration;
 
 use magnetar_common::Environment;
@@ -47,8 +46,7 @@ pub(crate) struct Announcement {
     pub(crate) frame_bytes_max: usize,
     pub(crate) ttl: Duration,
     pub(crate) mode: watch::Receiver<Mode>,
-    /// Whether the bookie restores a registration that was replaced or removed during its session. A program that embeds
-    /// a bookie may register it at another address.
+    /// Whether the bookie restores a registration that was replaced or removed during its session.
     pub(crate) is_guarded: bool,
     /// The last registration of another session that this process has replaced.
     pub(crate) displaced: Option<Value>,
@@ -93,15 +91,6 @@ pub(crate) enum RegistrationError {
     Forgotten(BookieId),
     #[error(transparent)]
     Metadata(#[from] MetadataError),
-}
-
-impl FatalError {
-    /// Returns the reason if the bookie has stopped because it may not register. The released enum has no variant for that.
-    #[doc(hidden)]
-    pub fn refused_registration(&self) -> Option<String> {
-        let FatalError::Journal(error) = self else { return None };
-        Some(error.get_ref()?.downcast_ref::<RegistrationError>()?.to_string())
-    }
 }
 
 /// Reads the bookie's registration. Fails if it names a running process that may be this bookie too, such as the original of
@@ -205,7 +194,7 @@ impl Announcement {
 
     /// Stops the bookie, because readers would not find the entries that it accepts.
     fn give_way(&self, refusal: RegistrationError) {
-        let error = FatalError::journal(io::Error::other(refusal));
+        let error = FatalError::Unregistered(refusal.to_string());
         for shard in self.shards.all() {
             shard.fail(error.clone());
         }

@@ -18,7 +18,7 @@ use magnetar_proto_bookkeeper::v2::{Request, Response, encode_request};
 
 use crate::bookie::{Bookie, StartError};
 use crate::config::Config;
-use crate::cookie::{self, LossPolicy};
+use crate::cookie;
 use crate::engine::{Disk, Engine, Limits, Lookup};
 use crate::identity::{self, FoundIdentity, Identity, InstanceId, Locks};
 use crate::journal::DeviceOptions;
@@ -149,24 +149,14 @@ impl SteppedBookie {
 pub struct ThreadlessBookie(Bookie);
 
 impl ThreadlessBookie {
-    /// Starts the bookie as [`Bookie::start_with_journals`] does.
+    /// Starts the bookie as [`Bookie::start`] does.
     #[magnetar_common::boxed]
     pub async fn start(
         config: Config,
-        extra_journal_dirs: Vec<PathBuf>,
         metadata: SharedMetadata,
         env: Environment,
     ) -> Result<Self, StartError> {
-        Bookie::start_with(
-            config,
-            extra_journal_dirs,
-            metadata,
-            env,
-            LossPolicy::Repair,
-            Engine::open_stepped,
-        )
-        .await
-        .map(Self)
+        Bookie::start_with(config, metadata, env, Engine::open_stepped).await.map(Self)
     }
 
     /// Makes the scrubber verify every entry log now, instead of in its next daily pass.
@@ -202,13 +192,8 @@ pub struct StoredEntries(Vec<Option<Arc<Engine<()>>>>);
 
 impl StoredEntries {
     /// Opens a copy of a bookie's disks, which this changes. Returns `None` if they hold no bookie.
-    pub fn open(
-        storage: &Arc<dyn Storage>,
-        config: &Config,
-        extra_journal_dirs: Vec<PathBuf>,
-        clock: &SharedClock,
-    ) -> Option<Self> {
-        let journal_dirs = [vec![config.journal_dir.clone()], extra_journal_dirs].concat();
+    pub fn open(storage: &Arc<dyn Storage>, config: &Config, clock: &SharedClock) -> Option<Self> {
+        let journal_dirs = config.journal_dirs();
         let mut engines = Vec::new();
         for dirs in layout::shard_dirs(&journal_dirs, &config.ledger_dirs) {
             engines.push(Self::open_shard(storage.clone(), config, dirs, clock.clone()));

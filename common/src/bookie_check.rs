@@ -2,7 +2,7 @@
 //! report the expected bookie's entries as never written.
 //!
 //! The check is a GetBookieInfo request that asks for nothing, and has a hash of the id in the bits that BookKeeper does not
-//! use. Apache's bookies and release 6abd530 ignore those bits, so they pass for any id.
+//! use. Apache's bookies ignore those bits, so they pass for any id.
 //!
 //! With another of those bits, the same request asks a bookie whether the metadata store lists other brokers than the asker.
 

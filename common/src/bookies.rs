@@ -115,7 +115,6 @@ pub async fn register_read_only(
 }
 
 /// The registrations and the cookie of one bookie as they were read at some time.
-#[doc(hidden)]
 pub struct SeenRegistration {
     id: BookieId,
     writable: Option<Value>,
@@ -178,7 +177,6 @@ impl SeenRegistration {
 
 /// Returns the release of a bookie, if it announces one, and the newest format version that it supports. Returns `None`
 /// if the bookie is not registered.
-#[doc(hidden)]
 pub async fn release_of(
     store: &SharedMetadata,
     id: &BookieId,
@@ -240,7 +238,6 @@ impl Bookies {
     }
 
     /// Returns the size of the largest frame that a registered bookie accepts.
-    #[doc(hidden)]
     pub fn frame_bytes_max(&self, id: &BookieId) -> Option<usize> {
         self.registered(id).map(|registered| registered.frame_bytes_max)
     }
@@ -252,7 +249,6 @@ impl Bookies {
     }
 
     /// Returns a number that grows whenever a bookie is writable for the first time. A restart does not change it.
-    #[doc(hidden)]
     pub fn arrivals(&self) -> usize {
         self.arrivals
     }

@@ -70,7 +70,6 @@ impl Ticket {
 
 /// One reservation for several small messages that have arrived together. All threads share a budget, so reserving for
 /// each message would make them wait for each other.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Prepayment {
     units: Option<Arc<Units>>,

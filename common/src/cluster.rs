@@ -1,9 +1,9 @@
 //! Writes a cluster's initial metadata on its first start: its name, and the records that BookKeeper's
 //! clients and tools need. No separate initialisation step is required.
 
-use crate::metadata::{Expect, MetadataError, Op, SharedMetadata};
+use crate::metadata::{Expect, MetadataError, SharedMetadata};
 use crate::random::Random;
-use crate::{format_version, layout};
+use crate::{layout, migration};
 use bytes::Bytes;
 
 /// The metadata key that stores the cluster's name.
@@ -14,22 +14,10 @@ const NAME: &str = "/magnetar/cluster";
 const LEDGER_LAYOUT: &str = "2\norg.apache.bookkeeper.meta.HierarchicalLedgerManagerFactory:1";
 
 /// Writes the cluster's instance id and the ledger layout if they are missing, and returns the instance id.
-/// A new cluster also gets the newest format version. Fails if the cluster's format version is too new for this
-/// release. Idempotent, and safe to run from several processes at once.
+/// Runs the [`migration`] first, and fails if that does. Idempotent, and safe to run from several processes at once.
 pub async fn initialize(store: &SharedMetadata, random: &dyn Random) -> Result<String, MetadataError> {
-    format_version::check_supported(store).await?;
-    let id = instance_id(random);
-    // A standalone of an early release has a cluster record, but no instance id.
-    if store.children(layout::CLUSTERS).await?.is_empty() {
-        let expect = Expect::Missing;
-        let put_id =
-            Op::Put { key: layout::INSTANCE_ID.into(), value: id.clone().into(), expect, lease: None };
-        match store.transact(vec![put_id, format_version::put_newest(expect)]).await {
-            Ok(_) | Err(MetadataError::Conflict { .. }) => {}
-            Err(error) => return Err(error),
-        }
-    }
-    let id = get_or_create(store, layout::INSTANCE_ID, id.into()).await?;
+    migration::run(store).await?;
+    let id = get_or_create(store, layout::INSTANCE_ID, instance_id(random).into()).await?;
     get_or_create(store, layout::LEDGER_LAYOUT, Bytes::from_static(LEDGER_LAYOUT.as_bytes())).await?;
     text(layout::INSTANCE_ID, id)
 }

@@ -1,8 +1,9 @@
 //! Stores the cluster's format version, which limits what its servers may write.
 //!
-//! An upgraded cluster keeps its version until an operator finalises the upgrade, so the previous release can still read
-//! everything. A feature that needs a new format gets a constant here, and calls [`require`] before it writes. The
-//! version never decreases. `docs/operate/upgrading.md` lists the versions.
+//! A cluster of the previous release keeps its version until an operator finalises the upgrade, so that release can still
+//! read everything. A feature that needs a new format gets a constant here, and calls [`require`] before it writes. An
+//! older cluster goes through the [migration](crate::migration). The version never decreases.
+//! `docs/operate/upgrading.md` lists the versions.
 
 use std::fmt;
 
@@ -21,26 +22,12 @@ pub const PROPERTY: &str = "magnetar.format";
 pub struct FormatVersion(u32);
 
 impl FormatVersion {
-    /// The formats of release 6abd530. A cluster that has no version, and a server that announces none, has this one.
+    /// The version of a cluster that has stored none, and of a server that announces none.
     pub const FIRST: Self = Self(1);
-    /// Adds the gaps that an accepted loss leaves in a ledger.
-    pub const ACCEPTED_LOSSES: Self = Self(2);
-    /// Adds parts of records, in which AMQP's bindings are stored apart from their queues and exchanges.
-    pub const RECORD_PARTS: Self = Self(3);
-    /// Adds stored users, access rules, client quotas and RabbitMQ's policies, which an older broker would not enforce.
-    pub const ACCESS_RULES: Self = Self(4);
-    /// Adds the record of each topic's role and readers, and storage quotas. An older broker would not keep them.
-    pub const TOPIC_RECORDS: Self = Self(5);
-    /// Allows entries above 5 MiB, which an older server could not read.
-    pub const LARGE_ENTRIES: Self = Self::TOPIC_RECORDS;
-    /// Adds encrypted secrets, which an older broker could not use.
-    #[doc(hidden)]
-    pub const SEALED_SECRETS: Self = Self::TOPIC_RECORDS;
-    /// Adds schemas that do not list their subjects, which an older broker would delete too early.
-    #[doc(hidden)]
-    pub const SHARED_SCHEMAS: Self = Self::TOPIC_RECORDS;
+    /// The version of the previous release, once it is finalised. No server of this release runs with a lower one.
+    pub const PREVIOUS: Self = Self(5);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self::TOPIC_RECORDS;
+    pub const NEWEST: Self = Self(5);
 
     /// Returns the version as a number.
     pub const fn number(self) -> u32 {
@@ -76,7 +63,9 @@ pub async fn read(store: &SharedMetadata) -> Result<FormatVersion, MetadataError
     read_for_update(store).await.map(|(version, _)| version)
 }
 
-async fn read_for_update(store: &SharedMetadata) -> Result<(FormatVersion, Expect), MetadataError> {
+pub(crate) async fn read_for_update(
+    store: &SharedMetadata,
+) -> Result<(FormatVersion, Expect), MetadataError> {
     let Some(found) = store.get(KEY).await? else { return Ok((FormatVersion::FIRST, Expect::Missing)) };
     match serde_json::from_slice(&found.bytes) {
         Ok(version) if version >= FormatVersion::FIRST => Ok((version, Expect::Version(found.version))),
@@ -90,12 +79,6 @@ async fn read_for_update(store: &SharedMetadata) -> Result<(FormatVersion, Expec
 /// Returns a watch that has an event whenever the version may have changed.
 pub fn changes(store: &SharedMetadata) -> Watch {
     store.watch(KEY)
-}
-
-/// Fails with `Refused` if the cluster may hold data that this release cannot read. A server calls this before it
-/// touches any data.
-pub async fn check_supported(store: &SharedMetadata) -> Result<(), MetadataError> {
-    read(store).await?.check_supported().map_err(MetadataError::Refused)
 }
 
 /// Fails with `Refused` unless the cluster has at least the version that `feature` needs.
@@ -137,9 +120,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::cluster;
     use crate::metadata::MemoryStore;
     use crate::random::OsRandom;
-    use crate::{cluster, layout};
 
     async fn store_with(key: Option<&str>, value: &'static str) -> SharedMetadata {
         let store: SharedMetadata = Arc::new(MemoryStore::new());
@@ -157,15 +140,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_upgraded_cluster_keeps_its_version_until_it_is_finalised() {
-        for existing in [layout::INSTANCE_ID, &layout::cluster("standalone")] {
-            let store = store_with(Some(existing), "earlier").await;
-            cluster::initialize(&store, &OsRandom).await.unwrap();
-            let refusal = require(&store, FormatVersion::NEWEST, "a feature").await.unwrap_err();
-            assert!(refusal.to_string().contains("upgrade finalize"), "{refusal}");
-            finalize(&store).await.unwrap();
-            require(&store, FormatVersion::NEWEST, "a feature").await.unwrap();
-        }
+    async fn a_feature_is_refused_until_its_version_is_finalised() {
+        let store = store_with(Some(KEY), "4").await;
+        let refusal = require(&store, FormatVersion::NEWEST, "a feature").await.unwrap_err();
+        assert!(refusal.to_string().contains("upgrade finalize"), "{refusal}");
+        finalize(&store).await.unwrap();
+        require(&store, FormatVersion::NEWEST, "a feature").await.unwrap();
     }
 
     #[tokio::test]

@@ -33,7 +33,6 @@ const MOVED: &str = "/magnetar/moved";
 /// does not apply to later data under the same bookie id.
 const READMISSIONS: &str = "/magnetar/lost";
 /// Key of the record that exists while the cluster is in restore mode.
-#[doc(hidden)]
 pub const RESTORE_MODE: &str = "/magnetar/restore-mode";
 /// Parent key of the counters with which bookies detect a restore. A counter outlives its bookie's cookie, so that a
 /// forgotten bookie is not taken for one that joined after the backup.
@@ -188,7 +187,6 @@ pub fn readmission(id: &BookieId) -> String {
 }
 
 /// Returns the key of the counter with which a bookie detects a restore.
-#[doc(hidden)]
 pub fn restore_counter(id: &BookieId) -> String {
     format!("{RESTORE_COUNTERS}/{id}")
 }
@@ -199,7 +197,6 @@ pub fn draining(id: &BookieId) -> String {
 }
 
 /// Returns the parent key of the notices about ledgers that have moved off a bookie. Each child is a ledger id.
-#[doc(hidden)]
 pub fn moved_from(id: &BookieId) -> String {
     format!("{MOVED}/{id}")
 }

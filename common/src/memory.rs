@@ -33,7 +33,6 @@ pub fn fitting(bytes: usize) -> usize {
 }
 
 /// Returns [`fitting`] of `bytes`, plus half as much for each further [`COMFORTABLE_BYTES`] of the memory limit.
-#[doc(hidden)]
 pub fn growing(bytes: usize) -> usize {
     // A limit that could not be detected says nothing about the machine.
     if limit() == u64::MAX { bytes } else { grown(bytes, limit()) }

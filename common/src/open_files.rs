@@ -94,9 +94,6 @@ fn as_count(limit: Option<u64>) -> usize {
 #[derive(Debug, Default)]
 pub struct RejectionCounter(Mutex<(Option<Duration>, u64)>);
 
-/// The released name of [`RejectionCounter`].
-pub use RejectionCounter as Refusals;
-
 impl RejectionCounter {
     /// Counts a rejected connection. If a log line is due, returns the number of rejections since the
     /// previous line.

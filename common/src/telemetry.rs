@@ -5,7 +5,6 @@
 
 mod certificates;
 mod json;
-#[doc(hidden)]
 pub mod process;
 mod queue;
 mod repeats;
@@ -45,7 +44,6 @@ static EARLY_WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 static IS_JSON: AtomicBool = AtomicBool::new(false);
 
 /// Initialises logging like [`init`], with one JSON object on each line.
-#[doc(hidden)]
 pub fn init_json() {
     IS_JSON.store(true, Ordering::Relaxed);
     init();

@@ -24,7 +24,6 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'
 /// contains it.
 const LOCAL_BYTES_MAX: usize = 4096;
 /// The tenant in which the brokers keep their own topics.
-#[doc(hidden)]
 pub const SYSTEM_TENANT: &str = "pulsar";
 const PARTITION_SUFFIX: &str = "-partition-";
 

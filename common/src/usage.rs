@@ -7,7 +7,6 @@ use std::time::Duration;
 static INSTALLED: OnceLock<Box<dyn Meter>> = OnceLock::new();
 
 /// The source of the measurements. Brokers exchange them, so a simulation needs a repeatable source.
-#[doc(hidden)]
 pub trait Meter: Send + Sync + 'static {
     /// See [`cpu_time`].
     fn cpu_time(&self) -> Option<Duration>;
@@ -22,7 +21,6 @@ pub trait Meter: Send + Sync + 'static {
 }
 
 /// Further facts about this process. A value is `None` if it is unknown.
-#[doc(hidden)]
 #[derive(Default)]
 pub struct Process {
     pub(crate) open_files: Option<usize>,
@@ -79,7 +77,6 @@ fn start_time() -> Option<f64> {
 ///
 /// # Panics
 /// Panics if something has already been measured, or if a meter is already installed.
-#[doc(hidden)]
 pub fn install_meter(meter: impl Meter) {
     assert!(
         INSTALLED.set(Box::new(meter)).is_ok(),
@@ -107,7 +104,6 @@ pub(crate) fn process() -> Process {
 }
 
 /// Returns the number of cores that this process can use.
-#[doc(hidden)]
 pub fn cores() -> usize {
     meter().cores()
 }

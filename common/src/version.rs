@@ -13,7 +13,7 @@ pub fn set_commit(commit: &'static str) {
     _ = COMMIT.set(commit);
 }
 
-/// Returns the number of the release with the commit, as in `0.2.0 (6abd530)`. A build from a copy of the source
+/// Returns the number of the release with the commit, as in `0.4.0 (1a2b3c4)`. A build from a copy of the source
 /// without its history has only the number.
 pub fn full() -> String {
     match COMMIT.get() {

@@ -47,7 +47,6 @@ pub use embedded::Standalone;
 const FEW_OPEN_FILES: usize = 4096;
 
 /// Runs the command line of the process. `commit` is the commit from which the program was built, if it is known.
-#[doc(hidden)]
 pub fn run_command_line(commit: Option<&'static str>) -> ExitCode {
     if let Some(commit) = commit {
         version::set_commit(commit);

@@ -168,6 +168,7 @@ pub(crate) async fn join(
                 match cluster::initialize(&store, &*env.random).await {
                     Ok(_) => return Ok(store),
                     Err(error) if waits && is_outage(&error) => error,
+                    Err(MetadataError::Refused(reason)) => anyhow::bail!(reason),
                     Err(error) => {
                         return Err(error).context("cannot initialize the cluster in the metadata store");
                     }

@@ -220,9 +220,7 @@ pub(crate) fn missing_program(blocks: &[Block]) -> Option<&'static str> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let has = |program: &str| std::env::split_paths(&path).any(|dir: PathBuf| dir.join(program).is_file());
     match () {
-        () if (uses("deploy/local-cluster") || uses("magnetar local ")) && etcd::program().is_err() => {
-            Some("etcd")
-        }
+        () if uses("magnetar local ") && etcd::program().is_err() => Some("etcd"),
         () if uses("curl ") && !has("curl") => Some("curl"),
         () if uses("openssl ") && !has("openssl") => Some("openssl"),
         () => None,

@@ -109,9 +109,14 @@ class Stage(contextlib.ExitStack):
         clients, peers = (f"http://127.0.0.1:{self.closed_port()}" for _ in range(2))
         flags = f"--listen-client-urls {clients} --advertise-client-urls {clients} --listen-peer-urls {peers}"
         self.etcd_process = self.spawn(flags, os.environ["MAGNETAR_ETCD"], subprocess.DEVNULL)
+        self.etcd_url = clients
         flag = f"--metadata etcd:{clients}"
         wait_for(lambda: "holds no cluster" in self.attempt(f"bookie under-replicated {flag}").stderr)
         return flag
+
+    def put_in_etcd(self, key, value):
+        record = {"key": base64.b64encode(key.encode()).decode(), "value": base64.b64encode(value).decode()}
+        urllib.request.urlopen(f"{self.etcd_url}/v3/kv/put", json.dumps(record).encode()).close()
 
     def bookie(self, etcd, name, flags="", disks=("ledgers",), **options):
         """Starts a bookie, whose directories are named after it. A restarted one gets the same ports."""

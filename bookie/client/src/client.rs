@@ -134,7 +134,6 @@ impl Client {
     }
 
     /// Makes sure that every ledger of the cluster that is created from now on gets a higher id than `id`.
-    #[doc(hidden)]
     pub async fn skip_ids_up_to(&self, id: LedgerId) -> Result<(), LedgerError> {
         if self.shared.ids.allocate().await? <= id {
             self.shared.ids.start_new_range(id).await?;
@@ -227,7 +226,6 @@ impl Client {
     }
 
     /// Returns the sum of the disk space of the running bookies that report it, and their number. Cancel-safe.
-    #[doc(hidden)]
     #[magnetar_common::boxed]
     pub async fn space_of_all(&self) -> Option<(DiskSpace, u64)> {
         let bookies = self.directory().now();
@@ -247,7 +245,6 @@ impl Client {
 
     /// Returns the writable bookie that accepts the least, with the size of its largest entry. Any writable bookie may come to
     /// replace one of a ledger's own.
-    #[doc(hidden)]
     pub fn lowest_entry_limit(&self) -> Option<(usize, BookieId)> {
         let bookies = self.directory().now();
         let limits = bookies.writable().filter_map(|(id, _)| Some((bookies.frame_bytes_max(id)?, id)));

@@ -5,11 +5,9 @@
 //! replication protocol (quorums, fencing, recovery, ensemble changes) is implemented as sans-IO state
 //! machines in [`protocol`]; the other modules connect them to sockets, the metadata store and the clock. The
 //! client works with any bookie that supports version 2 of BookKeeper's wire protocol.
-#![warn(missing_docs)]
 
 mod bad_replicas;
 mod client;
-mod compat;
 mod config;
 mod connection;
 mod contacts;
@@ -30,7 +28,6 @@ mod reader;
 mod recovery;
 mod replicas;
 pub mod replication;
-#[doc(hidden)]
 pub mod restore;
 mod reused_ids;
 mod sending;
@@ -40,12 +37,10 @@ mod writer;
 pub use bad_replicas::{BadReplica, BadReplicaReport};
 pub use client::{Client, LedgerOptions};
 pub use config::ClientConfig;
-#[doc(hidden)]
 pub use contacts::{Contacts, Reach};
 pub use draft::Draft;
 pub use error::{AppendError, LedgerError};
 pub use info::DiskSpace;
-#[doc(hidden)]
 pub use locality::BytesByRack;
 pub use reader::Reader;
 pub use writer::{ClosedLedger, Event, Writer};

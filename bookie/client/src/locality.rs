@@ -37,7 +37,6 @@ impl Counters {
 }
 
 /// The bytes of the entries that a client has exchanged with bookies.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct BytesByRack {
     pub in_own_rack: u64,
@@ -46,19 +45,16 @@ pub struct BytesByRack {
 
 impl Client {
     /// Makes this client and its clones read from the bookies of a rack first. Only the first call has an effect.
-    #[doc(hidden)]
     pub fn set_rack(&self, rack: &str) {
         self.locality().rack.get_or_init(|| Location::parse(rack));
     }
 
     /// Returns `None` for a client without a rack.
-    #[doc(hidden)]
     pub fn bytes_read(&self) -> Option<BytesByRack> {
         self.locality().rack.get().map(|_| self.locality().read.load())
     }
 
     /// Returns the bytes of all replicas of confirmed entries, or `None` for a client without a rack.
-    #[doc(hidden)]
     pub fn bytes_written(&self) -> Option<BytesByRack> {
         self.locality().rack.get().map(|_| self.locality().written.load())
     }

@@ -114,14 +114,12 @@ impl Writer {
     }
 
     /// Sends all later entries as high-priority adds, which a bookie still accepts while it is low on disk space.
-    #[doc(hidden)]
     pub fn set_high_priority(&mut self) {
         self.sending.set_high_priority();
     }
 
     /// Returns whether the caller should go on in a new ledger, so that a bookie that has joined the cluster gets a
     /// share of the writes. The ledgers of one client become due one after another, in the order of their first call.
-    #[doc(hidden)]
     pub fn should_make_way(&mut self, now: Duration) -> bool {
         if matches!(self.placement, Placement::Outdated) {
             self.placement = Placement::Expires(self.client.replacements().schedule(now));

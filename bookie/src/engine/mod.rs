@@ -63,7 +63,7 @@ use self::presence::DirMonitor;
 pub(crate) use self::read::{EntryLocation, Lookup, is_entry};
 pub(crate) use self::scrub::Findings;
 pub(crate) use self::scrub::ScrubCounts;
-pub(crate) use self::space_report::{LedgerReport, LogReport, SpaceReport};
+pub(crate) use self::space_report::SpaceReport;
 pub(crate) use self::turn::{Add, Turn, WriteRejected};
 use self::waiters::Waiters;
 pub(crate) use self::waiters::{LacWait, LedgerEvent};

@@ -17,63 +17,63 @@ use crate::journal::segment;
 /// files. The report is collected while the bookie runs, so an entry log that is being written may be counted
 /// only in part.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SpaceReport {
+pub(crate) struct SpaceReport {
     /// Bytes in the records of live entries.
-    pub live_bytes: u64,
+    pub(crate) live_bytes: u64,
     /// Bytes in the records, slots and index rows of deleted or overwritten entries. Compaction can reclaim
     /// this space.
-    pub dead_bytes: u64,
+    pub(crate) dead_bytes: u64,
     /// Bytes in entry log headers and footers, and in the slots and index rows of live entries.
-    pub index_bytes: u64,
+    pub(crate) index_bytes: u64,
     /// Bytes in entry logs that the checkpoint lists but that cannot be opened.
-    pub unreadable_log_bytes: u64,
+    pub(crate) unreadable_log_bytes: u64,
     /// Bytes in entry logs that are being written or that a crash left behind. The next start removes the
     /// leftover logs.
-    pub unnamed_log_bytes: u64,
+    pub(crate) unnamed_log_bytes: u64,
     /// Bytes in journal segments that a restart would replay.
-    pub journal_live_bytes: u64,
+    pub(crate) journal_live_bytes: u64,
     /// Bytes in spare journal segments that are kept for reuse.
-    pub journal_free_bytes: u64,
+    pub(crate) journal_free_bytes: u64,
     /// Bytes in checkpoint files.
-    pub checkpoint_bytes: u64,
+    pub(crate) checkpoint_bytes: u64,
     /// Bytes in identity files and lock files.
-    pub identity_bytes: u64,
+    pub(crate) identity_bytes: u64,
     /// The allocated size of the entry logs minus their length, caused by the file system's block size.
     /// Negative if the file system saves space, for example by compression.
-    pub rounding_bytes: i64,
+    pub(crate) rounding_bytes: i64,
     /// The usage of each entry log, sorted by log id.
-    pub logs: Vec<LogReport>,
+    pub(crate) logs: Vec<LogReport>,
     /// The usage of each ledger, largest first.
-    pub ledgers: Vec<LedgerReport>,
+    pub(crate) ledgers: Vec<LedgerReport>,
 }
 
 /// Disk usage of one entry log. The three byte counts add up to the file's length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LogReport {
+pub(crate) struct LogReport {
     /// The id of the entry log.
-    pub log: u64,
+    pub(crate) log: u64,
     /// Bytes in the records of live entries.
-    pub live_bytes: u64,
+    pub(crate) live_bytes: u64,
     /// Bytes in the records, slots and index rows of deleted or overwritten entries.
-    pub dead_bytes: u64,
+    pub(crate) dead_bytes: u64,
     /// Bytes in the header and footer, and in the slots and index rows of live entries.
-    pub index_bytes: u64,
+    pub(crate) index_bytes: u64,
 }
 
 /// Disk usage of one ledger's entries in entry logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LedgerReport {
+pub(crate) struct LedgerReport {
     /// The id of the ledger.
-    pub ledger: LedgerId,
+    pub(crate) ledger: LedgerId,
     /// Bytes in the records of the ledger's entries.
-    pub live_bytes: u64,
+    pub(crate) live_bytes: u64,
     /// Number of the ledger's entries in entry logs.
-    pub entries: u64,
+    pub(crate) entries: u64,
 }
 
 impl SpaceReport {
     /// Returns the sum of all categories.
-    pub fn total_bytes(&self) -> u64 {
+    pub(crate) fn total_bytes(&self) -> u64 {
         let counted = self.live_bytes
             + self.dead_bytes
             + self.index_bytes

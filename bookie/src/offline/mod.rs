@@ -33,8 +33,6 @@ pub use self::inventory::{
 };
 pub use self::repair::{Repair, Repaired, Step, repair};
 pub use self::report::{Finding, FindingKind, Severity, Verified};
-// `What` and `Weight` are the released names of these types.
-pub use self::report::{FindingKind as What, Severity as Weight};
 pub use self::verify::verify;
 use crate::identity::{self, IdentityError};
 use crate::shards::layout::count_in;
@@ -56,7 +54,6 @@ impl Dirs {
 
 /// Returns the directories of each shard of a bookie. Fails unless every journal is given, because a tool would
 /// otherwise report on a part of the bookie as if it were the whole.
-#[doc(hidden)]
 pub fn shards(
     storage: &dyn Storage,
     dirs: &Dirs,

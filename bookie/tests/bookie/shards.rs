@@ -35,13 +35,13 @@ impl Disks {
     async fn start(&self, journals: &[&str]) -> Result<Bookie, StartError> {
         let config = Config {
             journal_dir: self.path(journals[0]),
+            extra_journal_dirs: journals[1..].iter().map(|name| self.path(name)).collect(),
             ledger_dirs: vec![self.path("disk-a"), self.path("disk-b")],
             http: Some(([127, 0, 0, 1], 0).into()),
             ..self.fixture.config()
         };
-        let extra = journals[1..].iter().map(|name| self.path(name)).collect();
         let env = magnetar_common::Environment::system();
-        Bookie::start_with_journals(config, extra, self.fixture.metadata.clone(), env).await
+        Bookie::start(config, self.fixture.metadata.clone(), env).await
     }
 
     /// Starts a bookie with three journals, and stores one entry of each ledger with a single write to the socket.

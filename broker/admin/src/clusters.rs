@@ -43,7 +43,7 @@ async fn read(service: Service, InPath(name): InPath<String>) -> AdminResult<Jso
 }
 
 async fn sealed(service: &Service, mut record: ClusterData) -> AdminResult<ClusterData> {
-    if let Some(key) = secrets::key_in_use(service).await? {
+    if let Some(key) = secrets::key_in_use(service) {
         secrets::seal_cluster(&service.config.secret_keys, key, &mut record);
     }
     Ok(record)

@@ -13,11 +13,11 @@ use magnetar_broker_core::calls::routes::{self, TopicRead};
 use magnetar_broker_core::catalog::Durability;
 use magnetar_broker_core::protocol::{Group, GroupsError, TopicGroups};
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_topic::{IndexStats, Why};
+use magnetar_broker_topic::Why;
 use magnetar_common::topic_name::TopicName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::error::{AdminError, AdminResult};
 use super::extract::{Params, Topic};
@@ -61,17 +61,7 @@ pub(super) async fn offsets_at_owner(
     topic: &TopicName,
 ) -> AdminResult<(u64, u64)> {
     let call = routes::read_topic(topic, TopicRead::KafkaOffsets).for_caller(caller);
-    let error = match service.calls.call_owner(topic, &call, || own_offsets(service, topic)).await.required()
-    {
-        Ok(offsets) => return Ok(offsets),
-        Err(error) => error,
-    };
-    // An owner of an earlier release has only its statistics, in which markers count as messages.
-    let call = routes::read_topic(topic, TopicRead::Stats).for_caller(caller).once();
-    let stats: Value =
-        service.calls.call_owner(topic, &call, || async { Err(error.clone()) }).await.required()?;
-    let stats = IndexStats::deserialize(&stats["kafka"]).unwrap_or_default();
-    Ok((stats.start_offset, stats.end_offset))
+    Ok(service.calls.call_owner(topic, &call, || own_offsets(service, topic)).await.required()?)
 }
 
 impl From<GroupsError> for AdminError {

@@ -4,9 +4,6 @@
 //! top of the same file. A handler turns the arguments from [`extract`] into one call to the policy store,
 //! the topic registry or a topic's handle. Handlers must not hold state of their own or access a ledger or
 //! cursor directly. Requests about a topic are redirected to the topic's owner before the handler runs.
-//!
-//! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released
-//! paths.
 
 mod access;
 mod anti_affinity;

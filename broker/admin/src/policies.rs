@@ -16,7 +16,6 @@ use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
 use magnetar_broker_topic::policies::{Kind, POLICIES, Policy};
 use magnetar_common::bookies::Bookies;
-use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_common::layout;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::Deserialize;
@@ -110,9 +109,7 @@ async fn check_whole_topic(service: &BrokerService, topic: &TopicName, params: &
         return Ok(());
     }
     let whole = topic.without_partition();
-    // A broker of an earlier release forwards a change of the whole topic without the parameter.
-    let version = format_version::read(&service.metadata).await.map_err(StoreError::from)?;
-    if version < FormatVersion::ACCESS_RULES || service.store.partitions(&whole).await?.is_none() {
+    if service.store.partitions(&whole).await?.is_none() {
         return Ok(());
     }
     Err(AdminError::precondition(format!("a partition has no policies of its own; change those of {whole}")))

@@ -7,7 +7,7 @@ use axum::Json;
 use axum::response::NoContent;
 use magnetar_broker_core::namespace::SYSTEM_TENANT;
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::storage_quotas::{QUOTA_FIELD, check_allowed};
+use magnetar_broker_core::storage_quotas::QUOTA_FIELD;
 use magnetar_broker_topic::policies::RESOURCE_GROUP;
 use magnetar_common::layout;
 use magnetar_common::text::did_you_mean;
@@ -90,7 +90,7 @@ async fn check_owner(service: &BrokerService, group: &str) -> AdminResult<()> {
 }
 
 /// Refuses a storage quota that would appear to be set but limit nothing.
-async fn check_storage_quota(service: &BrokerService, group: &str, quota: &Value) -> AdminResult<()> {
+fn check_storage_quota(group: &str, quota: &Value) -> AdminResult<()> {
     let Some(bytes) = quota.as_i64() else {
         return Err(AdminError::precondition(format!("{QUOTA_FIELD} must be a whole number of bytes")));
     };
@@ -101,7 +101,7 @@ async fn check_storage_quota(service: &BrokerService, group: &str, quota: &Value
         Some(("tenant", SYSTEM_TENANT)) => {
             Err(AdminError::precondition("the system's tenant cannot have a storage quota"))
         }
-        Some(("tenant" | "cluster", _)) => Ok(check_allowed(service).await?),
+        Some(("tenant" | "cluster", _)) => Ok(()),
         _ => Err(AdminError::precondition("only a tenant or a namespace can have a storage quota")),
     }
 }
@@ -117,7 +117,7 @@ async fn write(
     check_owner(&service, &name).await?;
     let wanted = body.json()?;
     if let Some(quota) = wanted.others.get(QUOTA_FIELD) {
-        check_storage_quota(&service, &name, quota).await?;
+        check_storage_quota(&name, quota)?;
     }
     let change = |group: &mut ResourceGroup| {
         let rate = |wanted: Option<i64>, known: Option<i64>| wanted.or(known).or(Some(-1));

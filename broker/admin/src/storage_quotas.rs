@@ -8,7 +8,7 @@ use axum::Json;
 use axum::response::NoContent;
 use magnetar_broker_core::namespace::{SYSTEM_TENANT, StoreError};
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::storage_quotas::{QUOTA_FIELD, check_allowed, namespace_quota_key};
+use magnetar_broker_core::storage_quotas::{QUOTA_FIELD, namespace_quota_key};
 use magnetar_broker_topic::storage_quota::StorageUsage;
 use magnetar_common::topic_name::NamespaceName;
 use schemars::JsonSchema;
@@ -110,7 +110,6 @@ async fn set(
         return Err(AdminError::precondition("the system's namespaces cannot have a storage quota"));
     }
     check_exists(&service, &namespace).await?;
-    check_allowed(&service).await?;
     let change = |record: &mut Map<String, Value>| {
         record.insert(QUOTA_FIELD.into(), bytes.into());
         Ok(())

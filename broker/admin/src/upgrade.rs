@@ -15,13 +15,6 @@ use super::routes::Requirement::{Metrics, Superuser};
 use super::routes::{get, post};
 use super::{Routes, Service, brokers};
 
-const RETENTION_WARNINGS: [&str; 2] = [
-    "once the upgrade is finalised, a retention policy also deletes the messages that a share group or a RocketMQ group has \
-     not consumed; raise the retention of topics whose groups are further behind",
-    "once the upgrade is finalised, a topic without a retention policy that a group reads keeps consumed messages for the \
-     unread period, or for 7 days and up to 10 GiB in each partition; check the bookies' free space",
-];
-
 /// The releases and the format version of a cluster.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -31,9 +24,6 @@ pub struct UpgradeStatus {
     pub newest_format_version: FormatVersion,
     /// Every running broker, and every bookie that the cluster knows.
     pub servers: Vec<Server>,
-    /// The changes by which finalising deletes messages that the cluster keeps until then, or keeps more.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub warnings: Vec<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -111,10 +101,5 @@ async fn status(service: &BrokerService) -> Result<UpgradeStatus, StoreError> {
         servers.push(Server { name: format!("bookie {id}"), version: version.flatten(), format_version });
     }
     let format_version = format_version::read(&service.metadata).await?;
-    let warnings = if format_version < FormatVersion::TOPIC_RECORDS {
-        RETENTION_WARNINGS.map(str::to_owned).into()
-    } else {
-        Vec::new()
-    };
-    Ok(UpgradeStatus { format_version, newest_format_version: FormatVersion::NEWEST, servers, warnings })
+    Ok(UpgradeStatus { format_version, newest_format_version: FormatVersion::NEWEST, servers })
 }

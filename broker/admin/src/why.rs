@@ -61,7 +61,7 @@ async fn diagnose_subscription(
                 && topic.partition().is_none() =>
         {
             let mut why = kafka_groups::why(&service, &caller, &topic, &name).await?.ok_or(error)?;
-            // The reader only adds to the diagnosis, and a broker of an earlier release cannot report it.
+            // The reader only adds to the diagnosis.
             let wanted = Wanted { name: Some(&name), has_groups: true };
             let listing = readers::list(&service, &caller, &topic, wanted).await.unwrap_or_default();
             if let Some(reader) = listing.readers.first() {

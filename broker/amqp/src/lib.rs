@@ -9,8 +9,6 @@
 //! Every broker has all exchanges and bindings in memory (`topology`), so the publisher's broker routes the message.
 //! This crate must never store a message, choose its consumer, or follow a queue to its broker: the queue layer and the topic
 //! do that.
-//!
-//! This crate is internal: its interface may change in any release.
 
 mod connection;
 mod death_headers;

@@ -81,7 +81,6 @@ impl Amqp {
             connection: owner,
             named_as: None,
         };
-        self.check_upgraded("a queue for JMS").await?;
         let wanted = QueueRecord {
             name: name.to_owned(),
             durable: owner.is_none(),

@@ -77,10 +77,7 @@ pub struct CopyRequest {
     pub(super) topic: String,
     /// The name of the image, which also identifies the copy.
     pub(super) image: String,
-    /// A broker of release 6abd530 ignores these two.
-    #[serde(default)]
     pub(super) part: Part,
-    #[serde(default)]
     pub(super) wait: Wait,
 }
 

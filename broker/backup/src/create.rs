@@ -11,10 +11,8 @@ use super::error::BackupError;
 use super::job::{CONCURRENCY, Job, log_env};
 use super::moment::{Copying, Results};
 use super::surroundings::Surroundings;
-use super::{hold, schedule, secrets};
+use super::{schedule, secrets};
 use magnetar_broker_core::secrets::key_in_use;
-
-const OLD_BROKERS: &str = "some brokers run an earlier release, so each topic was copied at a moment of its own, and transactions may be torn";
 
 /// Backs up one namespace, or all of them.
 #[magnetar_common::boxed]
@@ -29,12 +27,7 @@ async fn create_locked(job: &Job, only: Option<&NamespaceName>) -> Result<Manife
     // A store that cannot be reached fails the job before it has loaded any topic.
     job.ids(MANIFESTS).await?;
     let copying = Copying { job, id: &id, only, results: Default::default() };
-    let is_consistent = job.retrying(|| hold::is_supported(service)).await?;
-    let (mut definitions, groups) = if is_consistent {
-        Box::pin(copying.copy_consistently()).await?
-    } else {
-        Box::pin(job.retrying(|| copying.copy_one_by_one())).await?
-    };
+    let (mut definitions, groups) = Box::pin(copying.copy_consistently()).await?;
     let mut results = copying.results.into_inner();
     // A topic without its policies or its partitions would be restored as something else.
     for (name, reason) in std::mem::take(&mut definitions.damaged) {
@@ -64,7 +57,7 @@ async fn create_locked(job: &Job, only: Option<&NamespaceName>) -> Result<Manife
     };
     let topics = results.images.into_iter().map(|(topic, image)| (image.number, topic.to_string())).collect();
     let mut contents = Contents { definitions, groups, topics, surroundings, omitted_secrets: Vec::new() };
-    let key = job.retrying(|| async { Ok(key_in_use(service).await?) }).await?;
+    let key = key_in_use(service);
     secrets::protect(&mut contents, &service.config.secret_keys, key)?;
     let names = (contents_name(&id), format!("{MANIFESTS}{id}"));
     job.retrying(|| job.write_json(&names.0, &contents)).await?;
@@ -74,9 +67,6 @@ async fn create_locked(job: &Job, only: Option<&NamespaceName>) -> Result<Manife
     }
     manifest.warnings.extend(contents.definitions.warning_of_damage());
     manifest.warnings.extend(secrets::warnings_of_backup(&contents));
-    if !is_consistent {
-        manifest.warnings.push(OLD_BROKERS.into());
-    }
     Ok(manifest)
 }
 

@@ -10,7 +10,6 @@ use magnetar_broker_topic::retention::{Role, TopicRecord};
 
 use magnetar_broker_topic::policies::GRANTS;
 use magnetar_broker_topic::{check_subscription_name, is_internal_cursor, is_reserved_property};
-use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, Op};
 use magnetar_common::topic_name::{Domain, Form, NamespaceName, TopicName, decode};
@@ -22,17 +21,15 @@ use serde_json::{Map, Value};
 use super::error::BackupError;
 use super::job::{CONCURRENCY, log_env};
 use magnetar_broker_core::access::is_access_key;
-use magnetar_broker_core::access::users::{CREDENTIALS, has_sealed_secret, is_user_key};
+use magnetar_broker_core::access::users::{CREDENTIALS, is_user_key};
 use magnetar_broker_core::config::BrokerConfig;
 use magnetar_broker_core::namespace::{
     BY_CLUSTER, BrokerSettings, PartitionedTopicMetadata, Policies, SCHEMAS, SYSTEM_TENANT, TOPIC_POLICIES,
     TOPIC_RECORDS, Target, TenantInfo, check_depth, topic_policies_key,
 };
-use magnetar_broker_core::readers;
-use magnetar_broker_core::records::{Area, is_part, needs_access_rules};
+use magnetar_broker_core::records::{Area, is_part};
 use magnetar_broker_core::schemas::{SchemaRecord, schemas_key};
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::storage_quotas::QUOTA_FIELD;
 
 const FORMAT: u32 = 1;
 
@@ -380,7 +377,6 @@ impl Definitions {
                 self.format
             )));
         }
-        let has_topic_records = readers::are_recorded(service).await?;
         let own_retention = default_retention(service).await?;
         let skipped = super::registries::keys_to_skip(service, &self.records).await?;
         let mut by_kind = BTreeMap::<Kind, Vec<_>>::new();
@@ -394,9 +390,7 @@ impl Definitions {
             let is_restored = namespace.as_ref().is_some_and(|namespace| restored.contains(namespace));
             let existing = if is_restored { Existing::Keep } else { existing };
             // Users and rules are written before any topic, so a missing one was deleted on purpose.
-            // Readers register again when the upgrade is finalised.
-            let is_too_new = !has_topic_records && below(key, TOPIC_RECORDS).is_some();
-            if skipped.contains(key) || (is_restored && is_access_key(key)) || is_too_new {
+            if skipped.contains(key) || (is_restored && is_access_key(key)) {
                 imported.count(false);
                 continue;
             }
@@ -444,26 +438,6 @@ impl Definitions {
             if key != layout::DYNAMIC_CONFIGURATION {
                 by_kind.entry(stage).or_default().push((key.clone(), bytes, parent, replaces));
             }
-        }
-        if by_kind.contains_key(&Kind::Part) {
-            let feature = "a binding that is stored apart from its queue";
-            format_version::require(&service.metadata, FormatVersion::RECORD_PARTS, feature).await?;
-        }
-        if self.records.keys().any(|key| needs_access_rules(key)) {
-            let feature = "a user, a rule, a quota, a share group, a subject or a policy of RabbitMQ";
-            format_version::require(&service.metadata, FormatVersion::ACCESS_RULES, feature).await?;
-        }
-        if self.records.values().any(|record| record[QUOTA_FIELD].as_u64().is_some_and(|bytes| bytes > 0)) {
-            format_version::require(&service.metadata, FormatVersion::TOPIC_RECORDS, "a storage quota")
-                .await?;
-        }
-        if self.records.iter().any(|(key, record)| super::registries::is_shared_schema(key, record)) {
-            let feature = "a schema that many subjects share";
-            format_version::require(&service.metadata, FormatVersion::SHARED_SCHEMAS, feature).await?;
-        }
-        if self.records.iter().any(|(key, record)| is_user_key(key) && has_sealed_secret(record)) {
-            format_version::require(&service.metadata, FormatVersion::SEALED_SECRETS, "an encrypted secret")
-                .await?;
         }
         self.add_broker_settings(service, &mut imported).await?;
         for records in by_kind.into_values() {

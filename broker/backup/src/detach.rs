@@ -54,9 +54,6 @@ async fn detach_locked(job: &Job) -> Result<Detached, BackupError> {
 }
 
 async fn copy_all(job: &Job) -> Result<Detached, BackupError> {
-    if !super::hold::is_supported(&job.service).await? {
-        return Err(BackupError::Refused("some brokers run an earlier release; upgrade them first".into()));
-    }
     let topics = job.stored_topics(None).await?;
     job.progress.lock().topics = topics.len() as u64;
     let run = job.service.random.next_u64();

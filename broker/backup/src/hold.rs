@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
-use magnetar_common::format_version;
 use serde::{Deserialize, Serialize};
 
 use super::error::BackupError;
@@ -44,15 +43,6 @@ pub(super) fn serve(service: &BrokerService, token: u64, step: HoldStep) -> Resu
     } else {
         Err(BackupError::failed("a broker has started or was unreachable meanwhile"))
     }
-}
-
-/// Returns whether every broker is new enough to hold its topics.
-pub(super) async fn is_supported(service: &BrokerService) -> Result<bool, BackupError> {
-    if service.cluster.is_none() {
-        return Ok(true);
-    }
-    let brokers = Directory::read_all(&service.metadata).await?;
-    Ok(brokers.values().all(|broker| broker.protocols.contains_key(format_version::PROPERTY)))
 }
 
 async fn tell_brokers(service: &Arc<BrokerService>, token: u64, step: HoldStep) -> Result<(), BackupError> {

@@ -108,25 +108,6 @@ impl Copying<'_> {
         }
     }
 
-    /// Copies each topic at a moment of its own, which is all that the brokers of release 6abd530 can do.
-    pub(super) async fn copy_one_by_one(&self) -> Result<(Definitions, GroupOffsets), BackupError> {
-        let before = self.definitions().await?;
-        let groups = self.export_groups().await?;
-        // A broker's own topic may hold messages back for other topics. If it is copied first, a message that moves on
-        // meanwhile is in both copies, and never in neither.
-        let (first, later) =
-            self.list().await?.into_iter().partition(|topic| topic.local().starts_with("__"));
-        for topics in [first, later] {
-            each(
-                topics,
-                CONCURRENCY,
-                |topic| async move { self.copy_image(&topic, Part::Whole, None).await },
-            )
-            .await?;
-        }
-        Ok((self.definitions_since(&before).await?, groups))
-    }
-
     /// Lists the topics, without those that could not be copied.
     async fn list(&self) -> Result<Vec<TopicName>, BackupError> {
         let mut topics = self.job.stored_topics(self.only).await?;

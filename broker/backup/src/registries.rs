@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::definitions::{add_records, namespace_of_key};
 use super::error::BackupError;
-use magnetar_broker_core::records::{kind_of, routing_key};
+use magnetar_broker_core::records::routing_key;
 use magnetar_broker_core::service::BrokerService;
 
 const SCHEMAS: &str = "registry-schemas";
@@ -39,11 +39,6 @@ fn registry_in<'a>(records: &'a Records, namespace: &NamespaceName) -> Registry<
         }
     }
     registry
-}
-
-/// Returns whether a record is that of a schema which does not list its subjects.
-pub(super) fn is_shared_schema(key: &str, record: &Value) -> bool {
-    kind_of(key) == Some(SCHEMAS) && record["is_shared"] == true
 }
 
 fn last_id(registry: &Registry<'_>) -> Option<u64> {

@@ -162,11 +162,8 @@ async fn restore_locked(job: &Job, id: &str, selection: &Selection) -> Result<Ma
         Ok(problems)
     });
     // Until a group's offsets are back, nothing else holds the messages that it has not read.
-    let problems = if has_groups && hold::is_supported(service).await? {
-        hold::without_trimming(service, restore_all).await?
-    } else {
-        restore_all.await?
-    };
+    let problems =
+        if has_groups { hold::without_trimming(service, restore_all).await? } else { restore_all.await? };
     manifest.problems.extend(problems.into_iter().flatten());
     Ok(manifest)
 }

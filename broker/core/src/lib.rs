@@ -3,9 +3,6 @@
 //!
 //! The protocol crates and the admin API share one [`service::BrokerService`]. This crate must never depend
 //! on them: it reaches a protocol only through [`protocol::Protocol`], and the other crates above it through [`features`].
-//!
-//! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released
-//! paths.
 
 pub mod access;
 pub mod balance;

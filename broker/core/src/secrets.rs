@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_common::format_version::{self, FormatVersion};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -34,7 +33,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 pub struct SecretsStatus {
     /// The ids of the broker's keys.
     pub keys: Vec<String>,
-    /// The id of the key that encrypts. There is none until all brokers have it and the upgrade is finalised.
+    /// The id of the key that encrypts. There is none until all brokers have it.
     pub key_in_use: Option<String>,
     /// Number of secrets that are encrypted with the key in use.
     pub encrypted: u64,
@@ -52,17 +51,14 @@ pub fn announcement(keys: &SecretKeys) -> Option<(String, String)> {
 }
 
 /// Returns the first of this broker's keys that every broker has.
-pub async fn key_in_use(service: &BrokerService) -> Result<Option<&SecretKey>, StoreError> {
+pub fn key_in_use(service: &BrokerService) -> Option<&SecretKey> {
     let keys = &service.config.secret_keys;
-    if keys.is_empty() || format_version::read(&service.metadata).await? < FormatVersion::SEALED_SECRETS {
-        return Ok(None);
-    }
     let brokers = service.cluster.as_ref().map(|cluster| cluster.directory().now()).unwrap_or_default();
     let is_shared = |key: &&SecretKey| {
         let mut announced = brokers.values().map(|broker| broker.protocols.get(ANNOUNCEMENT));
         announced.all(|ids| ids.is_some_and(|ids| ids.split(',').any(|id| id == key.id)))
     };
-    Ok(keys.iter().find(is_shared))
+    keys.iter().find(is_shared)
 }
 
 /// Returns the secrets of a cluster's record, each with its property. The name of a file is no secret.
@@ -120,7 +116,7 @@ async fn users_with_keys(service: &BrokerService) -> Result<Vec<Arc<KnownUser>>,
 #[magnetar_common::boxed]
 pub async fn status(service: &BrokerService) -> Result<SecretsStatus, StoreError> {
     let keys = &service.config.secret_keys;
-    let key = key_in_use(service).await?;
+    let key = key_in_use(service);
     let mut status = SecretsStatus {
         keys: keys.iter().map(|key| key.id.clone()).collect(),
         key_in_use: key.map(|key| key.id.clone()),
@@ -168,7 +164,7 @@ impl Job for SealSecrets {
 
 /// Goes on after a record that cannot be changed, and returns the first error.
 async fn seal_all(service: &BrokerService) -> Result<(), StoreError> {
-    let Some(key) = key_in_use(service).await? else { return Ok(()) };
+    let Some(key) = key_in_use(service) else { return Ok(()) };
     let keys = &service.config.secret_keys;
     let mut outcome = Ok(());
     for known in users_with_keys(service).await? {

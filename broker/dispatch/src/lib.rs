@@ -4,8 +4,6 @@
 //! one, and the dispatcher returns the consumer for each. This crate must never depend on sockets, ledgers,
 //! cursors or the clock. Time is a parameter and an entry is an [`EntryInfo`], so that a test runs every
 //! behaviour in microseconds.
-//!
-//! This crate is internal: its interface may change in any release.
 
 mod aside;
 mod attempts;
@@ -40,7 +38,6 @@ pub use attempts::{MessageId, Part};
 pub use deadlines::Deadlines;
 pub use groups::{GroupOwner, Groups};
 pub use key_shared::{KeyShared, Routing, STICKY_RANGE};
-pub use leases::Leases;
 pub use limits::Limits;
 pub use pool::Pool;
 pub use ranking::Amount;

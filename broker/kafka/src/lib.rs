@@ -4,9 +4,6 @@
 //! The broker's accept loop calls this crate. The crate turns requests into calls to topics, which it reads
 //! and writes by message index, and to group coordinators. It must never depend on how entries are stored, or
 //! on Pulsar commands.
-//!
-//! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released
-//! paths.
 
 mod access;
 mod close_reason;

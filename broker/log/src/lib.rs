@@ -2,9 +2,6 @@
 //!
 //! The topic crate calls this crate, which must never know what an entry means, or which clients produce and
 //! consume it.
-//!
-//! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released
-//! paths.
 
 pub mod cursor;
 pub mod failure_log;

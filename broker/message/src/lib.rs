@@ -3,9 +3,6 @@
 //!
 //! The topic crate, the protocol handlers and the admin API call this crate. It must never depend on topics,
 //! storage or connections.
-//!
-//! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released
-//! paths.
 
 pub mod compression;
 pub mod contents;

@@ -3,8 +3,6 @@
 //! The broker registers [`OpenWireProtocol`]. A JMS queue is the layer's queue of that name, and a JMS topic is the topic of
 //! that name. This crate must never store a message, choose its consumer, or follow a queue to its broker, and it never decodes
 //! the body of an object message.
-//!
-//! This crate is internal: its interface may change in any release.
 
 mod client_ids;
 mod connection;

@@ -2,8 +2,6 @@
 //!
 //! The topic enforces them, and re-exports this crate's modules. This crate must never know a topic's state or where
 //! policies are stored.
-//!
-//! This crate is internal: its interface may change in any release.
 
 pub mod accounts;
 pub mod policies;

@@ -4,9 +4,6 @@
 //! The broker's accept loop calls this crate for each connection, and topics send to clients through
 //! [`outbound`]. The crate turns commands into calls to topics and to the namespace module, and errors into
 //! protocol errors. It must never depend on how entries are stored or on which consumer receives them.
-//!
-//! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released
-//! paths.
 
 mod auth;
 mod connection;

@@ -57,7 +57,7 @@ impl Sink {
     }
 }
 
-/// The lowest id of a delivery. Brokers of release 6abd530 count from 1, and must not take a resumed id for one of theirs.
+/// The lowest id of a delivery.
 pub(crate) const FIRST_DELIVERY_ID: u64 = 1 << 52;
 
 /// The place of a delivered message: the generation of its cursor, its ledger and entry, and its index and the size of

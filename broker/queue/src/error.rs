@@ -1,4 +1,4 @@
-//! Defines the errors of a queue. They travel between brokers, where their codes have the names of release 6abd530.
+//! Defines the errors of a queue. They travel between brokers, so the names of their codes must not change.
 
 use std::fmt;
 

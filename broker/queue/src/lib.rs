@@ -11,8 +11,6 @@
 //! for all clients, and passes their consumers to the topic's engine. A protocol whose clients connect to the owner themselves,
 //! as those of share groups do, uses [`PullQueues`] instead. This crate must never know frames or routing, store a message or
 //! choose its consumer: durability, order, limits, quotas, rates and transactions are the topic's.
-//!
-//! This crate is internal: its interface may change in any release.
 
 mod calls;
 mod catalog;

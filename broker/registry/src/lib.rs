@@ -2,8 +2,6 @@
 //!
 //! The admin API passes requests below [`PREFIX`] to this crate, and asks it for the codecs of records. Subjects and schemas
 //! are records of their namespace, so any broker serves them. This crate must never depend on a topic or a wire protocol.
-//!
-//! This crate is internal: its interface may change in any release.
 
 mod api;
 mod candidate;

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use magnetar_broker_core::namespace::StoreError;
 use magnetar_broker_core::records::key_of;
-use magnetar_common::format_version::{self, FormatVersion};
 
 use crate::candidate::Candidate;
 use crate::error::{Code, Error, Outcome};
@@ -39,12 +37,7 @@ impl Registry<'_> {
         {
             return Err(overwrite());
         }
-        let mut is_shared =
-            known.is_some_and(|known| !known.is_shared && known.users.len() >= LISTED_USERS_MAX);
-        if is_shared {
-            let version = format_version::read(&self.service.metadata).await.map_err(StoreError::from)?;
-            is_shared = version >= FormatVersion::SHARED_SCHEMAS;
-        }
+        let is_shared = known.is_some_and(|known| !known.is_shared && known.users.len() >= LISTED_USERS_MAX);
         let add = |stored: &mut Option<Schema>| {
             let schema = stored.get_or_insert_with(|| Schema {
                 id,

@@ -44,7 +44,7 @@ impl Registry<'_> {
         name: &str,
         edit: impl Fn(&mut T) -> Outcome<()> + Sync,
     ) -> Outcome<()> {
-        self.service.access.check_may_store(self.namespace, "a schema registry").await?;
+        self.service.access.check_may_store(self.namespace, "a schema registry")?;
         let change = |stored: &mut Option<T>| {
             edit(stored.get_or_insert_default())?;
             stored.take_if(|record| *record == T::default());

@@ -29,7 +29,7 @@ pub(super) enum Marker {
     Update {
         subscription: String,
         places: Places,
-        /// The id of the request that is stored at those positions. Apache Pulsar and release 6abd530 neither send nor read it.
+        /// The id of the request that is stored at those positions. Apache Pulsar neither sends nor reads it.
         request: Option<String>,
     },
 }

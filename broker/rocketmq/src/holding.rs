@@ -125,17 +125,15 @@ impl Rocket {
 
     #[magnetar_common::boxed]
     async fn release_at(&self, owner: Option<Owner>, target: &TopicName, release: Release) -> Outcome<usize> {
-        let call = |work| Call::Partition(target.to_string(), work);
         let reply = match owner {
             None => self.work_here(target, &Work::Release(release), &Bytes::new()).await?,
-            Some(owner) if self.takes_releases(&owner) => {
-                self.call_broker(&owner, call(Work::Release(release)), Bytes::new()).await?
-            }
             Some(owner) => {
-                return self
-                    .call_broker(&owner, call(Work::Append), release.entries[0].clone())
-                    .await
-                    .map(|_| 1);
+                self.call_broker(
+                    &owner,
+                    Call::Partition(target.to_string(), Work::Release(release)),
+                    Bytes::new(),
+                )
+                .await?
             }
         };
         Ok(reply.offset()? as usize)

@@ -11,8 +11,6 @@
 //! A queue is a partition, and a consumer group is a durable subscription on it. Any broker serves any queue, and passes
 //! the work to the partition's owner. Pops use the topic's engine, and delayed, retried and half messages the broker's
 //! scheduler (`holding`). This crate must never store a message or an offset itself: durability, quotas and rates are the topic's.
-//!
-//! This crate is internal: its interface may change in any release.
 
 mod access;
 mod calls;

@@ -61,7 +61,7 @@ impl Client {
     #[magnetar_common::boxed]
     pub(crate) async fn check_commit(&self, topic: &TopicName, group: &str, offset: u64) -> Outcome {
         let rocket = &self.rocket;
-        if !self.is_limited_in(topic).await || !rocket.owner_has_latest_layout(topic).await {
+        if !self.is_limited_in(topic).await {
             return Ok(());
         }
         let from = match rocket.ask_for(topic, group, GroupWork::Offset { starts_young: false }).await {

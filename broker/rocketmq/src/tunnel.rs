@@ -5,7 +5,6 @@ use futures::FutureExt;
 use magnetar_broker_core::calls::{self, Contract, Packet, Served};
 use magnetar_broker_core::lookup::Owner;
 use magnetar_common::net::Stream;
-use magnetar_common::topic_name::TopicName;
 use serde::{Deserialize, Serialize};
 
 use crate::calls::{Answer, Call, Reply, Work};
@@ -39,7 +38,7 @@ impl Contract for Calls {
             Packet::Request(number, Carried(call, _)) => Json::Call(number, call),
             Packet::Event(number, Carried(outcome, _)) => Json::Answer(number, outcome),
             Packet::Command(number, ()) | Packet::Close(number) => {
-                // Release 6abd530 expects a payload in every packet.
+                // Every JSON packet has a payload.
                 payloads.push(Bytes::new());
                 Json::Cancel(number)
             }
@@ -98,20 +97,6 @@ impl Rocket {
         }
     }
 
-    /// Returns whether a broker is known to understand [`Work::Release`], which release 6abd530 does not.
-    pub(crate) fn takes_releases(&self, broker: &Owner) -> bool {
-        self.service.calls.announced_by(broker, Calls::ANNOUNCEMENT).is_some_and(|layout| layout != "1")
-    }
-
-    /// Returns whether the owner of a partition understands every kind of [`Work`]. It is assumed to if it is unknown.
-    pub(crate) async fn owner_has_latest_layout(&self, partition: &TopicName) -> bool {
-        let calls = &self.service.calls;
-        let owner = calls.serving(partition).await;
-        let layout =
-            owner.and_then(|owner| calls.announced_by(&owner, Calls::ANNOUNCEMENT)?.parse::<u8>().ok());
-        layout.is_none_or(|layout| layout >= Calls::LAYOUT)
-    }
-
     /// Serves the calls of another broker until the tunnel breaks.
     pub(crate) async fn serve_tunnel(self, stream: Stream) {
         let answer = |Carried(call, payload), _| {
@@ -140,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_packets_of_release_6abd530_survive_both_encodings() {
+    fn packets_survive_both_encodings() {
         let request = r#"{"Request":{"namespace":"n","client":"c","request":{"code":3,"fields":{"a":"b"}}}}"#;
         let request = format!(r#"{{"Call":[1,{{"Clients":{request}}}]}}"#);
         let commit = r#"{"Call":[1,{"Partition":["t",{"OfGroup":["g",{"Commit":{"offset":9}}]}]}]}"#;

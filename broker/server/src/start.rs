@@ -20,8 +20,8 @@ use magnetar_broker_core::protocol::Registration;
 use magnetar_broker_core::readers::RegisterOlderReaders;
 use magnetar_broker_core::secrets;
 use magnetar_broker_core::service::{
-    BrokerService, EntryStore, balancing, clients, group_lag, group_rates, history, idle, message_sizes,
-    object_sweep, policy_store, tenant_limits,
+    BrokerService, EntryStore, balancing, clients, group_lag, group_rates, history, idle, object_sweep,
+    policy_store, tenant_limits,
 };
 use magnetar_broker_core::storage_quotas::{DivideDisks, FollowDiskShares, MeasureStorage, ReportStorage};
 use magnetar_broker_core::transactions;
@@ -34,7 +34,7 @@ use magnetar_broker_replication::GeoReplication;
 use magnetar_broker_rocketmq::RocketMqProtocol;
 use magnetar_broker_topic::accounts::Accounts;
 use magnetar_broker_topic::meters::Meters;
-use magnetar_broker_topic::{LargeEntries, ProducerNames, ResourceGroups, TailBudget, TopicEnv, TopicLimits};
+use magnetar_broker_topic::{ProducerNames, ResourceGroups, TailBudget, TopicEnv, TopicLimits};
 use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_common::identity::sign_on::SignOn;
 use magnetar_common::identity::{Authenticator, ConfigError};
@@ -162,7 +162,6 @@ impl Broker {
         let groups = Arc::<ResourceGroups>::default();
         let meters = Arc::<Meters>::default();
         let backup_hold = Arc::default();
-        let large_entries = Arc::new(LargeEntries::new(config.max_message_bytes));
         let start = metadata.next_sequence(PRODUCER_NAME_COUNTER).await;
         let start = start.map_err(|error| bootstrap_error(&config, error.into()))?;
         let loader = Arc::new(Loader(TopicEnv {
@@ -175,7 +174,7 @@ impl Broker {
             config: config.managed_ledgers(),
             environment: environment.clone(),
             limits: TopicLimits::with_tail_cache(config.tail_cache_bytes),
-            large_entries: Arc::clone(&large_entries),
+            message_bytes_max: config.max_message_bytes,
             names: Arc::new(ProducerNames::new(format!("{}-{start}", config.cluster))),
             broker: advertised.broker_url.as_str().into(),
             policies: policies.clone(),
@@ -237,7 +236,6 @@ impl Broker {
         let http_connections = Gate::new();
         tokio::spawn(controller::follow_records(Arc::clone(&service), stop_accepting.clone()));
         tokio::spawn(tenant_limits::follow(Arc::clone(&service), stop_accepting.clone()).await);
-        message_sizes::follow_format_version(&service, large_entries, &stop_accepting).await;
         tokio::spawn(service.stalled_readers.clone().run(Arc::clone(&service.clock), stop_accepting.clone()));
         let mut record_types = service.access.record_types();
         record_types.extend(magnetar_broker_registry::record_types());

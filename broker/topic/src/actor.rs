@@ -191,7 +191,6 @@ impl Topic {
                 subscriptions.on_read(*done, &cx);
             }
             Event::Prepared(name) => self.subscriptions.on_prepared(&name),
-            Event::HolesAllowed(are_allowed) => self.upkeep.allow_holes(are_allowed, &mut self.base),
             Event::GroupsAnswer(answer) => self.base.on_groups_answer(*answer),
             Event::CursorWriteReady(CursorWriteReady(name)) => self.continue_cursor_write(&name),
             Event::AgeCheckDone(age_check) => {

@@ -27,8 +27,6 @@ pub(super) enum Event {
     DeadLetterDone(Box<DeadLetterDone>),
     /// The job that prepares entries for this subscription has finished.
     Prepared(Name),
-    /// Whether the cluster's format version allows ledgers to be deleted from the middle of a log.
-    HolesAllowed(bool),
     GroupsAnswer(Box<FoundGroups>),
     Transaction(Box<transactions::Event>),
 }

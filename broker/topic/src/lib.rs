@@ -7,9 +7,6 @@
 //! The modules `publishing`, `subscription`, `delivery`, `index`, `transactions`, `upkeep` and `compaction` each
 //! keep their own state, and the actor routes events to them. `base` holds their shared state. No handler waits: work
 //! that needs IO is an `operation`.
-//!
-//! This crate is internal: its interface may change in any release. `magnetar-broker` re-exports the released
-//! paths.
 
 mod actor;
 mod admin;
@@ -89,9 +86,7 @@ use magnetar_broker_policy::rates;
 pub use magnetar_broker_policy::{accounts, policies};
 pub use memory_log::{MemoryLog, Page, StoredPage};
 pub use opening::{Purpose, TopicEnv, TopicLimits, open, open_if, open_in_memory};
-pub use publishing::{
-    Copies, ENCRYPTION_REQUIRED, LargeEntries, MESSAGE_SIZE_FLAG, PUBLISH_COST_BYTES, ProducerNames,
-};
+pub use publishing::{Copies, ENCRYPTION_REQUIRED, MESSAGE_SIZE_FLAG, PUBLISH_COST_BYTES, ProducerNames};
 pub use rates::{RateQuota, ResourceGroups};
 pub use readers::{GroupOffset, GroupsAnswer, ReaderRegistry};
 pub use request::{

@@ -57,7 +57,8 @@ pub struct TopicEnv {
     pub config: MlConfig,
     pub environment: Environment,
     pub limits: TopicLimits,
-    pub large_entries: Arc<crate::LargeEntries>,
+    /// The broker's message size limit.
+    pub message_bytes_max: usize,
     pub names: Arc<ProducerNames>,
     /// This broker's name in stats (`ownerBroker`).
     pub broker: Arc<str>,

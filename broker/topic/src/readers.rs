@@ -37,7 +37,7 @@ pub trait ReaderRegistry: Send + Sync {
 /// The place of a Kafka group in one partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupOffset {
-    /// The full name of the group. A coordinator of release bb1f8bf0 reports none.
+    /// The full name of the group.
     pub name: String,
     /// The next offset that the group reads, or `None` if it has never committed one.
     pub offset: Option<u64>,

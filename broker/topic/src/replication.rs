@@ -24,12 +24,12 @@ use crate::{Handle, TopicError, TopicStats, Why};
 /// The prefix of a replicator's subscription and of its producer, as in Pulsar.
 pub const PREFIX: &str = crate::policies::REPLICATOR_PREFIX;
 /// The property that marks a replicator's subscription. Another subscription with such a name is never deleted.
-/// The value is the end of the log when replication began, as `ledger:entry`. Release 6abd530 writes `1`.
+/// The value is the end of the log when replication began, as `ledger:entry`. Format version 1 has `1`.
 pub const OWN_PROPERTY: &str = "magnetar.replicator";
 /// The property of a subscription whose position is replicated.
 pub(crate) const REPLICATED_PROPERTY: &str = "pulsar.replicated.subscription";
 /// The message property, with the value `ledger:entry`, that a replicator appends to each entry that it sends.
-/// Each part of a split Kafka batch but the last has `ledger:entry:offset delta`, which release 6abd530 never deduplicates.
+/// Each part of a split Kafka batch but the last has `ledger:entry:offset delta`.
 pub const SOURCE_POSITION: &str = "__MSG_PROP_REPL_SOURCE_POSITION";
 /// Number of a source's latest ledgers whose entries a topic recognizes as duplicates.
 pub const SOURCE_LEDGERS_KEPT: usize = 2;

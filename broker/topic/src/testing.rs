@@ -60,7 +60,7 @@ impl World {
             config: MlConfig::default(),
             environment,
             limits: TopicLimits::default(),
-            large_entries: Arc::default(),
+            message_bytes_max: magnetar_proto_pulsar::frame::MAX_MESSAGE_SIZE,
             names: Arc::new(ProducerNames::new("test-0")),
             broker: "broker".into(),
             policies: Arc::new(Fixed(TopicPolicies::default())),

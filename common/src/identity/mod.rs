@@ -13,7 +13,6 @@ mod passwords;
 mod provider;
 mod published;
 mod recent;
-#[doc(hidden)]
 pub mod sign_on;
 mod signatures;
 #[cfg(test)]

@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 const GENERATION_SIZE: usize = 1 << 14;
 
 /// A bounded set of failed attempts. It holds only hashes, whose key is random.
-#[doc(hidden)]
 #[derive(Default)]
 pub struct RecentFailures {
     hasher: RandomState,

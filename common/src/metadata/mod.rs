@@ -14,9 +14,7 @@ mod ops;
 mod tree;
 mod watch;
 
-#[doc(hidden)]
 pub mod conformance;
-#[doc(hidden)]
 pub mod intercepting;
 
 pub use embedded::{EmbeddedStore, MetadataLost, OpenError};
@@ -90,7 +88,6 @@ pub trait MetadataStore: Send + Sync + 'static {
     fn grant_lease(&self, ttl: Duration) -> BoxFuture<'_, Result<Lease>>;
 
     /// Returns the restores from a backup that this client has noticed, or `None` if it cannot notice any.
-    #[doc(hidden)]
     fn detected_restores(&self) -> Option<&crate::restore_mode::DetectedRestores> {
         None
     }

@@ -45,7 +45,6 @@ pub struct Watch {
 
 impl Watch {
     /// Creates a watch that yields `events`, for a store that wraps another one.
-    #[doc(hidden)]
     pub fn from_events(events: mpsc::Receiver<WatchEvent>) -> Self {
         Self { events }
     }
@@ -58,7 +57,6 @@ impl Watch {
     /// Takes the events that have already arrived, and returns the keys that they and `first` name. Returns
     /// `None` if the caller should list all of its `known` keys instead, because events were lost or because one
     /// listing is cheaper than reading these keys.
-    #[doc(hidden)]
     pub fn changed_keys(&mut self, first: WatchEvent, known: usize) -> Option<BTreeSet<String>> {
         let keys =
             std::iter::once(first).chain(std::iter::from_fn(|| self.events.try_recv().ok())).map(|event| {

@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 /// The buffers that a server has attached to its responses on one connection, by request id. The server attaches them
 /// before it writes the response, and the client takes them when it reads the response. The client's requests in
 /// progress therefore bound their number.
-#[doc(hidden)]
 #[derive(Clone, Default)]
 pub struct Attachments(Arc<Mutex<BTreeMap<i64, Vec<Bytes>>>>);
 

@@ -33,7 +33,6 @@ pub async fn serve(
 
 /// Serves HTTP like [`serve`], and lets a handler switch the connection to another protocol. The handler finds a
 /// [`Takeover`] in the request's extensions. Returns when that protocol has ended too, or when `stop` is signalled.
-#[doc(hidden)]
 pub async fn serve_with_upgrades(
     connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     link: Link,
@@ -53,7 +52,6 @@ pub async fn serve_with_upgrades(
 
 /// The work that serves a connection after its upgrade. It runs in the connection's own task, so the connection keeps
 /// counting against the server's limits.
-#[doc(hidden)]
 #[derive(Clone, Default)]
 pub struct Takeover(Arc<Mutex<Option<BoxFuture<'static, ()>>>>);
 

@@ -12,7 +12,6 @@ pub mod tls;
 pub mod vectored;
 
 pub use allowed_hosts::{AllowedHosts, UnknownHost};
-#[doc(hidden)]
 pub use attachments::Attachments;
 pub use link::{ADMISSION_TIME, Link};
 pub use pipe::Buffers;
@@ -50,7 +49,6 @@ pub trait Network: Send + Sync + 'static {
     /// Connects to `host:port`. Cancel-safe. The caller must apply its own timeout.
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>>;
     /// Connects like [`connect`](Self::connect). A server in this process may then use the returned [`Attachments`].
-    #[doc(hidden)]
     fn connect_with_attachments<'a>(
         &'a self,
         address: &'a str,

@@ -72,7 +72,6 @@ impl Buffers {
     }
 
     /// Returns the attachments of the responses on this connection, or `None` if the client does not take any.
-    #[doc(hidden)]
     pub fn attachments(&self) -> Option<Attachments> {
         self.attachments.clone()
     }

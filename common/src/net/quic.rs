@@ -140,7 +140,6 @@ impl Dialled {
     }
 
     /// Connects like [`Self::connect`], for one stream that carries much data over a long distance.
-    #[doc(hidden)]
     pub async fn connect_link(address: &str, tls: &TlsClient) -> io::Result<Self> {
         let mut id = [0; 20];
         ring::default_provider()

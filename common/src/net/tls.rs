@@ -117,13 +117,11 @@ impl TlsServer {
         Ok(Self { files, naming: Naming::CommonName })
     }
 
-    #[doc(hidden)]
     pub fn with_naming(self, naming: Naming) -> Self {
         Self { naming, ..self }
     }
 
     /// Returns an acceptor with a new, self-signed certificate. It encrypts, but does not prove the server's identity.
-    #[doc(hidden)]
     pub fn self_signed(offer: Offer) -> io::Result<Self> {
         let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).map_err(io::Error::other)?;
         let files = [made.cert.pem(), made.signing_key.serialize_pem()]

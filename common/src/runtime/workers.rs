@@ -12,11 +12,9 @@ const BACKGROUND_NICE: i32 = 10;
 static INSTALLED: OnceLock<Box<dyn Workers>> = OnceLock::new();
 
 /// A job that may block its thread.
-#[doc(hidden)]
 pub type Job = Box<dyn FnOnce() + Send>;
 
 /// Executes jobs. An implementation drops a job that it cannot run.
-#[doc(hidden)]
 pub trait Workers: Send + Sync + 'static {
     /// Starts a job at normal priority.
     fn run(&self, job: Job);
@@ -47,7 +45,6 @@ impl Workers for Threads {
 ///
 /// # Panics
 /// Panics if a job has already been started, or if workers are already installed.
-#[doc(hidden)]
 pub fn install_workers(workers: impl Workers) {
     assert!(INSTALLED.set(Box::new(workers)).is_ok(), "workers are installed once, before the first job");
 }
@@ -57,13 +54,11 @@ fn workers() -> &'static dyn Workers {
 }
 
 /// A job returned no result, because it panicked or the runtime is shutting down.
-#[doc(hidden)]
 #[derive(Debug, thiserror::Error)]
 #[error("a worker thread did not finish its job")]
 pub struct JobFailed;
 
 /// Starts `work` on a thread that may block, and returns its result. The job also runs if the future is dropped.
-#[doc(hidden)]
 pub fn spawn_blocking<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
     work: F,
 ) -> impl Future<Output = Result<T, JobFailed>> + Unpin + use<T, F> {

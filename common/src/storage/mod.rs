@@ -13,11 +13,9 @@ mod real;
 mod sparing;
 
 pub use aligned::{ALIGNMENT, AlignedBuffer, align_up};
-#[doc(hidden)]
 pub use async_writer::{AsyncWriter, Completions, WriteOutcome};
 pub use mapped::map_sealed;
 pub use memory::{MemoryStorage, Unsynced};
-#[doc(hidden)]
 pub use pages::read_into_pages;
 pub use real::RealStorage;
 pub use sparing::SparingStorage;
@@ -126,7 +124,6 @@ pub trait Storage: Send + Sync + 'static {
     /// another process holds the lock.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DirLock>>;
     /// Creates a writer for files that this storage has opened for direct IO. The real file system needs a tokio runtime.
-    #[doc(hidden)]
     fn async_writer(&self) -> io::Result<(Box<dyn AsyncWriter>, Completions)> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -186,7 +183,6 @@ pub trait File: Send + Sync + 'static {
     }
     /// Returns whether the kernel has accepted `RWF_DSYNC` in a [`write_durably_at`](Self::write_durably_at) on this
     /// handle. Only then may an asynchronous write rely on that flag.
-    #[doc(hidden)]
     fn has_accepted_sync_flag(&self) -> bool {
         false
     }

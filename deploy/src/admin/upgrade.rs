@@ -19,9 +19,5 @@ pub(super) fn table(status: &UpgradeStatus) -> String {
     } else {
         "The upgrade is finalised.".to_owned()
     };
-    let mut text = format!("{}\nThe format version is {}. {state}", aligned(&rows), status.format_version);
-    for warning in &status.warnings {
-        text += &format!("\nWarning: {}", printable(warning));
-    }
-    text
+    format!("{}\nThe format version is {}. {state}", aligned(&rows), status.format_version)
 }

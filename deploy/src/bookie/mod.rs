@@ -12,7 +12,6 @@ pub(crate) mod safe_to_stop;
 pub(crate) mod start;
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
 use std::time::Duration;
 
 use magnetar_bookie::Bookie;
@@ -39,7 +38,6 @@ pub(crate) struct Config {
     pub(crate) waits_for_metadata: bool,
     /// The directories and all other settings that are local to this bookie.
     pub(crate) bookie: magnetar_bookie::Config,
-    pub(crate) extra_journal_dirs: Vec<PathBuf>,
     pub(crate) security: Security,
     pub(crate) bind: IpAddr,
     pub(crate) port: u16,
@@ -100,7 +98,7 @@ impl Role {
         let client = ClientConfig { tls: config.security.peer_tls, ..Default::default() };
         let client = Client::new(store.clone(), env.clone(), client).await?;
         let if_lost = |id: &str| format!("run `magnetar bookie readmit {id}`, then start the bookie again");
-        let bookie = start::start(bookie, config.extra_journal_dirs, &store, &env, if_lost).await?;
+        let bookie = start::start(bookie, &store, &env, if_lost).await?;
         let recovery = Recovery::start(client, &bookie, config.auto_recovery).await?;
         Ok(Self { bookie, recovery, advertised: advertise, _metadata: store })
     }
@@ -146,7 +144,8 @@ impl Role {
 }
 
 fn exit_reason(error: &magnetar_bookie::FatalError) -> String {
-    error
-        .refused_registration()
-        .unwrap_or_else(|| format!("{error}; check the bookie's disk, then restart it"))
+    match error {
+        magnetar_bookie::FatalError::Unregistered(reason) => reason.clone(),
+        other => format!("{other}; check the bookie's disk, then restart it"),
+    }
 }

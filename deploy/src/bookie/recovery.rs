@@ -46,7 +46,7 @@ impl Recovery {
             return Ok(Self { auto_recovery: None, draining, _tasks: tasks });
         };
         let started =
-            AutoRecovery::start_for(client, id, settings).await.context("cannot start re-replication")?;
+            AutoRecovery::start(client, id, settings).await.context("cannot start re-replication")?;
         let metrics = started.metrics();
         bookie.add_metrics(move || metrics.render());
         Ok(Self { draining: started.draining(), auto_recovery: Some(started), _tasks: tasks })

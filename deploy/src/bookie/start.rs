@@ -2,8 +2,6 @@
 //!
 //! The bookie and standalone roles both use this module.
 
-use std::path::PathBuf;
-
 use magnetar_bookie::{Bookie, Config, IdentityError, StartError};
 use magnetar_common::Environment;
 use magnetar_common::metadata::SharedMetadata;
@@ -12,14 +10,11 @@ use magnetar_common::metadata::SharedMetadata;
 /// it has been readmitted. Otherwise the error ends with the advice that `if_lost` returns for the bookie's id.
 pub(crate) async fn start(
     config: Config,
-    extra_journal_dirs: Vec<PathBuf>,
     store: &SharedMetadata,
     env: &Environment,
     if_lost: impl FnOnce(&str) -> String,
 ) -> anyhow::Result<Bookie> {
-    match Bookie::start_with_journals(config.clone(), extra_journal_dirs.clone(), store.clone(), env.clone())
-        .await
-    {
+    match Bookie::start(config.clone(), store.clone(), env.clone()).await {
         Err(StartError::Identity(IdentityError::DataLost { bookie })) => anyhow::bail!(
             "bookie {bookie} is known to the cluster, but its data directories are empty ({}); mount its disk or restore \
              its data. If the data is lost, {}",
@@ -29,7 +24,7 @@ pub(crate) async fn start(
         Err(StartError::Identity(IdentityError::Missing { dir })) => anyhow::bail!(
             "the {} directory {} is empty although other directories of this bookie are not; mount its disk or restore its \
              data. If the disk was replaced, leave the other directories as they are and {}",
-            if dir == config.journal_dir || extra_journal_dirs.contains(&dir) { "journal" } else { "ledger" },
+            if config.journal_dirs().contains(&dir) { "journal" } else { "ledger" },
             dir.display(),
             if_lost(config.bookie_id.as_ref().map_or("ID", |id| id.as_str()))
         ),

@@ -68,14 +68,6 @@ async fn create_if_missing(broker: &Broker, settings: &Settings) -> Result<Strin
             );
             return Ok(String::new());
         }
-        if let Err(error) = service.access.check_format_allows("a stored user").await {
-            if settings.credentials.is_none() {
-                return Err(error).context("start without --auth-admin-password until then");
-            }
-            // The administrator's certificate can finalise the upgrade.
-            tracing::warn!(%error, "the user {NAME} is created at the first start after the upgrade is finalised");
-            return Ok(String::new());
-        }
         let password = read_or_generate(file, &service.random)
             .with_context(|| format!("cannot use {}", file.display()))?;
         is_created = service.access.create_first_user(NAME, &password).await?;

@@ -72,7 +72,7 @@ impl Directory {
         self.path.join(format!("{name}.{extension}"))
     }
 
-    /// Returns whether a cluster was ever started here. `deploy/local-cluster` of earlier releases stored no layout.
+    /// Returns whether a cluster was ever started here. Releases before 0.3.0 stored no layout.
     pub(super) fn has_cluster(&self) -> bool {
         self.path.join(LAYOUT_FILE).exists() || self.file(Name::ETCD, "log").exists()
     }

@@ -184,7 +184,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the stored layout, or the one that `deploy/local-cluster` of earlier releases used.
+    /// Returns the stored layout, or the one that releases before 0.3.0 used.
     fn layout(&self) -> Result<Layout> {
         self.directory.check()?;
         self.directory.load()?.map_or_else(|| Layout::new(self.port_base, true), Ok)

@@ -67,8 +67,7 @@ pub(super) async fn start(
         let env = env.clone();
         starting.spawn(async move {
             let started =
-                start::start(config, Vec::new(), &metadata, &env, |_| "start once with --readmit".to_owned())
-                    .await;
+                start::start(config, &metadata, &env, |_| "start once with --readmit".to_owned()).await;
             started.with_context(|| format!("bookie {number}"))
         });
     }

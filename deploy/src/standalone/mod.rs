@@ -20,10 +20,11 @@ use magnetar_bookie::{Bookie, FatalError};
 use magnetar_broker_core::config::{BrokerConfig, TlsPorts};
 use magnetar_broker_core::namespace::cluster_name;
 use magnetar_broker_server::{Broker, Protocols, Stores};
+use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_common::identity::AuthConfig;
 use magnetar_common::metadata::{EmbeddedStore, SharedMetadata};
 use magnetar_common::net::{AllowedHosts, PrivateNetwork};
-use magnetar_common::{Environment, format_version};
+use magnetar_common::{Environment, migration};
 use magnetar_ledger::replication::Settings;
 use tokio::task::JoinSet;
 
@@ -96,7 +97,9 @@ impl Standalone {
             let store = EmbeddedStore::open(&data_dir.metadata())
                 .context("cannot open the embedded metadata store")?;
             let metadata: SharedMetadata = Arc::new(store.clone());
-            format_version::check_supported(&metadata).await?;
+            // An old release knows only the file, so that must refuse it before the data is migrated.
+            data_dir.record(FormatVersion::PREVIOUS)?;
+            migration::run(&metadata).await?;
             let count = match config.bookies {
                 Some(count) => count,
                 None => bookies::known(&data_dir, &metadata).await?.max(1),

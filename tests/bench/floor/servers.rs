@@ -1,4 +1,4 @@
-//! Starts a default standalone or the processes of `deploy/local-cluster`, and measures them under one load.
+//! Starts a default standalone or a local cluster, and measures them under one load.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,8 +12,7 @@ use tempfile::TempDir;
 use crate::load::{Perf, Side};
 use crate::server::Server;
 
-const LOCAL_CLUSTER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/local-cluster");
-/// Number of consecutive ports that `deploy/local-cluster` uses, and the position of the first broker's port.
+/// Number of consecutive ports that a local cluster uses, and the position of the first broker's port.
 const CLUSTER_PORTS: u16 = 20;
 const BROKER_PORT_OFFSET: u16 = 10;
 
@@ -48,7 +47,8 @@ impl Servers {
         let port = free_block(CLUSTER_PORTS)?;
         let url = format!("pulsar://127.0.0.1:{}", port + BROKER_PORT_OFFSET);
         let mut servers = Self { binary: binary.into(), url, pids: Vec::new(), standalone: None, directory };
-        let started = servers.script("start").env("MAGNETAR_PORT_BASE", port.to_string()).status()?;
+        let started =
+            servers.local("start").args(["--pulsar-only", "--port-base", &port.to_string()]).status()?;
         ensure!(started.success(), "the local cluster did not start");
         for file in fs::read_dir(&servers.directory)? {
             let path = file?.path();
@@ -59,9 +59,9 @@ impl Servers {
         Ok(servers)
     }
 
-    fn script(&self, verb: &str) -> Command {
-        let mut command = Command::new(LOCAL_CLUSTER);
-        command.arg(verb).arg(self.directory.path()).env("MAGNETAR_BIN", &self.binary).stdout(Stdio::null());
+    fn local(&self, verb: &str) -> Command {
+        let mut command = Command::new(&self.binary);
+        command.args(["local", verb, "--dir"]).arg(self.directory.path()).stdout(Stdio::null());
         command
     }
 
@@ -97,7 +97,7 @@ impl Servers {
 impl Drop for Servers {
     fn drop(&mut self) {
         if self.standalone.is_none() {
-            let _ = self.script("stop").status();
+            let _ = self.local("stop").status();
         }
     }
 }

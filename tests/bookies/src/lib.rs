@@ -7,7 +7,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use magnetar_bookie::{Bookie, Config, StartError, Welcome};
+use magnetar_bookie::{Bookie, Config, StartError};
 use magnetar_common::Environment;
 use magnetar_common::metadata::{MemoryStore, SharedMetadata};
 use magnetar_proto_bookkeeper::BookieId;
@@ -44,21 +44,19 @@ impl Bookies {
     /// Restarts a stopped bookie with its existing data, or starts a new bookie if `number` is the next
     /// unused one.
     pub async fn start_bookie(&mut self, number: usize) {
-        self.start_bookie_if(number, Box::new(|_| Box::pin(async { Ok(()) })))
-            .await
-            .expect("the bookie starts");
+        self.try_start_bookie(number).await.expect("the bookie starts");
     }
 
-    /// Like [`start_bookie`](Self::start_bookie), but runs the given admission check first and returns any
-    /// startup error.
-    pub async fn start_bookie_if(&mut self, number: usize, welcome: Welcome) -> Result<(), StartError> {
+    /// Starts a bookie like [`start_bookie`](Self::start_bookie), but returns the error if it does not start.
+    pub async fn try_start_bookie(&mut self, number: usize) -> Result<(), StartError> {
         let dir = self.dir_of(number);
         let mut config = Config::new(dir.join("journal"), vec![dir.join("ledgers")]);
         config.bookie_id = Some(Self::id(number));
+        config.restores_registration = false;
         (self.configure)(&mut config);
         let metadata = self.metadata.clone();
         let env = Environment::system();
-        let bookie = Bookie::start_if_welcome(config, metadata, env, welcome).await?;
+        let bookie = Bookie::start(config, metadata, env).await?;
         if number == self.bookies.len() {
             self.bookies.push(None);
         }

@@ -11,7 +11,6 @@ mod etcd_outage;
 mod failover;
 mod moves;
 mod partitions;
-mod script;
 mod zombie;
 
 use anyhow::{Context, Result};

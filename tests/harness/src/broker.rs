@@ -87,7 +87,7 @@ impl TestBroker {
         };
         let mut starting = self.0.bookie_process.runtime.spawn(async move {
             cluster::initialize(&metadata, &*environment.random).await.expect("the cluster is created");
-            ThreadlessBookie::start(config, Vec::new(), metadata, environment).await
+            ThreadlessBookie::start(config, metadata, environment).await
         });
         let started = self.run_until(|| (&mut starting).now_or_never()).expect("the start does not panic");
         self.0.bookie.replace(Some(started.expect("the bookie starts")));

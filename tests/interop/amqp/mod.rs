@@ -40,7 +40,7 @@ fn tools_read_back_what_they_have_written_through_the_management_api() -> Result
 }
 
 #[test]
-fn each_binding_has_its_own_record_once_the_format_version_allows_it() -> Result<()> {
+fn each_binding_has_its_own_record() -> Result<()> {
     run_suite("interop/amqp", "bindings", Ok(()))
 }
 

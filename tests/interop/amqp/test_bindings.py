@@ -58,39 +58,18 @@ class Bindings(Case):
         self.assertEqual(self.routed(channel, "chat", keys), [])
         wait_for(lambda: self.records() == 0)
 
-    def test_embedded_bindings_move_into_their_own_records_after_the_upgrade_is_finalised(self):
-        sample.unpack("ec3e3f6", self.on.folder)
+    def test_embedded_bindings_move_into_their_own_records_at_their_queues_next_change(self):
+        sample.unpack("6abd530", self.on.folder)
+        self.line = f"{STANDALONE} --data-dir data --object-store {self.on.folder}/objects"
         channel = self.start()
-        keys = [f"key.{number}" for number in range(250)]
-        channel.exchange_declare("shop", "topic", auto_delete=True)
-        channel.exchange_bind("amq.topic", "shop", "#")
-        for queue in ("changed", "untouched"):
-            channel.queue_declare(queue, durable=True)
-            for key in keys:
-                channel.queue_bind(queue, "amq.topic", key)
-        channel.queue_unbind("changed", "amq.topic", keys[0])
-        self.assertEqual(self.records(), 0, "the earlier release could not read a binding's own record")
-
-        self.on.run("admin upgrade finalize")
-        channel.queue_unbind("changed", "amq.topic", keys[1])
-        channel.queue_bind("changed", "amq.topic", "new")
-        self.assertEqual(self.records(), len(keys) - 1)
-        self.on.run("backup create")
-
-        def check(channel):
-            self.assertEqual(self.routed(channel, "changed", [*keys, "new"], "shop"), [*keys[2:], "new"])
-            self.assertEqual(self.drain(channel, "untouched"), keys)
-
-        check(channel)
-        check(self.restart(signal.SIGTERM))
-        self.on = self.enterContext(Stage())
-        channel = self.start()
-        self.on.run("backup restore latest")
-        wait_for(lambda: self.records() == len(keys) - 1)
-        check(channel)
-        channel.exchange_unbind("amq.topic", "shop", "#")
-        with self.refused(404, "no exchange"):
-            channel.exchange_declare("shop", passive=True)
+        channel.queue_purge("jobs")
+        self.assertEqual((self.routed(channel, "jobs", ["order.old", "new"], "shop"), self.records()), (["order.old"], 0))
+        channel.queue_bind("jobs", "shop", "new")
+        self.assertEqual(self.records(), 2)
+        channel = self.restart(signal.SIGKILL)
+        self.assertEqual(self.routed(channel, "jobs", ["order.old", "new"], "shop"), ["order.old", "new"])
+        channel.queue_unbind("jobs", "shop", "order.#")
+        self.assertEqual(self.routed(channel, "jobs", ["order.old", "new"], "shop"), ["new"])
 
     def test_the_restore_of_one_queue_needs_its_dead_letter_target_and_names_its_ended_bindings(self):
         channel = self.start()

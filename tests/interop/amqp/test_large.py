@@ -16,7 +16,6 @@ from stage import full_run_only, metric, scrape
 
 # isort: split
 import records
-from releases import sample
 
 MIB = 1 << 20
 PERSISTENT = pika.BasicProperties(delivery_mode=2)
@@ -109,24 +108,6 @@ class Large(Case):
         wait_for(lambda: "--memory of bookie small" in self.log(), self.log)
         self.send(channel, queue, ["after"])
         self.assertEqual(self.drain(channel, queue), ["after"])
-
-    def test_a_large_message_waits_for_the_upgrade_to_be_finalised(self):
-        sample.unpack("ec3e3f6", self.on.folder)
-        channel = self.channel(url_of(self.on.broker(f"{STANDALONE} --data-dir data").process))
-        queue = self.queue(channel)
-
-        def is_stored():
-            try:
-                channel.basic_publish("", queue, bytes(6 * MIB))
-            except pika.exceptions.NackError:
-                return False
-            return True
-
-        self.assertFalse(is_stored())
-        wait_for(lambda: "too large; see `magnetar admin upgrade finalize`" in self.log(), self.log)
-        self.on.run("admin upgrade finalize")
-        wait_for(is_stored)
-        self.assertEqual(self.count(channel, queue), 1)
 
     def test_a_limit_that_the_memory_cannot_serve_is_refused_at_the_start(self):
         self.assertIn("needs 136 MiB of memory", self.on.attempt("standalone --memory 128MiB --max-message-size 17MiB").stderr)

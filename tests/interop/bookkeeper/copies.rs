@@ -33,7 +33,7 @@ async fn a_bookie_is_drained_onto_apache_bookies_that_cannot_list_entries() -> R
     drain::request(&cluster.metadata, &before[0]).await?;
     let settings = Settings { integrity_interval: Duration::ZERO, ..Settings::default() };
     let me = BookieId::new("auditor")?;
-    let recovery = AutoRecovery::start(cluster.client().await?, me, settings, Box::new(Vec::new)).await?;
+    let recovery = AutoRecovery::start(cluster.client().await?, me, settings).await?;
     let clock = SystemClock::default();
     let copied = async {
         loop {

@@ -12,7 +12,6 @@ import confluent_kafka as rdkafka
 import pika
 from confluent_kafka.admin import AdminClient, NewTopic
 from playwright.sync_api import expect, sync_playwright
-from releases import sample
 from stage import ROOT, SOON, Stage, clock_set_back_to, wait_for
 
 MARKUP = '"><img id=planted src=x>{count}+%2F/é'
@@ -293,20 +292,13 @@ class Pages(unittest.TestCase):
         self.open("mirror")
         self.picture("mirror", "mirrors no Kafka cluster")
 
-    def test_an_upgrade_is_finalised_before_a_queue_may_have_what_the_last_release_would_ignore(self):
+    def test_an_upgrade_is_finalised(self):
         self.on = on = self.enterContext(Stage())
-        sample.unpack("ec3e3f6", on.folder)
-        on.broker("standalone --amqp-port 0 --kafka-port 0")
-        declarations = [f"admin queues declare q{number} --arguments '{json.dumps(arguments)}'"
-                        for number, arguments in enumerate([{"x-ha-mode": "all"}, {"x-delivery-limit": -1}])]
-        for line in declarations:
-            self.assertIn("finali", on.attempt(line).stderr, line)
-        mirror = on.open("/admin/v2/mirrors/public/default/start", {"bootstrapServers": [f"127.0.0.1:{on.closed_port()}"], "exclude": "x"})
-        self.assertIn("finali", json.load(mirror)["reason"])
-        on.admin("""queues declare known --arguments '{"x-queue-mode": "lazy"}'""")
+        etcd = on.etcd()
+        on.bookie(etcd, "b")
+        on.broker(f"broker {etcd} --ensemble 1 --write-quorum 1 --ack-quorum 1")
+        on.put_in_etcd("/magnetar/format-version", b"4")
         self.open("cluster")
         self.picture("upgrade", "The upgrade is not finalised")
         self.submit("Finalise the upgrade", notice="The upgrade was finalised.")
         expect(self.main).to_contain_text("No upgrade waits")
-        for line in declarations:
-            on.run(line)

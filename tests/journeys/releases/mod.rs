@@ -12,7 +12,7 @@ fn the_data_of_every_release_opens_whole() -> Result<()> {
 }
 
 #[test]
-fn clusters_of_earlier_releases_are_upgraded_and_rolled_back_under_load() -> Result<()> {
+fn clusters_of_earlier_releases_are_upgraded() -> Result<()> {
     let is_full =
         variable("MAGNETAR_TEST_FULL").map_err(|_| "only `tests/run full` builds those releases".to_owned());
     run("releases/upgrade", is_full.and(etcd::program()).map(drop))

@@ -11,7 +11,7 @@ import records
 from pulsar.schema import AvroSchema
 from releases import sample
 from releases.sample import NUMBERS, SPACE, STANDALONE, subscribe
-from stage import IS_FULL, SOON, Stage, clock_set_back_to, receive, wait_for
+from stage import IS_FULL, SOON, TOPICS, Stage, clock_set_back_to, receive, wait_for
 
 END = b"-1"
 
@@ -234,9 +234,9 @@ class Samples(unittest.TestCase):
                     clock = clock_set_back_to(sample.unpack(case.release, on.folder) + 60)
                     store = f"--object-store {on.folder}/objects" if (on.folder / "objects").exists() else ""
                     on.connect(on.serve(f"{STANDALONE} --bind 127.0.0.1 --broker-port 0 --http-port 0 {store}", **clock))
-                    self.finalise_and_compare(on, case)
+                    self.compare(on, case)
 
-    def finalise_and_compare(self, on, case):
+    def compare(self, on, case):
         roles = {f"{SPACE}/plain": "pubSub"}
         if issubclass(case, Since0b170d4):
             roles["records-partition-1"] = "stream"
@@ -244,10 +244,7 @@ class Samples(unittest.TestCase):
             roles |= {"jobs": "queue", "tagged-partition-0": "stream"}
         if issubclass(case, Since6ced01a4):
             wait_for(lambda: held_messages(on))
-        else:
-            self.assertIn("share group", on.run("admin upgrade status"))
         before = {topic: on.payloads(topic) for topic in roles}
-        on.admin("upgrade finalize")
         if issubclass(case, Since6abd530):
             with sample.RocketMqClient(on.process) as client:
                 client.pull("tagged", 4)
@@ -258,24 +255,27 @@ class Samples(unittest.TestCase):
         wait_for(lambda: found_roles() == roles, found_roles)
         self.assertEqual({topic: on.payloads(topic) for topic in roles}, before)
 
-    def test_released_data_keeps_its_format_version_until_the_upgrade_is_finalised(self):
-        new = self.enterContext(Stage()).broker()
-        old = self.enterContext(Stage())
-        sample.unpack("ec3e3f6", old.folder)
-        old.broker()
+    def test_old_data_is_migrated_at_the_start_and_its_release_then_refuses_it(self):
+        on = self.enterContext(Stage())
+        sample.unpack("ec3e3f6", on.folder)
+        status = on.broker().admin("upgrade status")
+        # Every release refuses a directory whose file has a newer version than its own.
+        recorded = int((on.folder / "data/VERSION").read_text())
+        self.assertEqual([status["formatVersion"], recorded], [status["newestFormatVersion"]] * 2)
 
-        def recorded(on):
-            """Returns the version in the file by which every earlier release refuses a newer directory."""
-            return int((on.folder / "data/VERSION").read_text())
+    def test_a_migrated_group_keeps_its_backlog_beyond_the_retention_until_it_has_caught_up(self):
+        on = self.enterContext(Stage())
+        clock = clock_set_back_to(sample.unpack("bb1f8bf0", on.folder) + 3600)
+        on.connect(on.serve(f"{STANDALONE} --bind 127.0.0.1 --broker-port 0 --http-port 0 --object-store {on.folder}/objects", **clock))
+        client = self.enterContext(sample.RocketMqClient(on.process))
+        client.pull("tagged", 4)
+        wait_for(lambda: on.admin("topics why tagged-partition-0")["evidence"]["role"] == "stream")
+        on.admin("topics set-retention tagged --time 1m --size -1 --yes")
 
-        def version_after_a_kill():
-            old.process.kill()
-            old.process.wait()
-            return old.broker().admin("upgrade status")["formatVersion"]
+        def left_after_a_trim():
+            on.text(f"{TOPICS}/tagged-partition-0/trim", {})
+            return len(on.payloads("tagged"))
 
-        newest = new.admin("upgrade status")["newestFormatVersion"]
-        self.assertEqual((new.admin("upgrade status")["formatVersion"], recorded(new)), (newest, newest))
-        self.assertEqual((version_after_a_kill(), recorded(old)), (1, 1))
-        self.assertIn(f"The format version is {newest}.", old.run("admin upgrade finalize"))
-        wait_for(lambda: recorded(old) == newest)
-        self.assertEqual(version_after_a_kill(), newest)
+        self.assertEqual(left_after_a_trim(), 10)
+        client.commit("tagged", 10)
+        wait_for(lambda: left_after_a_trim() == 0)

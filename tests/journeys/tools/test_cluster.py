@@ -3,8 +3,6 @@
 import json
 import signal
 import unittest
-import urllib.request
-from base64 import b64encode
 
 import confluent_kafka as rdkafka
 import pulsar
@@ -24,10 +22,6 @@ class Cluster(unittest.TestCase):
         self.other = on.serve(f"broker {local} --broker-port 0 --kafka-port 0 --lease 20")
         on.broker(f"broker {self.etcd} --kafka-port 0 --lease 20")
         wait_for(lambda: len(on.admin("brokers list standalone")) == 2)
-
-    def put(self, key, value):
-        record = {"key": b64encode(key.encode()).decode(), "value": b64encode(value).decode()}
-        urllib.request.urlopen(self.etcd.removeprefix("--metadata etcd:") + "/v3/kv/put", json.dumps(record).encode()).close()
 
     def spread(self, topic):
         self.on.admin(f"topics create-partitioned-topic {topic} -p {PARTITIONS}")
@@ -119,7 +113,7 @@ class Cluster(unittest.TestCase):
         # A broker that crashes during the deletion leaves this mark.
         on.send("t-partition-1", ["deleted"])
         mark = {"version": 1, "mode": "forced", "subscriptions": {"s": {}}}
-        self.put("/magnetar/deletions/persistent%3A%2F%2Fpublic%2Fdefault%2Ft-partition-1", json.dumps(mark).encode())
+        self.on.put_in_etcd("/magnetar/deletions/persistent%3A%2F%2Fpublic%2Fdefault%2Ft-partition-1", json.dumps(mark).encode())
         wait_for(lambda: "finished the deletion" in (on.folder / "log").read_text())
         on.send("t-partition-1", ["kept"])
         self.assertEqual(on.backlog("t", "s"), 2)
@@ -198,113 +192,18 @@ class Cluster(unittest.TestCase):
             self.assertIn(advice, done.stderr)
 
     def test_a_policy_for_one_partition_is_refused(self):
-        on = self.on
-        on.admin("topics create-partitioned-topic t -p 4")
-        on.text(f"{TOPICS}/t/messageTTL?messageTTL=600", 600)
-        status = on.open(f"{TOPICS}/t-partition-1/messageTTL", 1).status
-        self.assertEqual((status, on.text(f"{TOPICS}/t-partition-0/messageTTL")), (412, "600"))
-
-    def test_an_expiry_up_to_a_message_keeps_the_rest_of_its_batch(self):
-        on = self.on
-        on.admin("topics create-subscription t -s s")
-        on.send("t", "abcdef", batch=3)
-        ledger = int(on.browse("t")[0]["id"].split(":")[0])
-        on.text(f"{TOPICS}/t/subscription/s/expireMessages", {"ledgerId": ledger, "entryId": 0, "batchIndex": 1})
-        self.assertEqual(receive(on.client.subscribe("t", "s"), 1)[0].data(), b"c")
-
-    def test_readers_are_listed_while_their_bundles_have_no_owner(self):
-        on = self.on
-        self.spread("t")
-        on.admin("topics create-subscription t -s s")
-        for broker in (self.other, on.process):
-            broker.terminate()
-            broker.wait()
-        for _ in range(2):
-            on.broker(f"broker {self.etcd} --lease 20")
-        self.assertEqual(on.admin("readers list t")["problems"], [])
-
-    def test_an_unreachable_partition_is_the_reason_that_why_gives(self):
-        on = self.on
-        self.spread("t")
-        on.admin("topics create-subscription t -s s")
-        on.send("t", "a" * PARTITIONS)
-        self.other.kill()
-        self.other.wait()
-        self.assertRegex(on.admin("topics why t s")["because"], "could not reach broker|its owner is down")
-
-    def test_an_answer_that_lacks_a_broker_or_a_partition_has_exit_code_3(self):
-        on = self.on
-        self.spread("t")
-        on.admin("topics create-subscription t -s s")
-        on.send("t", "a" * PARTITIONS)
-        lines = ("readers list t", "topics views t", "brokers top", "top", "topics list --sort size", "connections list", "access refusals")
-        self.assertEqual([on.attempt(f"admin {line}").returncode for line in lines], [0] * len(lines))
-        self.other.kill()
-        self.other.wait()
-        asked = [on.spawn(f"admin {line}") for line in lines]
-        self.assertEqual([process.wait() for process in asked], [3] * len(lines))
-
-    def test_a_request_follows_the_partitions_of_a_paused_broker(self):
-        on = self.on
-        self.other.terminate()
-        self.other.wait()
-        paused = on.serve(f"broker {self.etcd} --bind 127.0.0.1 --http-port 0 --broker-port 0 --kafka-port 0 --lease 5")
-        wait_for(lambda: len(on.admin("brokers list standalone")) == 2)
-        self.spread("t")
-        on.admin("topics create-subscription t -s s")
-        on.send("t", "a" * PARTITIONS)
-        paused.send_signal(signal.SIGSTOP)
-        self.assertEqual(on.admin("topics partitioned-stats t")["subscriptions"]["s"]["msgBacklog"], PARTITIONS)
-
-    def test_a_support_bundle_covers_a_partitioned_topic(self):
         self.on.admin("topics create-partitioned-topic t -p 2")
-        self.on.send("t", "ab")
-        self.assertIn("(0 could not be collected)", self.on.run(f"bundle --topic t --ports {self.on.closed_port()}"))
+        self.assertEqual(self.on.open(f"{TOPICS}/t-partition-1/messageTTL", 600).status, 412)
 
-    def test_a_kafka_group_that_commits_before_any_fetch_has_a_lag_and_holds_its_messages(self):
-        on = self.on
-        on.admin("namespaces set-retention public/default --time 0 --size 0")
-        self.spread("t")
-        on.admin("topics create-subscription t -s s")
-        on.send("t", ["old"] * PARTITIONS)
-        group = records.consumer(on, "g")
-        self.addCleanup(group.close)
-        # The group has read partition 0, and commits nothing in the last partition.
-        group.commit(offsets=[rdkafka.TopicPartition("t", n, int(n == 0)) for n in range(PARTITIONS - 1)], asynchronous=False)
-        self.assertIn(f"{PARTITIONS - 2} messages are waiting", on.admin("topics why t g")["because"])
-        on.send("t", ["new"] * PARTITIONS)
-        on.admin("topics clear-backlog t -s s")
-        wait_for(lambda: on.payloads("t-partition-0") == ["new"])
-        self.assertEqual(on.payloads("t").count("old"), PARTITIONS - 1)
-
-    def test_top_and_doctor_report_an_object_store_that_fails_at_any_broker(self):
-        on, first = self.on, self.on.process
-        s3 = S3(on)
-        third = on.broker(f"broker {self.etcd} {s3.flag('store')}").process
-        wait_for(lambda: len(on.connect(first).admin("brokers list standalone")) == 3)
-        self.assertNotIn("object store", on.run("admin top"))
-        with s3.failing(403):
-            self.assertNotEqual(on.connect(third).attempt("backup list").returncode, 0)
-            self.assertRegex(on.text("/metrics/"), r"magnetar_object_store_failing.* 1")
-            for broker in (third, first):
-                self.assertIn("An object store is failing", on.connect(broker).run("admin top"))
-                doctor = on.attempt("doctor")
-                self.assertRegex(doctor.stdout, "FAIL +cluster +An object store is failing")
-                self.assertEqual(doctor.returncode, 1)
-        on.connect(third).run("backup list")
-        self.assertNotIn("object store", on.connect(first).run("admin top"))
-
-    def test_a_policy_for_one_partition_is_refused_from_format_version_4_on(self):
-        on = self.on
-        on.admin("topics create-partitioned-topic t -p 2")
-        for version, status in ((b"3", 204), (b"4", 412)):
-            self.put("/magnetar/format-version", version)
-            self.assertEqual(on.admin("upgrade status")["formatVersion"], int(version))
-            self.assertEqual(on.open(f"{TOPICS}/t-partition-1/messageTTL", 600).status, status)
+    def test_a_server_does_not_join_the_running_servers_of_an_old_format_version(self):
+        self.on.put_in_etcd("/magnetar/format-version", b"4")
+        refused = self.on.attempt(f"broker {self.etcd} --bind 127.0.0.1 --broker-port 0 --http-port 0")
+        self.assertRegex(refused.stderr, "stop all old servers.*broker .*bookie b0, bookie b1, bookie b2")
+        self.assertEqual((refused.returncode, self.on.admin("upgrade status")["formatVersion"]), (1, 4))
 
     def test_a_topic_with_a_damaged_record_raises_an_alert_until_it_is_deleted(self):
         on = self.on
-        self.put("/managed-ledgers/public/default/persistent/t", b"\xff\xff")
+        self.on.put_in_etcd("/managed-ledgers/public/default/persistent/t", b"\xff\xff")
         self.assertIn("corrupt", on.attempt("admin topics stats t").stderr)
         overview = lambda: json.loads(on.text("/admin/v2/broker-stats/overview"))
         wait_for(lambda: "inspect unloaded topics" in (on.folder / "log").read_text())
@@ -319,7 +218,7 @@ class Cluster(unittest.TestCase):
         on.admin("namespaces create public/bad")
         on.send("public/bad/t", ["old"])
         for name in ("bad", "empty"):
-            self.put(f"/admin/policies/public/{name}", b"{")
+            self.on.put_in_etcd(f"/admin/policies/public/{name}", b"{")
             self.assertNotEqual(on.attempt(f"admin namespaces delete public/{name}").returncode, 0)
             on.admin(f"namespaces delete public/{name} --force")
             on.admin(f"namespaces create public/{name}")

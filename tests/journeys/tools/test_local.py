@@ -10,7 +10,7 @@ import threading
 import unittest
 
 import confluent_kafka as rdkafka
-from stage import BINARY, ROOT, SOON, Stage, wait_for
+from stage import SOON, Stage, wait_for
 
 PORTS = 40
 
@@ -137,14 +137,13 @@ class Local(unittest.TestCase):
 
     def test_a_crashed_process_is_restarted_and_its_reused_pid_is_left_alone(self):
         on = self.on
-        script = {"program": ROOT / "deploy/local-cluster", "MAGNETAR_BIN": BINARY, "MAGNETAR_PORT_BASE": str(self.base)}
-        self.assertNotIn("kafka", on.run("start", **script))
+        self.assertNotIn("kafka", on.run(f"local start --pulsar-only --port-base {self.base}"))
         pid_file = on.folder / "cluster/bookie-2.pid"
         os.kill(int(pid_file.read_text()), signal.SIGKILL)
         wait_for(lambda: len(self.processes()) == 6)
         other = on.spawn("600", program="sleep")
         pid_file.write_text(str(other.pid))
-        self.assertIn("bookie-2 does not run\nbookie-3 runs, pid ", on.run("status", **script))
+        self.assertRegex(on.attempt("local status").stdout, r"(?m)^bookie-2 +\S+ +- .*\nbookie-3 +\S+ +\d+ ")
         self.start()
         self.assertEqual(on.attempt("local status").returncode, 0)
         on.run("local stop")

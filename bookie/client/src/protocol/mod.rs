@@ -13,6 +13,3 @@ pub mod recovery;
 pub mod slow_bookies;
 pub mod support;
 pub mod writer;
-
-#[expect(deprecated, reason = "re-exported at the paths of earlier releases")]
-pub use crate::compat::{batching, read_ahead, recoverer};

@@ -9,8 +9,6 @@ use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use std::collections::BTreeMap;
 
-pub use crate::compat::NotOurs;
-
 /// The error when a ledger's metadata shows that the caller may not change the ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OwnershipError {

@@ -11,13 +11,11 @@
 //! before an entry that may have been acknowledged.
 
 use super::fencing;
+use super::fencing::{Answer, Probe, Progress};
 use super::quorum::{Quorum, Slots};
 use super::writer::{self, PendingEntry, WriterFailure, WriterMachine};
 use magnetar_proto_base::ids::EntryId;
 use std::collections::VecDeque;
-
-#[expect(deprecated, reason = "re-exported at the paths of earlier releases")]
-pub use crate::compat::recovery::{Answer, FenceMachine, FoundEntry, Probe, ProbeMachine, Progress};
 
 /// Number of entries that are probed at first. Most ledgers end right after their last add confirmed, so the window
 /// grows only with each entry that is found.

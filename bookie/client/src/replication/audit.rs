@@ -15,8 +15,6 @@ use magnetar_proto_bookkeeper::BookieId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-pub use crate::compat::Found;
-
 /// The settings that determine when the auditor scans the ledgers.
 #[derive(Clone, Copy, Debug)]
 pub struct AuditSettings {

@@ -96,7 +96,6 @@ pub async fn progress(
 }
 
 /// Describes why a drain cannot finish, if the metadata shows a reason. Checks only the ledgers in `progress.examples`.
-#[doc(hidden)]
 pub async fn obstacle(
     store: &SharedMetadata,
     bookie: &BookieId,
@@ -178,7 +177,6 @@ pub async fn forget_by_force(store: &SharedMetadata, bookie: &BookieId) -> Resul
 
 /// Marks all ledgers of a bookie that will not return as under-replicated, so that their re-replication does not wait
 /// for the lost-bookie delay.
-#[doc(hidden)]
 pub async fn mark_ledgers(client: &Client, bookie: &BookieId) -> Result<(), MetadataError> {
     let clock = &client.env().clock;
     let queue = Queue::new(client.metadata_store().clone());

@@ -23,13 +23,11 @@ mod once;
 pub mod plan;
 pub(crate) mod queue;
 pub mod readmission;
-#[doc(hidden)]
 pub mod rebalance;
 mod repair;
 mod session;
 mod share;
 mod status;
-#[doc(hidden)]
 pub mod unlisted;
 mod worker;
 
@@ -37,10 +35,6 @@ pub use self::damage_report::DamageReporter;
 pub use self::metrics::Metrics;
 pub use self::once::copy_marked;
 pub use self::status::{Status, set_paused, status};
-pub use crate::compat::damaged_entries::Damaged;
-#[expect(deprecated, reason = "re-exported at the path of an earlier release")]
-pub use crate::compat::pace;
-pub use crate::compat::rejoin;
 
 use self::audit::AuditSettings;
 use self::auditor::Auditor;
@@ -49,13 +43,11 @@ use self::queue::Queue;
 use self::session::Session;
 use self::worker::Worker;
 use crate::client::Client;
-use crate::compat::damaged_entries::DamageRepair;
 use magnetar_common::layout;
 use magnetar_common::metadata::MetadataError;
 use magnetar_common::rate_limiter::RateLimiter;
 use magnetar_common::shutdown::Signal;
 use magnetar_proto_bookkeeper::BookieId;
-use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -124,25 +116,10 @@ pub struct AutoRecovery {
 }
 
 impl AutoRecovery {
-    /// Starts the tasks like [`Self::start_for`], and also repairs the corrupt entries that `damaged` lists.
-    #[magnetar_common::boxed]
-    pub async fn start(
-        client: Client,
-        me: BookieId,
-        settings: Settings,
-        damaged: Damaged,
-    ) -> Result<Self, MetadataError> {
-        let limiter = Mutex::new(settings.limiter());
-        let mut recovery = Self::start_for(client.clone(), me.clone(), settings).await?;
-        let damage_repair = DamageRepair { client, me, metrics: recovery.metrics(), limiter, damaged };
-        recovery.spawn(async move { damage_repair.run().await });
-        Ok(recovery)
-    }
-
     /// Starts the re-replication tasks for the bookie `me`, which should already be serving. Its own damage needs a
     /// [`DamageReporter`] too. Must be called within a tokio runtime.
     #[magnetar_common::boxed]
-    pub async fn start_for(client: Client, me: BookieId, settings: Settings) -> Result<Self, MetadataError> {
+    pub async fn start(client: Client, me: BookieId, settings: Settings) -> Result<Self, MetadataError> {
         let queue = Queue::new(client.metadata_store().clone());
         queue.prepare().await?;
         let metrics = Arc::new(Metrics::default());
@@ -226,7 +203,6 @@ impl AutoRecovery {
 
 /// Watches for a request to drain this bookie, and publishes whether one exists. After a read error, the
 /// previous value stays in effect.
-#[doc(hidden)]
 pub async fn watch_drain_request(client: &Client, me: &BookieId, drain_requested: &watch::Sender<bool>) {
     let store = client.metadata_store();
     let clock = &client.env().clock;

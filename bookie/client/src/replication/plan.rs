@@ -7,8 +7,6 @@ use magnetar_proto_base::ids::EntryId;
 use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 
-pub use crate::compat::Standing;
-
 /// The status of a bookie for re-replication: whether it has, and can keep, the replicas that the metadata
 /// assigns to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,8 +6,6 @@
 
 use super::names::{self, NameError};
 use super::queue::Queue;
-use super::rejoin::{self, RejoinError};
-use crate::client::Client;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::layout;
 use magnetar_common::ledger_scan::LedgerScan;
@@ -15,8 +13,6 @@ use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata};
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::BookieId;
 use std::collections::BTreeSet;
-
-pub use crate::compat::AtStake;
 
 /// An error from readmitting a bookie that has lost its data.
 #[derive(Debug, thiserror::Error)]
@@ -30,9 +26,6 @@ pub enum ReadmitError {
          until its session expires"
     )]
     Registered(BookieId),
-    /// The bookie's ledgers cannot yet be recovered without it.
-    #[error(transparent)]
-    Unsettled(#[from] RejoinError),
     /// A request to the metadata store failed.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
@@ -61,33 +54,6 @@ pub async fn withdraw(store: &SharedMetadata, bookie: &BookieId) -> Result<(), M
     match store.delete(&key, Expect::Any).await {
         Err(MetadataError::NotFound { .. }) => Ok(()),
         other => other,
-    }
-}
-
-/// Readmits a bookie that found its directories empty; call it before the bookie serves requests. A bookie that is
-/// started as repairable does not need this call. If the loss
-/// was confirmed, this recovers the bookie's open ledgers without it, marks all its ledgers as
-/// under-replicated, and deletes its cookie so that it can start as a new bookie.
-///
-/// Returns the number of marked ledgers. Returns `None` if the loss was not confirmed, in which case the
-/// bookie must not start. The call can be retried after a failure.
-pub async fn readmit(client: &Client, bookie: &BookieId) -> Result<Option<u64>, ReadmitError> {
-    let store = client.metadata_store();
-    let Some(confirmation) = store.get(&layout::readmission(bookie)).await? else { return Ok(None) };
-    let cookie = names::cookie(store, bookie).await?;
-    if confirmation.bytes != cookie.bytes {
-        return Ok(None);
-    }
-    let ledgers = rejoin::before_serving(client, bookie).await?;
-    let [confirmation, cookie] =
-        [(layout::readmission(bookie), confirmation.version), (layout::cookie(bookie), cookie.version)]
-            .map(|(key, version)| Op::Delete { key, expect: Expect::Version(version) });
-    match store.transact(unregistered(bookie).into_iter().chain([confirmation, cookie]).collect()).await {
-        Ok(_) => Ok(Some(ledgers)),
-        Err(MetadataError::Conflict { key }) if unregistered_keys(bookie).contains(&key) => {
-            Err(ReadmitError::Registered(bookie.clone()))
-        }
-        Err(error) => Err(error.into()),
     }
 }
 

@@ -26,7 +26,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 impl Client {
     /// Returns whether the cluster is in restore mode, according to a watch of the metadata store.
-    #[doc(hidden)]
     pub fn is_in_restore_mode(&self) -> bool {
         *self.restore_mode().borrow()
     }

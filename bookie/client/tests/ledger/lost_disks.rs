@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, append, failure, options, payload, payloads, read_all};
 use crate::proxy::ADD;
-use crate::replication::{assert_complete, is_marked, recovering, undamaged, until, without_delays, written};
+use crate::replication::{assert_complete, is_marked, recovering, reporting, until, without_delays, written};
 use magnetar_common::clock::ManualClock;
 use magnetar_common::metadata::Expect;
 use magnetar_common::{Environment, layout};
@@ -35,25 +35,23 @@ async fn a_bookie_whose_disk_is_lost_rejoins_once_the_loss_is_confirmed() {
     assert!(refused.to_string().contains("stop it first"), "{refused}");
     cluster.stop(0).await;
     cluster.lose_disk(0);
-    let client = Cluster::client(&cluster.metadata).await;
-    assert!(matches!(readmission::readmit(&client, &lost).await, Ok(None)), "the loss was not confirmed");
+    assert!(cluster.try_start_bookie(0).await.is_err(), "the loss was not confirmed");
     readmission::allow(&cluster.metadata, &lost).await.expect("the bookie is known and stopped");
-    let refused = cluster.start_bookie_if(0, Box::new(|_| Box::pin(async { Ok(()) }))).await;
-    assert!(refused.is_err(), "the bookie must not start before its ledgers are recovered");
-    assert!(matches!(readmission::readmit(&client, &lost).await, Ok(Some(2))));
-    let record = cluster.client.metadata(open.id()).await.expect("metadata");
-    assert!(
-        matches!(record.state, LedgerState::Closed { .. }),
-        "the ledger is closed before the empty bookie can report an entry as absent"
-    );
+    cluster.start_bookie(0).await;
     assert!(
         !readmission::is_allowed(&cluster.metadata, &lost).await.expect("read"),
         "readmission consumes the confirmation"
     );
-    cluster.start_bookie(0).await;
 
+    let _reporter = reporting(&cluster, 0).await;
     let recovery = recovering(&cluster, 0, without_delays()).await;
     for ledger in ledgers {
+        until("the bookie has the entry again", async || cluster.holds(0, ledger, 29).await).await;
+        until("closed", async || {
+            let record = cluster.client.metadata(ledger).await.expect("metadata");
+            matches!(record.state, LedgerState::Closed { .. })
+        })
+        .await;
         until("unmarked", async || !is_marked(&cluster.metadata, ledger).await).await;
         let record = assert_complete(&cluster, ledger).await;
         assert!(
@@ -72,13 +70,14 @@ async fn a_loss_confirmation_applies_only_to_the_cookie_it_was_made_for() {
     let bookie = Bookies::id(0);
     cluster.stop(0).await;
     readmission::allow(&cluster.metadata, &bookie).await.expect("the bookie is known and stopped");
-    // The bookie restarts under the same id with a new cookie, without going through readmission.
+    let key = layout::readmission(&bookie);
+    let confirmation = cluster.metadata.get(&key).await.expect("read").expect("confirmed");
     cluster.wipe(0).await;
     cluster.start_bookie(0).await;
     cluster.stop(0).await;
     cluster.lose_disk(0);
-    let client = Cluster::client(&cluster.metadata).await;
-    assert!(matches!(readmission::readmit(&client, &bookie).await, Ok(None)));
+    cluster.metadata.put(&key, confirmation.bytes, Expect::Any).await.expect("put");
+    assert!(cluster.try_start_bookie(0).await.is_err(), "the bookie has had a new cookie since");
     let outsider = magnetar_proto_bookkeeper::BookieId::new("stranger").expect("an id");
     let unknown = readmission::allow(&cluster.metadata, &outsider).await.expect_err("unknown");
     assert!(unknown.to_string().ends_with("known bookies: bookie-0, bookie-1, bookie-2"), "{unknown}");
@@ -105,8 +104,6 @@ async fn a_paused_writer_stays_fenced_after_a_bookie_loses_its_disk() {
     cluster.stop(0).await;
     cluster.lose_disk(0);
     readmission::allow(&cluster.metadata, &Bookies::id(0)).await.expect("the bookie is known and stopped");
-    let client = Cluster::client(&cluster.metadata).await;
-    assert!(matches!(readmission::readmit(&client, &Bookies::id(0)).await, Ok(Some(1))));
     cluster.start_bookie(0).await;
     slow.faults.delay(ADD, Duration::from_secs(1));
     writer.append(payload(10)).expect("the writer has not noticed the fence yet");
@@ -169,7 +166,7 @@ async fn a_bookie_that_cannot_list_its_entries_receives_all_of_them() {
     let env = Environment { clock: clock.clone(), ..Environment::system() };
     let client = Client::new(cluster.metadata.clone(), env, ClientConfig::default()).await.expect("a client");
     let settings = Settings { copy_bytes_per_second: 0, ..without_delays() };
-    let recovery = AutoRecovery::start(client, Bookies::id(1), settings, undamaged()).await.expect("started");
+    let recovery = AutoRecovery::start(client, Bookies::id(1), settings).await.expect("started");
     for ledger in ledgers {
         until("replaced", async || {
             clock.advance(Duration::from_millis(100));

@@ -6,7 +6,7 @@ use magnetar_common::Environment;
 use magnetar_common::clock::{Clock, ManualClock, SystemClock};
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, SharedMetadata};
-use magnetar_ledger::replication::{AutoRecovery, Damaged, Settings, drain, rejoin, status};
+use magnetar_ledger::replication::{AutoRecovery, DamageReporter, Settings, drain, status};
 use magnetar_ledger::{Client, ClientConfig, LedgerOptions};
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::BookieId;
@@ -14,9 +14,8 @@ use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use magnetar_proto_bookkeeper::paths::ledger_path;
 use magnetar_proto_bookkeeper::underreplication::{Mark, lock_path, mark_path};
 use magnetar_test_bookies::Bookies;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::task::JoinSet;
 
 /// Returns settings under which a lost bookie's ledgers are repaired without any delay.
 pub(crate) fn without_delays() -> Settings {
@@ -30,11 +29,15 @@ pub(crate) fn without_delays() -> Settings {
 
 pub(crate) async fn recovering(cluster: &Cluster, number: usize, settings: Settings) -> AutoRecovery {
     let client = Cluster::client(&cluster.metadata).await;
-    AutoRecovery::start(client, Bookies::id(number), settings, undamaged()).await.expect("started")
+    AutoRecovery::start(client, Bookies::id(number), settings).await.expect("started")
 }
 
-pub(crate) fn undamaged() -> Damaged {
-    Box::new(Vec::new)
+/// Reports the damage of a running bookie until the result is dropped.
+pub(crate) async fn reporting(cluster: &Cluster, number: usize) -> JoinSet<()> {
+    let client = Cluster::client(&cluster.metadata).await;
+    let reporter =
+        DamageReporter::new(client, Bookies::id(number), cluster.bookie(number).damage(), Duration::ZERO);
+    JoinSet::from_iter([reporter.run()])
 }
 
 /// Polls `holds` until it returns true, and panics after 300 s.
@@ -165,8 +168,7 @@ async fn an_unregistered_bookie_that_still_responds_is_replaced_despite_a_missed
     cluster.metadata.delete(&layout::bookie(&lost), Expect::Any).await.expect("unregistered");
     let mark = Mark { replicas: [lost.as_str().to_owned()].into(), ..Mark::default() };
     cluster.metadata.put(&mark_path(ledger), mark.encode().into(), Expect::Missing).await.expect("marked");
-    let recovery =
-        AutoRecovery::start(client, Bookies::id(1), without_delays(), undamaged()).await.expect("started");
+    let recovery = AutoRecovery::start(client, Bookies::id(1), without_delays()).await.expect("started");
     until("unmarked", async || !is_marked(&cluster.metadata, ledger).await).await;
     until("the unregistered bookie still responds", async || cluster.holds(0, ledger, 7).await).await;
     assert!(!names(&cluster, ledger, &lost).await, "replaced");
@@ -192,58 +194,6 @@ async fn a_ledger_without_a_readable_replica_stays_marked_until_its_bookie_retur
     assert_eq!(cluster.client.metadata(ledger).await, Ok(before));
     let copies = "replication_worker_NUM_ENTRIES_WRITTEN 0";
     assert!(recovery.metrics().render().contains(copies), "the bookie had every entry, so nothing is copied");
-    recovery.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wiped_bookie_rejoins_only_after_recovery_and_gets_its_entries_back() {
-    let mut cluster = Cluster::start(3).await;
-    let closed = written(&cluster, options(), 30).await;
-    let mut open = cluster.client.create(options()).await.expect("a ledger");
-    append(&mut open, 0..30).await;
-    let open_id = open.id();
-    // An entry is acknowledged by two of three bookies, so the test waits until both other bookies have every
-    // entry.
-    for (bookie, ledger) in [(1, closed), (2, closed), (1, open_id), (2, open_id)] {
-        until("the bookie stores the entry", async || cluster.holds(bookie, ledger, 29).await).await;
-    }
-    cluster.stop(0).await;
-    cluster.wipe(0).await;
-    // Recovering the open ledger needs both other bookies, so stopping one must block the rejoin.
-    cluster.stop(1).await;
-    let client = Cluster::client(&cluster.metadata).await;
-    let welcome = |client: Client| -> magnetar_bookie::Welcome {
-        Box::new(move |id| {
-            Box::pin(async move {
-                rejoin::before_serving(&client, &id).await.map(drop).map_err(|error| error.to_string())
-            })
-        })
-    };
-    let refused = cluster.start_bookie_if(0, welcome(client)).await.expect_err("refused").to_string();
-    assert!(refused.contains("under another name"), "{refused}");
-    cluster.start_bookie(1).await;
-    // A restarted bookie is a new process, so it gets a new client without a history of failed connections.
-    let client = Cluster::client(&cluster.metadata).await;
-    cluster.start_bookie_if(0, welcome(client)).await.expect("the bookie may rejoin");
-    let record = cluster.client.metadata(open_id).await.expect("metadata");
-    assert!(
-        matches!(record.state, LedgerState::Closed { .. }),
-        "the ledger is closed before the empty bookie can report an entry as absent"
-    );
-    assert!(open.append(payloads(1).remove(0)).is_ok(), "the writer has not noticed the fence yet");
-    crate::cluster::failure(&mut open).await;
-
-    let recovery = recovering(&cluster, 0, without_delays()).await;
-    for ledger in [closed, open_id] {
-        until("unmarked", async || !is_marked(&cluster.metadata, ledger).await).await;
-        let record = assert_complete(&cluster, ledger).await;
-        assert!(
-            record.segments.values().all(|ensemble| ensemble.contains(&Bookies::id(0))),
-            "the bookie stays in its ensembles"
-        );
-        let reader = cluster.client.open(ledger, b"").await.expect("closed");
-        assert_eq!(read_all(&reader, 29).await, payloads(30));
-    }
     recovery.stop().await;
 }
 
@@ -314,8 +264,7 @@ async fn the_integrity_check_detects_missing_entries() {
     let env = Environment { clock: clock.clone(), ..Environment::system() };
     let client = Client::new(cluster.metadata.clone(), env, ClientConfig::default()).await.expect("a client");
     let settings = Settings { integrity_interval: Duration::from_secs(60), ..without_delays() };
-    let recovery =
-        AutoRecovery::start(client, Bookies::id(outsider), settings, undamaged()).await.expect("started");
+    let recovery = AutoRecovery::start(client, Bookies::id(outsider), settings).await.expect("started");
     until("copied", async || {
         clock.advance(Duration::from_millis(200));
         cluster.holds(outsider, ledger, 24).await
@@ -344,8 +293,7 @@ async fn a_restarted_bookie_gets_the_entries_that_it_missed_in_a_ledger_that_is_
     let env = Environment { clock: clock.clone(), ..Environment::system() };
     let client = Client::new(cluster.metadata.clone(), env, ClientConfig::default()).await.expect("a client");
     let settings = Settings { integrity_interval: Duration::from_secs(60), ..without_delays() };
-    let recovery =
-        AutoRecovery::start(client, Bookies::id(away), settings, undamaged()).await.expect("started");
+    let recovery = AutoRecovery::start(client, Bookies::id(away), settings).await.expect("started");
     until("copied", async || {
         clock.advance(Duration::from_millis(200));
         cluster.holds(away, writer.id(), 10).await && cluster.holds(away, writer.id(), 19).await
@@ -377,8 +325,7 @@ async fn an_inconclusive_integrity_check_is_retried_soon() {
     // The long delay keeps the bookie from counting as lost during the test.
     let day = Duration::from_secs(24 * 3600);
     let settings = Settings { integrity_interval: day, lost_bookie_delay: day, ..Settings::default() };
-    let recovery =
-        AutoRecovery::start(client, Bookies::id(outsider), settings, undamaged()).await.expect("started");
+    let recovery = AutoRecovery::start(client, Bookies::id(outsider), settings).await.expect("started");
     let checked = "bookie_integrity_LEDGERS_CHECKED 0\n";
     until("an integrity check has run", async || {
         clock.advance(Duration::from_secs(1));
@@ -405,27 +352,10 @@ async fn an_entry_that_a_bookie_finds_damaged_gets_a_good_copy_from_the_others()
     cluster.damage(0, b"entry 17");
     cluster.start_bookie(0).await;
     assert!(!cluster.holds(0, ledger, 17).await, "damaged");
-    let entry = magnetar_proto_base::ids::EntryId(17);
-    let copies = Arc::new(AtomicU64::new(1));
-    let found = copies.clone();
-    let damaged: Damaged = Box::new(move || {
-        let copies = 0..found.load(Ordering::Relaxed);
-        copies.map(|copy| (ledger, entry, copy)).chain([(LedgerId(77), entry, 0)]).collect()
-    });
-    let clock = ManualClock::new();
-    let env = Environment { clock: clock.clone(), ..Environment::system() };
-    let client = Client::new(cluster.metadata.clone(), env, ClientConfig::default()).await.expect("a client");
-    let recovery =
-        AutoRecovery::start(client, Bookies::id(0), without_delays(), damaged).await.expect("started");
+    let _reporter = reporting(&cluster, 0).await;
+    let recovery = recovering(&cluster, 0, without_delays()).await;
     until("the corrupt entry is readable again", async || cluster.holds(0, ledger, 17).await).await;
-    let repaired = async |count: u64| {
-        clock.advance(Duration::from_millis(100));
-        recovery.metrics().render().contains(&format!("ENTRIES_MENDED {count}\n"))
-    };
-    until("the repair is counted", async || repaired(1).await).await;
-    // A new copy id simulates that the repaired entry has become corrupt too.
-    copies.store(2, Ordering::Relaxed);
-    until("the entry is repaired a second time", async || repaired(2).await).await;
+    until("the repair is counted", async || recovery.metrics().render().contains("ENTRIES_MENDED 1\n")).await;
     recovery.stop().await;
 }
 
@@ -434,7 +364,7 @@ async fn a_lock_is_released_although_the_response_to_it_was_lost_and_its_mark_is
     let cluster = Cluster::start(1).await;
     let faulty = FaultyStore::over(&cluster.metadata);
     let client = Cluster::client(&(faulty.clone() as SharedMetadata)).await;
-    let recovery = AutoRecovery::start(client, Bookies::id(0), without_delays(), undamaged()).await;
+    let recovery = AutoRecovery::start(client, Bookies::id(0), without_delays()).await;
     let store = &cluster.metadata;
     let ledger = LedgerId(999);
     let is_locked = async || store.get(&lock_path(ledger)).await.expect("get").is_some();

@@ -263,7 +263,7 @@ async fn neither_a_restart_nor_a_forgotten_bookie_is_taken_for_a_restore() {
     }
     cluster.start_bookie(0).await;
     cluster.metadata.delete(&layout::cookie(&Bookies::id(1)), Expect::Any).await.expect("forgotten");
-    let started = cluster.start_bookie_if(1, Box::new(|_| Box::pin(async { Ok(()) }))).await;
+    let started = cluster.try_start_bookie(1).await;
     assert!(started.is_err(), "a forgotten bookie must not rejoin with its data");
     assert_eq!(cluster.metadata.get(layout::RESTORE_MODE).await, Ok(None));
 }

@@ -29,7 +29,7 @@ use tokio::sync::Notify;
 
 use crate::cluster::options;
 use crate::metered::Metered;
-use crate::replication::{undamaged, without_delays};
+use crate::replication::without_delays;
 
 const RACKS: usize = 30;
 const LEDGERS: u64 = 10_000;
@@ -115,8 +115,7 @@ impl World {
         let placement = PlacementPolicy { weigh_free_space: false, ..PlacementPolicy::default() };
         let config = ClientConfig { placement, ..ClientConfig::default() };
         let client = Client::new(self.metered.clone(), self.env.clone(), config).await.unwrap();
-        let start =
-            |number| AutoRecovery::start(client.clone(), Bookies::id(number), settings.clone(), undamaged());
+        let start = |number| AutoRecovery::start(client.clone(), Bookies::id(number), settings.clone());
         futures::future::try_join_all(numbers.map(start)).await.unwrap()
     }
 

@@ -87,8 +87,7 @@ async fn entry_lists_are_requested_over_tls_too() {
     record.segments.last_entry().expect("a segment").get_mut()[1] = outsider.clone();
     cluster.metadata.put(&ledger_path(ledger), record.encode(), Expect::Any).await.expect("put");
     let settings = Settings { integrity_interval: Duration::from_secs(60), ..Settings::default() };
-    let recovery =
-        AutoRecovery::start(client, outsider, settings, Box::new(Vec::new)).await.expect("started");
+    let recovery = AutoRecovery::start(client, outsider, settings).await.expect("started");
     let clock = SystemClock::default();
     let detected = async {
         while !recovery.metrics().render().contains("bookie_integrity_LEDGERS_LACKING 1\n") {

@@ -20,15 +20,15 @@ pub(crate) struct Findings {
 
 /// The scrubbing counters since the bookie started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ScrubCounts {
+pub(crate) struct ScrubCounts {
     /// Number of entries whose checksums were verified in the background, summed over all passes.
-    pub scrubbed_entries: u64,
+    pub(crate) scrubbed_entries: u64,
     /// Total size of the verified entries' records, in bytes.
-    pub scrubbed_bytes: u64,
+    pub(crate) scrubbed_bytes: u64,
     /// Number of completed passes over all entry logs.
-    pub scrub_passes: u64,
+    pub(crate) scrub_passes: u64,
     /// Number of distinct live entries found damaged.
-    pub damaged_entries: u64,
+    pub(crate) damaged_entries: u64,
 }
 
 fn add(counter: &AtomicU64, n: u64) {

@@ -172,7 +172,7 @@ async fn set_key(
 ) -> AdminResult<NoContent> {
     let NewKey { secret } = body.secret_json("an object with the string secret")?;
     KeySecret::check(&secret).map_err(StoreError::Invalid)?;
-    let secret = KeySecret::new(secrets::key_in_use(&service).await?, &key, secret);
+    let secret = KeySecret::new(secrets::key_in_use(&service), &key, secret);
     let edit = |user: &mut User, _| {
         user.credentials.access_keys.insert(key.clone(), secret.clone());
         Ok(())

@@ -37,7 +37,7 @@ pub(super) async fn show(visit: PageRequest) -> Content {
     subscriptions.sort_by_key(|(_, stats)| Reverse(number(&stats["msgBacklog"])));
     let described = visit.get::<Value>(&format!("{path}/views")).await;
     let views = described.as_ref().unwrap_or(&Value::Null);
-    // A broker of an earlier release cannot list the readers. The page then has only the statistics.
+    // If the readers cannot be listed, the page has only the statistics.
     let listed = visit.get::<Listing>(&format!("{path}/readers")).await;
     let all_readers = listed.as_ref().map_or(&[][..], |listing| &listing.readers);
     let groups = Vec::from_iter(all_readers.iter().filter(|reader| reader.kind == ReaderKind::KafkaGroup));

@@ -219,12 +219,10 @@ impl Connection {
             return refuse(&format!("consumer prefetch count is not set for stream {}", queue.describe()));
         }
         let extensions = extensions_of(&consume.arguments)?;
-        if extensions.selector.is_some() || extensions.takes_all || extensions.is_browser {
-            if offset.is_some() {
-                return refuse("the consumer of a stream cannot have the arguments x-magnetar-*");
-            }
-            self.while_serving(host.amqp.check_upgraded("a consumer with the arguments x-magnetar-*"))
-                .await??;
+        if offset.is_some()
+            && (extensions.selector.is_some() || extensions.takes_all || extensions.is_browser)
+        {
+            return refuse("the consumer of a stream cannot have the arguments x-magnetar-*");
         }
         let permission = match offset {
             Some(_) => Permission::Consume(Scope::Topic(queue.topic.clone()), Subscriptions::None),

@@ -54,22 +54,6 @@ impl Amqp {
         let records = &self.service.records;
         let (kind, name) = new.destination.kind_and_name();
         let not_found = || names::not_found(kind, name, namespace);
-        if !records.may_have_parts().await? {
-            let embed = |record: &mut Option<T>| {
-                let record = record
-                    .as_mut()
-                    .filter(|record| record.id() == new.destination_id)
-                    .ok_or_else(not_found)?;
-                if !record.embedded().contains(&new.binding) {
-                    record.embedded_mut().push(new.binding.clone());
-                }
-                Ok(())
-            };
-            return self
-                .change_record(namespace, &new.destination.key(namespace), None, embed)
-                .await
-                .map(drop);
-        }
         let key = new.key(namespace);
         for _ in 0..ATTEMPTS_MAX {
             let parent = self.read_destination::<T>(namespace, new).await?.ok_or_else(not_found)?;
@@ -152,27 +136,10 @@ impl Amqp {
         namespace: &NamespaceName,
         bindings: &[Arc<BindingRecord>],
     ) -> Result<usize, Exception> {
-        let records = &self.service.records;
         let Some(first) = bindings.first() else { return Ok(0) };
-        let mut removed = 0;
-        if !records.may_have_parts().await? {
-            let remove = |record: &mut Option<T>| {
-                removed = 0;
-                if let Some(record) = record.as_mut().filter(|record| record.id() == first.destination_id) {
-                    let is_named = |embedded: &mut _| bindings.iter().any(|named| named.binding == *embedded);
-                    removed = record.embedded_mut().extract_if(.., is_named).count();
-                }
-                Ok(())
-            };
-            self.change_record(namespace, &first.destination.key(namespace), None, remove).await?;
-        }
-        // The upgrade may have been finalized meanwhile, and another broker may have moved the bindings.
-        if records.may_have_parts().await? {
-            self.read_destination::<T>(namespace, first).await?;
-            let keys = Vec::from_iter(bindings.iter().map(|binding| binding.key(namespace)));
-            removed += records.delete(&keys).await?;
-        }
-        Ok(removed)
+        self.read_destination::<T>(namespace, first).await?;
+        let keys = Vec::from_iter(bindings.iter().map(|binding| binding.key(namespace)));
+        Ok(self.service.records.delete(&keys).await?)
     }
 
     async fn sweep(&self, namespace: &NamespaceName) -> Result<(), Exception> {

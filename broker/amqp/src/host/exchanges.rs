@@ -6,7 +6,7 @@ use magnetar_broker_core::access::{Otherwise, Permission, Subscriptions};
 use super::{Host, check_equivalent, check_not_default, check_not_reserved, if_found};
 use crate::exception::{Code, Exception};
 use crate::names;
-use crate::topology::{Exchange, ExchangeKind, ExchangeRecord, exchange_key};
+use crate::topology::{Exchange, ExchangeRecord, exchange_key};
 
 /// The arguments that change how an exchange behaves.
 const EFFECTIVE_ARGUMENTS: [&str; 2] = ["alternate-exchange", "x-delayed-type"];
@@ -25,9 +25,6 @@ impl Host {
             self.check_exchange(&received.name, Operation::Read, Permission::Produce(self.whole_namespace()))
                 .await?;
             self.check_target(alternate).await?;
-        }
-        if wanted.kind == ExchangeKind::ConsistentHash {
-            self.amqp.service.access.check_format_allows("an exchange of the type x-consistent-hash").await?;
         }
         Ok(true)
     }

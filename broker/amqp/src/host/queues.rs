@@ -7,7 +7,6 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use magnetar_broker_core::access::rules::Operation;
 use magnetar_broker_core::access::{Object, Permission};
 use magnetar_broker_core::namespace::internal_topics::is_internal;
-use magnetar_broker_core::readers;
 use magnetar_broker_queue::{JMS_DEAD_LETTER_QUEUE, Request, lend_retention};
 use magnetar_common::topic_name::NamespaceName;
 
@@ -19,16 +18,6 @@ use crate::exception::{Code, Exception};
 use crate::topology::{Home, Queue, QueueKind, QueueRecord, arguments};
 
 impl Amqp {
-    /// Fails unless every broker knows a feature that release bb1f8bf0 would ignore or misread.
-    pub(crate) async fn check_upgraded(&self, feature: &str) -> Result<(), Exception> {
-        if !readers::are_recorded(&self.service).await? {
-            return Err(Code::PreconditionFailed.because(format_args!(
-                "{feature} needs a finalised upgrade; see `magnetar admin upgrade status`"
-            )));
-        }
-        Ok(())
-    }
-
     /// Creates the queue for the dead letters of JMS, unless it exists. The brokers need it, so no permission applies.
     pub(crate) async fn create_jms_dead_letter_queue(
         &self,
@@ -90,16 +79,6 @@ impl Host {
             self.check(Permission::Forward(self.namespace.clone())).await?;
         }
         self.check_queue_limit(planned)?;
-        if let Some(name) = arguments::new_argument(&planned.record.arguments) {
-            self.amqp
-                .service
-                .access
-                .check_format_allows(&format!("this value of the queue argument {name:?}"))
-                .await?;
-        }
-        if planned.record.arguments.contains_key(arguments::GROUPS) {
-            self.amqp.check_upgraded("a queue with message groups").await?;
-        }
         Ok(None)
     }
 

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use magnetar_broker_core::access::Permission;
-use magnetar_broker_core::readers;
 use magnetar_broker_core::records::{Record, key_of};
 
 use super::Host;
@@ -25,10 +24,7 @@ impl Host {
             self.amqp.state.topology.read(&self.namespace, |host| host.policies.of_kind(kind).to_vec());
         if let Some(record) = &wanted {
             Policy::new(kind, record.clone()).map_err(|reason| Code::PreconditionFailed.because(reason))?;
-            self.amqp.service.access.check_may_store(&self.namespace, "a policy").await?;
-            if record.has_retry_delay() {
-                self.amqp.check_upgraded("a policy with a delayed retry").await?;
-            }
+            self.amqp.service.access.check_may_store(&self.namespace, "a policy")?;
             if known.len() >= POLICIES_MAX && known.iter().all(|policy| policy.record.name != name) {
                 return Err(Code::PreconditionFailed
                     .because(format_args!("a vhost can have at most {POLICIES_MAX} policies")));
@@ -60,7 +56,7 @@ impl Host {
         Ok(notes.as_deref().cloned().unwrap_or_default())
     }
 
-    /// Replaces the description or the tags. Until the upgrade is finalised, they are dropped as earlier releases did.
+    /// Replaces the description or the tags.
     pub(crate) async fn set_notes(
         &self,
         description: Option<String>,
@@ -72,7 +68,7 @@ impl Host {
             description: description.unwrap_or(earlier.description),
             tags: tags.unwrap_or(earlier.tags),
         };
-        if known.as_ref() == Some(&wanted) || !readers::are_recorded(&self.amqp.service).await? {
+        if known.as_ref() == Some(&wanted) {
             return Ok(());
         }
         self.check(Permission::Administer(self.namespace.tenant().into())).await?;
@@ -87,7 +83,7 @@ impl Host {
     /// Sets or removes one limit. The caller has checked the permission.
     pub(crate) async fn set_limit(&self, name: &str, max: Option<u64>) -> Result<(), Exception> {
         if max.is_some() {
-            self.amqp.service.access.check_may_store(&self.namespace, "a limit of a vhost").await?;
+            self.amqp.service.access.check_may_store(&self.namespace, "a limit of a vhost")?;
         }
         let change = |record: &mut Option<HostLimits>| {
             let mut limits = record.unwrap_or_default();

@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 use std::collections::HashSet;
 
-use magnetar_broker_core::namespace::StoreError;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -72,20 +71,14 @@ fn changes_behaviour(policy: &Value) -> bool {
 }
 
 impl Call {
-    /// Checks the entries. Those that the caller or the cluster cannot store are skipped, unless that would lose or keep
+    /// Checks the entries. Those that the caller cannot store are skipped, unless that would lose or keep
     /// messages against the file's intention.
     pub(super) async fn plan_settings(&self, only_host: Option<&str>) -> Result<Plan, Exception> {
         let listed: Listed = self.json()?;
         let host_name = |named: Option<&str>| only_host.or(named).unwrap_or("/").to_owned();
-        let has_format = match self.amqp.service.access.check_format_allows("a policy").await {
-            Err(StoreError::Invalid(_)) => false,
-            checked => checked.map(|()| true)?,
-        };
         let mut plan = Plan::default();
-        let takes_users = only_host.is_none()
-            && has_format
-            && !self.flag("skip-users")
-            && self.administers(self.home.tenant()).await?;
+        let takes_users =
+            only_host.is_none() && !self.flag("skip-users") && self.administers(self.home.tenant()).await?;
         if takes_users && !listed.topic_permissions.is_empty() {
             return Err(invalid(
                 "Magnetar has no topic_permissions, so the users could do more than before; remove them, or add ?skip-users=true",
@@ -133,7 +126,7 @@ impl Call {
         for policy in &listed.policies {
             let host = host_name(policy["vhost"].as_str());
             let planned = self.plan_policy(PolicyKind::Regular, &policy["name"], policy);
-            match self.unless_optional(planned, needs_policies, has_format, &host).await? {
+            match self.unless_optional(planned, needs_policies, &host).await? {
                 Some(record) => plan.policies.push((host, PolicyKind::Regular, record)),
                 None => plan.skipped.policies += 1,
             }
@@ -142,12 +135,11 @@ impl Call {
             let host = host_name(parameter["vhost"].as_str());
             if parameter["component"] == "operator_policy" {
                 let planned = self.plan_policy(PolicyKind::Operator, &parameter["name"], &parameter["value"]);
-                match self.unless_optional(planned, needs_operator_policies, has_format, &host).await? {
+                match self.unless_optional(planned, needs_operator_policies, &host).await? {
                     Some(record) => plan.policies.push((host, PolicyKind::Operator, record)),
                     None => plan.skipped.parameters += 1,
                 }
             } else if parameter["component"] == "vhost-limits"
-                && has_format
                 && self.administers(self.named_host(&host)?.namespace.tenant()).await?
             {
                 for (name, value) in parameter["value"].as_object().into_iter().flatten() {
@@ -174,13 +166,12 @@ impl Call {
         &self,
         planned: Result<Option<PolicyRecord>, Exception>,
         is_needed: bool,
-        has_format: bool,
         host: &str,
     ) -> Result<Option<PolicyRecord>, Exception> {
         if is_needed {
             return planned;
         }
-        let may_store = has_format && self.administers(self.named_host(host)?.namespace.tenant()).await?;
+        let may_store = self.administers(self.named_host(host)?.namespace.tenant()).await?;
         Ok(if may_store { planned.unwrap_or(None) } else { None })
     }
 

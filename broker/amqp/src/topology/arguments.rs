@@ -31,24 +31,6 @@ const EFFECTIVE: [&str; 13] = [
 
 /// The arguments that apply to a stream.
 const OF_STREAMS: [&str; 3] = ["x-queue-type", "x-max-age", "x-max-length-bytes"];
-/// The other arguments that release 6abd530 accepts.
-const ACCEPTED_EARLIER: [&str; 15] = [
-    "x-consumer-timeout",
-    "x-dead-letter-strategy",
-    "x-ha-policy",
-    "x-ha-policy-params",
-    "x-initial-cluster-size",
-    "x-max-in-memory-bytes",
-    "x-max-in-memory-length",
-    "x-queue-leader-locator",
-    "x-queue-master-locator",
-    "x-queue-mode",
-    "x-queue-version",
-    "x-quorum-initial-group-size",
-    "x-quorum-target-group-size",
-    "x-stream-filter-size-bytes",
-    "x-stream-max-segment-size-bytes",
-];
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct InvalidArgument {
@@ -163,18 +145,6 @@ pub(crate) fn parse(arguments: &Arguments) -> Result<Settings, InvalidArgument> 
         age_seconds_max: text(arguments, "x-max-age")?.map(age).transpose()?,
         follows_jms: false,
     })
-}
-
-/// Returns the name of an argument for which a broker of release 6abd530 would ignore the queue, and drop its messages.
-pub(crate) fn new_argument(arguments: &Arguments) -> Option<&str> {
-    for (name, value) in arguments {
-        let is_known = EFFECTIVE.contains(&name.as_str()) || ACCEPTED_EARLIER.contains(&name.as_str());
-        let is_negative_limit = name == "x-delivery-limit" && value.as_i64().is_some_and(i64::is_negative);
-        if (name.starts_with("x-") && !is_known) || is_negative_limit {
-            return Some(name);
-        }
-    }
-    None
 }
 
 /// Returns the effective arguments with their values in two declarations of a queue.

@@ -67,11 +67,7 @@ pub(crate) struct PolicyRecord {
 #[serde(transparent)]
 pub(crate) struct OperatorPolicy(pub(crate) PolicyRecord);
 
-impl PolicyRecord {
-    pub(crate) fn has_retry_delay(&self) -> bool {
-        self.definition.keys().any(|key| key == RETRY_TYPE || RETRY_TIMES.contains(&key.as_str()))
-    }
-}
+impl PolicyRecord {}
 
 impl Record for PolicyRecord {
     const KIND: &str = "amqp-policies";

@@ -99,10 +99,6 @@ impl Access {
             if let Some(details) = details.filter(|_| self.is_superuser_party(&verified.caller.direct)) {
                 let malformed = Rejected::Invalid("the details of the original principal are malformed");
                 original = original.with_details(details).ok_or(malformed)?;
-                // A broker of release 6abd530 forwards this header from any client. Without the claim, no broker sends groups.
-                if self.groups_claim.is_none() {
-                    original.groups = Default::default();
-                }
             }
             verified.caller.original = Some(Arc::new(original));
         }

@@ -23,9 +23,7 @@ use std::time::Duration;
 use magnetar_broker_topic::policies::{Grants, NOBODY};
 use magnetar_common::Environment;
 use magnetar_common::clock::SharedClock;
-use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_common::identity::{Authenticator, RecentFailures};
-use magnetar_common::metadata::MetadataError;
 use magnetar_common::net::tls::Subject;
 use magnetar_common::random::SharedRandom;
 use magnetar_common::topic_name::TopicName;
@@ -296,16 +294,6 @@ impl Access {
                 by_rules(&origins::lookalikes(self.policies.store(), topic).await?)
             }
             (verdict, _) => Ok(verdict),
-        }
-    }
-
-    /// Fails with `Invalid` while the cluster may still have a broker that would not enforce `feature`.
-    pub async fn check_format_allows(&self, feature: &str) -> Result<(), StoreError> {
-        match format_version::require(self.policies.store().metadata(), FormatVersion::ACCESS_RULES, feature)
-            .await
-        {
-            Err(MetadataError::Refused(reason)) => Err(StoreError::Invalid(reason)),
-            required => Ok(required?),
         }
     }
 

@@ -27,7 +27,7 @@ impl Condition {
     /// The name under which a registration has the condition, among its protocols.
     pub(crate) const ANNOUNCEMENT: &str = "magnetar-fitness";
 
-    /// Returns `None` for a broker that announces no condition, as those of release 0.2.0 and Apache's do.
+    /// Returns `None` for a broker that announces no condition, as Apache's do.
     pub(crate) fn of(record: &BrokerRecord) -> Option<Condition> {
         serde_json::from_str(record.protocols.get(Self::ANNOUNCEMENT)?).ok()
     }

@@ -12,7 +12,6 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use magnetar_broker_log::managed_ledger::{LedgerInfo, MlError, StoredLedgers};
 use magnetar_broker_log::offload::{ObjectError, Tier};
-use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_common::layout;
 use magnetar_common::metadata::MetadataError;
 use magnetar_common::topic_name::TopicName;
@@ -141,10 +140,6 @@ pub async fn accept(
     let preview = describe(client, &losses).await?;
     if preview.code != code {
         return Err(LossError::Changed);
-    }
-    if !losses.is_empty() {
-        let needed = FormatVersion::ACCEPTED_LOSSES;
-        format_version::require(client.metadata_store(), needed, "accepting a loss").await?;
     }
     for loss in &losses {
         accept_one(client, tier, loss).await?;

@@ -87,24 +87,6 @@ pub fn kind_of(key: &str) -> Option<&str> {
     Place::of(key).map(|place| place.kind)
 }
 
-/// Returns whether a record may be written only in a cluster with `FormatVersion::ACCESS_RULES`.
-pub fn needs_access_rules(key: &str) -> bool {
-    const KINDS: [&str; 11] = [
-        "kafka-share-groups",
-        "registry-schemas",
-        "registry-settings",
-        "registry-subjects",
-        "users",
-        "rules",
-        "pattern-grants",
-        "kafka-quotas",
-        "amqp-policies",
-        "amqp-operator-policies",
-        "amqp-limits",
-    ];
-    kind_of(key).is_some_and(|kind| KINDS.contains(&kind))
-}
-
 pub fn is_part(key: &str) -> bool {
     Place::of(key).is_some_and(|place| place.is_part)
 }

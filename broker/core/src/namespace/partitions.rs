@@ -49,7 +49,7 @@ impl NamespaceStore {
     }
 
     /// Returns the number that distinguishes a plain or partitioned topic from earlier ones of the same name. It is 0 for
-    /// topics that Apache Pulsar or release 0b170d4 and older created, and `None` if the topic does not exist.
+    /// topics that Apache Pulsar or a release before format version 1 created, and `None` if the topic does not exist.
     #[magnetar_common::boxed]
     pub async fn incarnation(&self, topic: &TopicName) -> Result<Option<u64>, StoreError> {
         let partitioned: Option<PartitionedTopicMetadata> =

@@ -2,6 +2,7 @@
 
 use magnetar_broker_topic::retention::{ReaderChange, Role, TopicRecord};
 use magnetar_common::metadata::{Expect, MetadataError};
+use magnetar_common::migration;
 use magnetar_common::topic_name::{Domain, Form, SYSTEM_TENANT, TopicName, encode};
 
 use super::error::StoreError;
@@ -53,8 +54,7 @@ impl NamespaceStore {
         Ok(of_incarnation(record, self.incarnation(&topic.whole()).await?))
     }
 
-    /// Changes a topic's record, and returns it. A topic that does not exist gets none. The caller has checked the cluster's
-    /// format version.
+    /// Changes a topic's record, and returns it. A topic that does not exist gets none.
     #[magnetar_common::boxed]
     pub(crate) async fn change_topic_record(
         &self,
@@ -78,6 +78,12 @@ impl NamespaceStore {
                 return Ok(record);
             }
             record.incarnation = incarnation;
+            if record.migrated_below.is_none()
+                && record.subscriptions.values().any(|kind| kind.is_group_with_cursor())
+            {
+                record.migrated_below =
+                    migration::ledger_boundary(&self.records.metadata).await?.map(|id| id.0);
+            }
             let mut ops = Vec::from_iter(targets.iter().map(Target::is_unmarked));
             ops.push(put(&key, &record, expect)?);
             match self.records.metadata.transact(ops).await {

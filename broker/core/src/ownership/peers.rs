@@ -10,12 +10,8 @@ use crate::balance::BrokerRecord;
 /// A client for calls to other brokers. An error describes the connection failure or the other broker's error
 /// response.
 pub trait Peers: Send + Sync + 'static {
-    /// Fetches a broker's load report, including per-bundle statistics. Brokers of earlier releases do not
-    /// support the call, and put their full load in their registration instead. The default implementation
-    /// always fails. It exists so that implementations of the deprecated `Neighbours` alias keep compiling.
-    fn load_of<'a>(&'a self, _broker: &'a BrokerRecord) -> BoxFuture<'a, Result<BrokerRecord, String>> {
-        Box::pin(async { Err("this implementation cannot ask a broker for its load".to_owned()) })
-    }
+    /// Fetches a broker's load report, including the statistics of each bundle.
+    fn load_of<'a>(&'a self, broker: &'a BrokerRecord) -> BoxFuture<'a, Result<BrokerRecord, String>>;
 
     /// Asks the broker to take over the bundle. After an error, the takeover may still have happened.
     fn take_over<'a>(

@@ -18,7 +18,7 @@ use crate::lookup::Owner;
 use crate::namespace::StoreError;
 use crate::service::BrokerService;
 
-pub const GROUPS: Endpoint<Question, Reply> = Endpoint::new(Route::SlowestOffset);
+pub const GROUPS: Endpoint<Question, Vec<GroupOffset>> = Endpoint::new(Route::SlowestOffset);
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for which a registration stays although no coordinator knows its group, which may be about to join.
@@ -33,17 +33,8 @@ pub struct Question {
     protocol: String,
     shards: Vec<u32>,
     topic: String,
-    /// Whether the caller understands [`Reply::Groups`]. Release bb1f8bf0 does not.
-    #[serde(default)]
+    /// Always true. The previous release answers with the groups' names only if it is.
     wants_groups: bool,
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(untagged)]
-pub enum Reply {
-    Groups(Vec<GroupOffset>),
-    /// The lowest offset of all groups.
-    Slowest(Option<u64>),
 }
 
 /// Registers a group that is about to join or to commit.
@@ -84,7 +75,7 @@ async fn review(service: &Arc<BrokerService>, topic: &TopicName) -> Result<Group
         let is_of_tenant = group.name.split('/').next() == Some(topic.namespace().tenant());
         group.offset.is_some() || is_of_tenant || record.kafka_groups.contains_key(&group.name)
     });
-    let found = BTreeSet::from_iter(groups.iter().map(|group| &group.name).filter(|name| !name.is_empty()));
+    let found = BTreeSet::from_iter(groups.iter().map(|group| &group.name));
     let mut changes = Vec::new();
     for (name, since_ms) in &record.kafka_groups {
         if *since_ms <= stale_ms && !found.contains(name) {
@@ -116,11 +107,7 @@ async fn ask_all(service: &Arc<BrokerService>, topic: &TopicName) -> Result<Vec<
             } else {
                 service.calls.call(&owner, &GROUPS.call(&question)).await.required()
             };
-            match reply.map_err(|error| error.to_string())? {
-                Reply::Groups(groups) => found.extend(groups),
-                Reply::Slowest(None) => {}
-                Reply::Slowest(offset) => found.push(GroupOffset { name: String::new(), offset }),
-            }
+            found.extend(reply.map_err(|error| error.to_string())?);
         }
     }
     Ok(found)
@@ -146,16 +133,12 @@ async fn used_shards(
 }
 
 /// Fails unless this broker coordinates all shards of the question.
-pub async fn answer(service: &Arc<BrokerService>, question: Question) -> Result<Reply, CallError> {
+pub async fn answer(service: &Arc<BrokerService>, question: Question) -> Result<Vec<GroupOffset>, CallError> {
     let unknown = || CallError::unavailable("this broker does not know the protocol's groups");
     let groups = service.groups_of(&question.protocol).ok_or_else(unknown)?;
     if question.shards.iter().any(|shard| *shard as usize >= groups.shards().len()) {
         return Err(CallError::unavailable("the groups have no such shard"));
     }
     let topic = question.topic.parse::<TopicName>().map_err(CallError::unavailable)?;
-    let found = groups.readers(service, question.shards, &topic).await.map_err(CallError::unavailable)?;
-    if question.wants_groups {
-        return Ok(Reply::Groups(found));
-    }
-    Ok(Reply::Slowest(found.iter().filter_map(|group| group.offset).min()))
+    groups.readers(service, question.shards, &topic).await.map_err(CallError::unavailable)
 }

@@ -1,4 +1,4 @@
-//! Registers the queues and Kafka's groups that are older than the records of topics, once the upgrade is finalised.
+//! Registers the queues and Kafka's groups that are older than the records of topics, after the migration to format version 5.
 //!
 //! RocketMQ's groups look like any subscription, so they are registered when they next consume. Until then each reader holds
 //! its messages as it did before.
@@ -52,9 +52,6 @@ async fn register_all(
     service: &Arc<BrokerService>,
     finished: &mut BTreeSet<NamespaceName>,
 ) -> Result<bool, StoreError> {
-    if !super::are_recorded(service).await? {
-        return Ok(false);
-    }
     if service.metadata.get(DONE_KEY).await?.is_some() {
         return Ok(true);
     }

@@ -5,10 +5,7 @@
 pub mod groups;
 mod migration;
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use magnetar_broker_topic::retention::{ReaderChange, TopicRecord};
-use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_common::topic_name::TopicName;
 
 pub use self::migration::RegisterOlderReaders;
@@ -18,33 +15,17 @@ use crate::service::BrokerService;
 
 #[derive(Default)]
 pub(crate) struct Registrations {
-    /// Whether the cluster is known to have the format version for the records.
-    is_allowed: AtomicBool,
     /// A lock for each topic, so that its partitions on this broker do not compete for the record.
     turns: KeyedLocks<TopicName, ()>,
 }
 
-/// Returns whether the cluster stores records of topics, which it does once its upgrade is finalised.
-pub async fn are_recorded(service: &BrokerService) -> Result<bool, StoreError> {
-    let is_allowed = &service.registrations.is_allowed;
-    if !is_allowed.load(Ordering::Relaxed)
-        && format_version::read(&service.metadata).await? >= FormatVersion::TOPIC_RECORDS
-    {
-        is_allowed.store(true, Ordering::Relaxed);
-    }
-    Ok(is_allowed.load(Ordering::Relaxed))
-}
-
-/// Changes a topic's record durably, and returns it. The record stays empty until the cluster stores such records.
+/// Changes a topic's record durably, and returns it.
 #[magnetar_common::boxed]
 pub async fn change(
     service: &BrokerService,
     topic: &TopicName,
     changes: &[ReaderChange],
 ) -> Result<TopicRecord, StoreError> {
-    if !are_recorded(service).await? {
-        return Ok(TopicRecord::default());
-    }
     let _turn = service.registrations.turns.lock(&topic.whole()).await;
     if let [ReaderChange::RemoveDeleted(name)] = changes {
         let record = service.store.topic_record(topic).await?;

@@ -16,4 +16,4 @@ pub use self::store::{RecordStore, Stored};
 pub use crate::namespace::areas::{
     Area, MIRRORS, ROUTING, TIMED_TOPICS, TOPIC_KIND, routing_key, topic_routing_key,
 };
-pub use crate::namespace::areas::{is_part, kind_of, needs_access_rules};
+pub use crate::namespace::areas::{is_part, kind_of};

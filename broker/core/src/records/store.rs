@@ -2,11 +2,9 @@
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use magnetar_broker_topic::Validity;
 use magnetar_broker_topic::accounts::{Accounts, Charge, Count, Limit, Purpose, Refused};
-use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_common::metadata::{Expect, LeaseId, MetadataError, Op, SharedMetadata, Version};
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::NamespaceName;
@@ -40,7 +38,6 @@ pub struct RecordStore {
     pub(crate) loaded: Signal,
     /// The time until which messages may be routed by the copies.
     pub validity: Validity,
-    may_have_parts: AtomicBool,
 }
 
 pub(super) struct Refresh {
@@ -103,7 +100,6 @@ impl RecordStore {
             awaiting_all: Mutex::default(),
             loaded: Signal::new(),
             validity: Validity::default(),
-            may_have_parts: AtomicBool::new(false),
         }
     }
 
@@ -317,16 +313,6 @@ impl RecordStore {
         Ok(reserved)
     }
 
-    /// Returns whether the cluster's format version allows records to have parts.
-    pub async fn may_have_parts(&self) -> Result<bool, StoreError> {
-        if !self.may_have_parts.load(Ordering::Relaxed)
-            && format_version::read(self.metadata()).await? >= FormatVersion::RECORD_PARTS
-        {
-            self.may_have_parts.store(true, Ordering::Relaxed);
-        }
-        Ok(self.may_have_parts.load(Ordering::Relaxed))
-    }
-
     /// Writes a part, which ends with its parent's lease. Returns false if the parent has changed since it was read.
     pub async fn add_part<P, T: Record>(
         &self,
@@ -374,7 +360,6 @@ impl RecordStore {
         parent: &Stored<P>,
         parts: &[(String, Vec<u8>)],
     ) -> Result<bool, StoreError> {
-        assert!(self.may_have_parts.load(Ordering::Relaxed), "the caller has checked the format version");
         let mut ops = vec![Op::Check { key: parent.key.clone(), expect: Expect::Version(parent.version) }];
         for (key, value) in parts {
             ops.push(Op::Put {

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use magnetar_broker_topic::accounts::{Accounts, Limit, Purpose};
 use magnetar_common::clock::{ManualClock, SharedClock};
+use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MemoryStore, SharedMetadata};
 use magnetar_common::topic_name::NamespaceName;
-use magnetar_common::{format_version, layout};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -73,7 +73,6 @@ impl Site {
         for tenant in ["a", "b"] {
             metadata.put(&layout::namespace(&namespace(tenant)), "{}".into(), Expect::Any).await.unwrap();
         }
-        format_version::finalize(&metadata).await.unwrap();
         let accounts = Accounts::new(8 << 20);
         let store = Arc::new(RecordStore::new(NamespaceStore::new(Arc::clone(&metadata)), accounts.clone()));
         let totals = Arc::new(Mutex::new(vec![0]));
@@ -161,7 +160,6 @@ async fn an_unreadable_record_is_an_error_or_keeps_its_earlier_form_and_stops_no
 async fn the_content_of_a_record_is_never_missing_while_it_moves_into_parts() {
     let site = Site::start().await;
     site.set("a", "list", Some(250)).await.unwrap();
-    assert!(site.store.may_have_parts().await.unwrap());
     let parent = key("a", "list");
     let stored = site.store.read::<List>(&parent).await.unwrap().unwrap();
     let parts = Vec::from_iter(

@@ -37,7 +37,7 @@ pub struct HeldMessage {
     pub stored: Bytes,
 }
 
-/// Returns the id of a held or a released message. A message that release 6abd530 has held has none.
+/// Returns the id of a held or a released message. A message that was held in format version 1 has none.
 pub(super) fn id_in(metadata: &MessageMetadata) -> Option<u64> {
     find(&metadata.properties, ID)?.parse().ok()
 }

@@ -2,7 +2,7 @@
 //!
 //! A group's offsets are at its coordinator, and a topic's end is at the topic's owner. Each broker therefore reports
 //! the offsets of its groups to the owners, which subtract them from the ends whenever they take a census.
-//! A broker of release 6abd530 does not name the groups in its reports, so the owner asks it for them.
+//! The names of very many groups do not fit into a report, so the owner asks for them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -57,8 +57,7 @@ pub struct Report {
     valid_for: Duration,
     topics: Vec<(String, Vec<Committed>)>,
     /// The group of each offset in `topics`, in the same order. A topic's list is empty if the names are too large
-    /// for one report. Release 6abd530 neither sends nor reads this field.
-    #[serde(default)]
+    /// for one report.
     readers: Vec<Vec<Reader>>,
 }
 

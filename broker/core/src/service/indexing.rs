@@ -18,17 +18,7 @@ pub async fn index_at_owner(service: &BrokerService, partition: &TopicName) -> R
     let here = || async {
         index_here(&service.topics.get_or_load(partition, false).await?).await.map_err(CallError::from)
     };
-    match service.calls.call_owner(partition, &INDEX.call(&partition.to_string()), here).await.required() {
-        // An owner of an earlier release does not have the route, but indexes a partition when a client uses it.
-        Err(error) if error.may_lack_route() => {
-            if is_indexed(service, partition).await? {
-                return Ok(());
-            }
-            Err(StoreError::Invalid("the partition was deleted, or its broker must be upgraded".into())
-                .into())
-        }
-        outcome => outcome,
-    }
+    service.calls.call_owner(partition, &INDEX.call(&partition.to_string()), here).await.required()
 }
 
 /// Does the work of [`index_at_owner`] in a loaded partition.

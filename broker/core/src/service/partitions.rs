@@ -57,7 +57,7 @@ pub async fn grow(service: &BrokerService, topic: &TopicName, partitions: u32) -
             .buffer_unordered(TOPICS_AT_A_TIME)
             .try_collect::<()>()
             .await;
-        // A broker of an earlier release cannot index on request, and a retention keeps the messages without an index.
+        // Apache's brokers cannot index on request, and a retention keeps the messages without an index.
         if let Err(error) = outcome {
             if groups_hold(&service.policies.of(topic).await?) {
                 return Err(error.into());

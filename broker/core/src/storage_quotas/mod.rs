@@ -10,7 +10,6 @@ mod reporting;
 #[cfg(test)]
 mod tests;
 
-use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_common::layout;
 use magnetar_common::topic_name::{NamespaceName, decode, encode};
 use parking_lot::Mutex;
@@ -20,7 +19,6 @@ pub use self::book::{Grants, Report};
 pub use self::disk_shares::{DivideDisks, FollowDiskShares};
 pub use self::measuring::MeasureStorage;
 pub use self::reporting::{REPORT, ReportStorage, answer};
-use crate::namespace::StoreError;
 use crate::service::BrokerService;
 
 /// The field of a resource group's record that has the quota of a tenant, of each tenant in a cluster, or of a namespace.
@@ -54,15 +52,5 @@ pub(crate) fn account_of(group: &str) -> Option<String> {
     match group.strip_prefix(NAMESPACE_PREFIX) {
         Some(encoded) => decode(encoded).filter(|name| name.parse::<NamespaceName>().is_ok()),
         None => group.strip_prefix("tenant:").map(str::to_owned),
-    }
-}
-
-/// Fails unless every broker of the cluster enforces storage quotas.
-pub async fn check_allowed(service: &BrokerService) -> Result<(), StoreError> {
-    let required =
-        format_version::require(&service.metadata, FormatVersion::TOPIC_RECORDS, "a storage quota");
-    match required.await {
-        Err(magnetar_common::metadata::MetadataError::Refused(reason)) => Err(StoreError::Invalid(reason)),
-        outcome => Ok(outcome?),
     }
 }

@@ -17,7 +17,7 @@
 //!          value  3 i16 | a list of: topic | partition i32 | the fields of an offset, without an expiry
 //! ```
 //!
-//! Release 0b170d4 stops at a key or a version that it does not know, but ignores bytes at the end of a
+//! A release before format version 1 stops at a key or a version that it does not know, but ignores bytes at the end of a
 //! value. A member of a consumer group is therefore stored as an offset on a topic that no client can name.
 //! That release keeps such an offset, or deletes it with its group. It writes the group's record without the
 //! epoch, which marks the member records as outdated.

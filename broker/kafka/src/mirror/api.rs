@@ -170,11 +170,6 @@ async fn source_of(kafka: &Kafka, namespace: &NamespaceName) -> Result<Source, F
 
 /// Writes the mirror's record, or replaces it. Returns the plan.
 async fn start(kafka: &Kafka, namespace: &NamespaceName, settings: Settings) -> Result<Value, Failure> {
-    if settings.exclude.is_some() {
-        // A broker of release 6abd530 would skip the record, and copy nothing.
-        let allowed = kafka.service.access.check_format_allows("a mirror with --exclude").await;
-        allowed.map_err(|error| Failure(StatusCode::PRECONDITION_FAILED, error.to_string()))?;
-    }
     let value = Bytes::from(serde_json::to_vec(&settings)?);
     let plan =
         status::plan(kafka, namespace, &Source::new(kafka.service.environment.clone(), settings)).await?;

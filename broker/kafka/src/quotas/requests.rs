@@ -175,7 +175,7 @@ impl Context {
         self.check_cluster(Operation::AlterConfigs).await?;
         let entity = parse_entity(&entry.entity)?;
         let rates = parse_changes(&entry.ops)?;
-        self.service.access.check_may_store(&self.namespace, "a client quota").await.map_err(of_store)?;
+        self.service.access.check_may_store(&self.namespace, "a client quota").map_err(of_store)?;
         if validate_only {
             return Ok(());
         }

@@ -98,7 +98,7 @@ async fn perform(
         }
         Action::Reset(offset) => {
             topic.index().await?;
-            super::queue::start_at(&kafka.service, &topic, group, offset).await?;
+            super::queue::start_at(&topic, group, offset).await?;
             topic.reset_to_index(group, offset).await?;
         }
         Action::Delete => match topic.delete_subscription(group, true).await {

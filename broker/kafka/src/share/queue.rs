@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use magnetar_broker_core::readers;
-use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_queue::{PullQueue, PullQueues};
 use magnetar_broker_topic::retention::{ReaderChange, ReaderKind};
 use magnetar_broker_topic::{Handle, QueueOptions, Why};
@@ -86,25 +84,14 @@ async fn create_subscription(
             reader.first_since(since_ms).await?.map_or(end, |(offset, _)| offset)
         }
     };
-    start_at(service, &opened.handle, name, start).await
+    start_at(&opened.handle, name, start).await
 }
 
 /// Creates a group's subscription at an offset, or moves it forward to it, and registers the group.
-pub(super) async fn start_at(
-    service: &BrokerService,
-    topic: &Handle,
-    name: &str,
-    offset: u64,
-) -> Result<(), KafkaError> {
-    let Some(first) = topic.compacted_only_until(offset).await? else {
+pub(super) async fn start_at(topic: &Handle, name: &str, offset: u64) -> Result<(), KafkaError> {
+    if topic.compacted_only_until(offset).await?.is_none() {
         topic.index_reader().await?.advance_subscription(name, offset).await?;
         return register(topic, name, offset).await;
-    };
-    if !readers::are_recorded(service).await? {
-        let reason = format!(
-            "a share group reads compacted records only after the upgrade is finalised; reset its offset to {first} or later"
-        );
-        return Err(KafkaError::new(Code::InvalidRequest, reason));
     }
     topic.create_before_compacted(name).await?;
     register(topic, name, offset).await?;

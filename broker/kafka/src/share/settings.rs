@@ -156,7 +156,7 @@ impl Context {
         edit: impl Fn(&mut ShareGroup) + Sync,
     ) -> Result<(), KafkaError> {
         check_subscription_name(name).map_err(|error| KafkaError::new(Code::InvalidGroupId, error))?;
-        self.service.access.check_may_store(&self.namespace, "a share group").await?;
+        self.service.access.check_may_store(&self.namespace, "a share group")?;
         let change = |stored: &mut Option<ShareGroup>| {
             edit(stored.get_or_insert_with(|| ShareGroup { name: name.into(), ..ShareGroup::default() }));
             stored.take_if(|group| group.settings.is_empty() && group.topics.is_none());

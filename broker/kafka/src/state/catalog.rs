@@ -85,7 +85,7 @@ impl Kafka {
 }
 
 /// Derives a topic id from the topic's name and incarnation. Incarnation 0 must yield the id that release
-/// 0b170d4 derived from the name, because committed offsets are stored with that id.
+/// before format version 1 derived from the name, because committed offsets are stored with that id.
 fn derived_id(topic: &TopicName, incarnation: u64) -> u128 {
     let name = topic.as_str().as_bytes();
     let of_name = [crc32, crc32c, murmur3_32].iter().fold(1, |id, hash| id << 32 | u128::from(hash(name)));

@@ -48,7 +48,7 @@ impl Kafka {
         let call = GROUP_USAGE.call(&topics.iter().map(TopicName::to_string).collect());
         let by_name = match self.service.calls.call(broker, &call).await.required() {
             Ok(by_name) => by_name,
-            // During a rolling upgrade, the groups at an older broker do not count.
+            // Apache's brokers have no groups.
             Err(error) if error.may_lack_route() => return Ok(UsageByTopic::new()),
             Err(error) => return Err(GroupsError::CoordinatorUnavailable(error.to_string())),
         };

@@ -33,7 +33,7 @@ pub(super) struct Head {
     /// that.
     pub(super) unused_since_ms: Option<u64>,
     /// The encoded state of a large cursor whose bookies were too slow when it closed. It is newer than the other two
-    /// places. Pulsar and releases up to bb1f8bf0 use those, and drop this one when they take the cursor over.
+    /// places. Pulsar and releases before format version 5 use those, and drop this one when they take the cursor over.
     pub(super) final_record: Option<Bytes>,
 }
 

@@ -63,7 +63,7 @@ pub(super) struct Record {
     /// The random id of the owner that wrote the record, or 0 if Pulsar wrote it.
     pub(super) owner: u64,
     /// A random number that distinguishes this topic from earlier ones of the same name. It is `None` in records that
-    /// Apache Pulsar or release 0b170d4 and older created.
+    /// Apache Pulsar or a release before format version 1 created.
     pub(super) incarnation: Option<u64>,
     pub(super) unused: Option<Unused>,
 }

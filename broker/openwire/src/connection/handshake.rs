@@ -4,7 +4,6 @@ use std::io;
 use std::time::Duration;
 
 use magnetar_broker_core::access::{Login, Permission, home_of};
-use magnetar_broker_core::readers;
 use magnetar_broker_core::service::Closer;
 use magnetar_broker_core::session::{Permit, Session};
 use magnetar_common::identity::{Credentials, Rejected};
@@ -151,12 +150,6 @@ async fn log_in(
         named.or_else(|| home_of(session.caller()).cloned()).unwrap_or_else(NamespaceName::default_namespace);
     let permit = session.permit(vec![Permission::Enter(namespace.clone())]).await?;
     broker.layer.check_namespace(&namespace).await?;
-    // A broker of an earlier release would deliver the messages of its queues in AMQP's form.
-    if !readers::are_recorded(&broker.service).await? {
-        return Err(
-            Code::Refused.because("OpenWire needs a finalised upgrade; see `magnetar admin upgrade status`")
-        );
-    }
     let connection_id = required(info.id.and_then(|id| id.value), "connection id")?;
     let owner = owner_of(&connection_id, session.caller().principal().unwrap_or_default());
     let client_id = info.client_id.unwrap_or_default();

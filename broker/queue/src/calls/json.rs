@@ -1,4 +1,4 @@
-//! Gives the packets between brokers the form that every release understands.
+//! Gives the packets between brokers the form that the previous release understands too.
 
 use magnetar_broker_core::calls::Packet;
 use serde::{Deserialize, Serialize};
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_packets_of_release_6abd530_survive_both_encodings() {
+    fn packets_survive_both_encodings() {
         let delivery =
             r#"{"id":7,"is_of_stream":false,"is_redelivered":true,"lease":[1,2,3,4,5],"settled":6}"#;
         let delivered = format!(

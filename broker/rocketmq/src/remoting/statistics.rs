@@ -224,9 +224,7 @@ impl Request<'_> {
     async fn must_answer(&self, first_queue: &TopicName, search: &Search) -> bool {
         let rocket = self.rocket;
         let broker = self.own_address().to_owned();
-        if rocket.standby_address(self.shared.door.link.is_encrypted, &broker).is_none()
-            || !rocket.owner_has_latest_layout(first_queue).await
-        {
+        if rocket.standby_address(self.shared.door.link.is_encrypted, &broker).is_none() {
             return true;
         }
         let host = self.client.peer.rsplit_once(':').map_or("", |(host, _)| host);

@@ -20,7 +20,7 @@ const PROPERTY: &str = "magnetar.producers";
 /// Maximum number of producers in [`PROPERTY`], where they take a few KiB.
 const PROPERTY_PRODUCERS_MAX: usize = 128;
 /// The topic property that has all producers in the [`packed`] encoding, if the other one is full. Its value has the same
-/// form. Releases up to bb1f8bf0 do not maintain it, so it counts only if both have the same index.
+/// form. Releases before format version 5 do not maintain it, so it counts only if both have the same index.
 const PACKED_PROPERTY: &str = "magnetar.packed-producers";
 
 /// The producers in a topic's record.
@@ -29,7 +29,7 @@ pub(super) struct Saved {
     /// The index before which the producers had this state.
     pub(super) at: u64,
     pub(super) producers: Producers,
-    /// Whether no producer is left out. Releases up to bb1f8bf0 have saved only the latest ones.
+    /// Whether no producer is left out. Releases before format version 5 have saved only the latest ones.
     pub(super) is_whole: bool,
 }
 

@@ -110,7 +110,7 @@ impl Publishing {
                     "the topic has a part of the batch at offset {first} already"
                 )));
             }
-            let bytes_max = base.env.large_entries.copy_bytes_max;
+            let bytes_max = sizes::copy_bytes_max(base);
             if batch.len() > bytes_max {
                 sizes::refuse(batch.len(), bytes_max, MESSAGE_SIZE_FLAG, base);
                 return Err(TopicError::NotAllowed(format!(

@@ -31,7 +31,7 @@ pub(super) use identity::source_of;
 pub use mirroring::Copies;
 pub use names::ProducerNames;
 use producers::{Producer, Producers};
-pub use sizes::{LargeEntries, MESSAGE_SIZE_FLAG};
+pub use sizes::MESSAGE_SIZE_FLAG;
 pub(crate) use stamping::NewEntry;
 
 use super::base::Base;

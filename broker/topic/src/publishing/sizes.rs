@@ -1,7 +1,5 @@
 //! Decides whether an entry is small enough to be stored. The protocol handlers apply the broker's message size limits; this
-//! module protects the bookies, and the previous release while an upgrade can be rolled back.
-
-use std::sync::atomic::{AtomicBool, Ordering};
+//! module protects the bookies.
 
 use magnetar_common::sizes::ENTRY_BYTES_MAX;
 use magnetar_proto_pulsar::frame::{MAX_FRAME_SIZE, MAX_MESSAGE_SIZE};
@@ -18,42 +16,15 @@ const ORDINARY_BYTES_MAX: usize = MAX_FRAME_SIZE - (1 << 10);
 /// The flag that sets the message size limit of all protocols.
 pub const MESSAGE_SIZE_FLAG: &str = "--max-message-size";
 
-/// The settings for entries above Pulsar's default limit, which all topics of a broker share.
-#[derive(Debug)]
-pub struct LargeEntries {
-    /// Maximum size of a batch that a broker copies: the message size limit, or Pulsar's default if that is higher.
-    pub(super) copy_bytes_max: usize,
-    /// Whether the cluster's format version allows such entries.
-    are_allowed: AtomicBool,
-}
-
-impl Default for LargeEntries {
-    fn default() -> Self {
-        LargeEntries::new(MAX_MESSAGE_SIZE)
-    }
-}
-
-impl LargeEntries {
-    /// Creates the settings of a broker with this message size limit. Large entries are refused until [`Self::allow`].
-    pub fn new(message_bytes_max: usize) -> Self {
-        let copy_bytes_max = message_bytes_max.max(crate::BATCH_BYTES_MAX);
-        LargeEntries { copy_bytes_max, are_allowed: AtomicBool::new(false) }
-    }
-
-    /// Records that the cluster's format version allows large entries.
-    pub fn allow(&self) {
-        self.are_allowed.store(true, Ordering::Relaxed);
-    }
+/// Returns the maximum size of a batch that a broker copies.
+pub(super) fn copy_bytes_max(base: &Base) -> usize {
+    base.env.message_bytes_max.max(crate::BATCH_BYTES_MAX)
 }
 
 /// Fails if an entry of this size must not be written to the topic's bookies.
 pub(super) fn check_storable(bytes: usize, base: &Base) -> Result<(), TopicError> {
     if bytes <= ORDINARY_BYTES_MAX || !base.log.is_stored() {
         return Ok(());
-    }
-    if !base.env.large_entries.are_allowed.load(Ordering::Relaxed) {
-        let setting = "`magnetar admin upgrade finalize`, which allows larger ones";
-        return Err(refuse(bytes, ORDINARY_BYTES_MAX, setting, base));
     }
     if bytes > ENTRY_BYTES_MAX {
         return Err(refuse(bytes, ENTRY_BYTES_MAX, "the documented limits, as no setting allows more", base));
@@ -70,7 +41,7 @@ pub(super) fn check_storable(bytes: usize, base: &Base) -> Result<(), TopicError
 /// Fails for a batch, a chunk or an encrypted message above the frames of Pulsar's clients. It cannot be sent in chunks, so
 /// they could not read past it. A copy that a broker makes, such as a dead letter, can be that large.
 pub(super) fn check_readable(bytes: usize, summary: &Summary, base: &Base) -> Result<(), TopicError> {
-    let bytes_max = base.env.large_entries.copy_bytes_max + ORDINARY_BYTES_MAX - MAX_MESSAGE_SIZE;
+    let bytes_max = copy_bytes_max(base) + ORDINARY_BYTES_MAX - MAX_MESSAGE_SIZE;
     let is_indivisible = summary.is_batch || summary.is_encrypted || summary.chunk.is_some();
     if bytes > bytes_max && is_indivisible && base.log.is_stored() {
         return Err(refuse(bytes, bytes_max, MESSAGE_SIZE_FLAG, base));

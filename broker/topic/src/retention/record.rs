@@ -110,6 +110,10 @@ pub struct TopicRecord {
     /// The time at which each Kafka group was registered, in ms since 1970.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub kafka_groups: BTreeMap<String, u64>,
+    /// The ledgers with lower ids are from before the migration to format version 5. Until then, share groups and RocketMQ's
+    /// groups kept their backlog whatever the retention, so they still do while they have yet to read such a ledger.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub migrated_below: Option<u64>,
 }
 
 impl TopicRecord {
@@ -128,7 +132,7 @@ impl TopicRecord {
             _ if is_internal_cursor(cursor) => ReaderKind::Recovery,
             _ if is_replicator(cursor) => ReaderKind::Replicator,
             Some(kind) if kind.is_subscription() => *kind,
-            // A cluster has no records until its upgrade is finalised.
+            // A migrated queue is not registered at once.
             _ if cursor == AMQP_SUBSCRIPTION => ReaderKind::Queue,
             _ => ReaderKind::Subscription,
         }

@@ -202,3 +202,23 @@ fn a_record_stops_growing_at_its_limit() {
     assert!(serde_json::to_vec(&record).unwrap().len() < 70_000);
     assert_eq!(record.role, Role::Stream);
 }
+
+#[test]
+fn a_migrated_group_keeps_its_backlog_beyond_the_retention_until_it_has_read_the_old_ledgers() {
+    let mut record = record(Role::Stream);
+    record.migrated_below = Some(2);
+    for kind in [ReaderKind::ShareGroup, ReaderKind::RocketMqGroup] {
+        let held_after = |position| {
+            let facts = Facts {
+                policies: &policies("limited", json!({})),
+                record: &record,
+                ledgers: &ledgers(),
+                readers: vec![Reader::at("group", kind, Some(position))],
+                compacted_through: None,
+                has_state: true,
+            };
+            decide(facts).needed_after()
+        };
+        assert_eq!([held_after(BEFORE), held_after(AFTER)], [Some(BEFORE), None], "{kind:?}");
+    }
+}

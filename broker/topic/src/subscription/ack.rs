@@ -8,7 +8,7 @@ use super::durability::AckWaiter;
 use super::state::Subscription;
 use super::{Context, Subscriptions};
 use crate::client::AckError;
-use crate::dispatch::{ConsumerId, Leases, MessageId};
+use crate::dispatch::{ConsumerId, MessageId};
 use crate::request::{Acked, Acks, ConsumerKey};
 
 impl Subscriptions {

@@ -12,7 +12,7 @@ use super::{Context, Exit, Subscriptions};
 use crate::client::{Addressee, Delivery};
 use crate::compaction;
 use crate::delivery::{ReadAhead, RunRequest, Runs, Source, after, expired_before_ms};
-use crate::dispatch::{ConsumerId, EntryInfo, Leases, Offer, Routing, STICKY_RANGE, Want};
+use crate::dispatch::{ConsumerId, EntryInfo, Offer, Routing, STICKY_RANGE, Want};
 use crate::rates::{Allowance, Throttle};
 use crate::replication;
 use crate::request::SubscriptionType;

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use super::state::Subscription;
 use super::{AckWaiter, Context, Subscriptions};
 use crate::base::Base;
-use crate::dispatch::{ConsumerId, Leases};
+use crate::dispatch::ConsumerId;
 use crate::request::{Acked, Acks, ConsumerKey};
 use crate::transactions::{Outcome, PendingAckStats, TransactionError, TransactionId};
 

@@ -3,7 +3,7 @@
 //! of its protocol.
 //!
 //! The record is part of each write of the cursor, so it causes no write for a message. A message that a queue's client
-//! holds is stored as if the client had returned it. Releases up to 6abd530 and Apache Pulsar ignore the record.
+//! holds is stored as if the client had returned it. Apache Pulsar ignores the record.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ use prost::Message;
 use super::Subscriptions;
 use super::queue::{EarlierTtl, Exit, QueueTtl};
 use super::state::Subscription;
-use crate::dispatch::{Deadlines, Leases, MessageId, Part};
+use crate::dispatch::{Deadlines, MessageId, Part};
 
 const VERSION: u32 = 1;
 /// Maximum number of stored runs and of stored holders. The record must fit in the metadata store, where the cursor goes
@@ -68,7 +68,7 @@ struct Stored {
     holders: Vec<u64>,
     #[prost(bool, tag = "7")]
     had_consumers: bool,
-    /// The version, which is 0 in the records of release bb1f8bf0. A new field needs no new version.
+    /// The version, which is 0 in the records of format versions 2 to 4. A new field needs no new version.
     #[prost(uint32, tag = "8")]
     version: u32,
     #[prost(uint64, tag = "9")]

@@ -24,7 +24,7 @@ use crate::accounts::Charge;
 use crate::base::Base;
 use crate::delivery::Reads;
 use crate::dispatch::{
-    Action, ActiveRule, ConsumerId, Dispatcher, KeyShared, Leases, Routing, Shared, SingleActive, key_hash,
+    Action, ActiveRule, ConsumerId, Dispatcher, KeyShared, Routing, Shared, SingleActive, key_hash,
 };
 use crate::rates::{Allowance, Counter, Throttle};
 use crate::request::{KeySharedPolicy, Name, SubscriptionType};

@@ -306,7 +306,6 @@ async fn producers_are_deduplicated_after_their_ledgers_are_deleted_behind_a_hel
     // Message 10 has the snapshot of the producers. Message 0 holds a ledger before it.
     for (held, acknowledged_later) in [(vec![10], None), (vec![0], None), (vec![0, 10], Some(0))] {
         let mut world = World::start().await;
-        magnetar_common::format_version::finalize(&world.env.managed_ledgers.metadata).await.unwrap();
         world.env.config.max_entries_per_ledger = 2;
         let topic = world.topic().await;
         let mut consumer = Peer::consuming(&topic, SubscriptionType::Exclusive).await;
@@ -343,7 +342,7 @@ async fn producers_are_deduplicated_after_their_ledgers_are_deleted_behind_a_hel
 
 #[tokio::test]
 async fn stored_batches_of_many_producers_are_deduplicated_whichever_ledgers_are_deleted() {
-    /// Each ledger has more producers than release bb1f8bf0 has saved.
+    /// Each ledger has more producers than a snapshot of format version 4 holds.
     const PER_LEDGER: usize = 140;
     // Producer 0 writes the first batch of each ledger. Every other batch has a producer of its own.
     let batch_at = |index: usize| match index % PER_LEDGER {
@@ -352,7 +351,6 @@ async fn stored_batches_of_many_producers_are_deduplicated_whichever_ledgers_are
     };
     for held in [vec![0], vec![1], vec![2], vec![0, 1], vec![0, 2], vec![1, 2]] {
         let mut world = World::start().await;
-        magnetar_common::format_version::finalize(&world.env.managed_ledgers.metadata).await.unwrap();
         world.env.config.max_entries_per_ledger = PER_LEDGER as u64;
         let topic = world.topic().await;
         let mut consumer = Peer::consuming(&topic, SubscriptionType::Exclusive).await;

@@ -229,7 +229,7 @@ async fn nothing_is_stored_behind_a_refused_message_until_the_producer_reconnect
     assert_eq!(receipts(&mut peer, 2).await, [(1, true), (2, true)]);
 }
 
-/// Release 0b170d4 added the size of a batch to the id of its last message, and kept the sum in its snapshots.
+/// A release before format version 1 added the size of a batch to the id of its last message, and kept the sum in its snapshots.
 #[tokio::test]
 async fn an_overestimated_id_in_an_unversioned_snapshot_is_corrected_from_the_log() {
     let mut world = World::start().await;

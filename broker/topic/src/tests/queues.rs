@@ -584,7 +584,6 @@ async fn only_a_bounded_part_of_a_burst_waits_for_a_consumer_that_does_not_read(
 #[tokio::test]
 async fn a_held_message_keeps_only_its_own_ledger_and_no_acknowledged_one_comes_back() {
     let mut world = World::start().await;
-    magnetar_common::format_version::finalize(&world.env.managed_ledgers.metadata).await.unwrap();
     world.env.config.max_entries_per_ledger = 10;
     let mut topic = world.topic().await;
     let mut consumer = Peer::consuming(&topic, SubscriptionType::Exclusive).await;

@@ -1,28 +1,14 @@
 //! Deletes the ledgers that nobody needs behind an entry that is still held or unread. Without this, one message that
 //! is unread or due next year would keep all later traffic on disk.
-//!
-//! Release 6abd530 miscounts the backlog of a log with such holes, so they are made only after an upgrade is finalised.
-
-use std::sync::Arc;
-use std::time::Duration;
 
 use magnetar_broker_log::managed_ledger::{LedgerList, LogHoles};
-use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
 use super::{TopicParts, Upkeep};
-use crate::base::Base;
-use crate::event::Event;
 use crate::retention::Decision;
-
-/// Minimum time between two reads of the cluster's format version.
-const FORMAT_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(super) struct Holes {
-    are_allowed: bool,
-    next_check: Duration,
-    is_checking: bool,
     /// Whether the cursors may still have acknowledgements in deleted ledgers.
     are_in_cursors: bool,
 }
@@ -51,7 +37,7 @@ impl Upkeep {
     pub(super) fn consumed_ledgers(&mut self, parts: &TopicParts<'_>, decision: &Decision) -> Vec<LedgerId> {
         let list = parts.base.log.ledgers();
         let mut consumed = parts.hole_candidates(decision);
-        if consumed.is_empty() || self.waits_for_readers(parts.base) || !self.may_make_holes(parts.base) {
+        if consumed.is_empty() || self.waits_for_readers(parts.base) {
             return Vec::new();
         }
         let newest = list.last_confirmed().map(|last| last.ledger_id).filter(|_| !self.is_read_by_all(parts));
@@ -62,33 +48,6 @@ impl Upkeep {
         consumed.sort_unstable();
         consumed.dedup();
         consumed
-    }
-
-    /// Returns false while the format version is too low or unknown, and then reads it in the background.
-    fn may_make_holes(&mut self, base: &Base) -> bool {
-        if !self.holes.are_allowed && base.now() >= self.holes.next_check {
-            self.holes.next_check = base.now() + FORMAT_CHECK_INTERVAL;
-            self.holes.is_checking = true;
-            let metadata = Arc::clone(&base.env.managed_ledgers.metadata);
-            let events = base.events.clone();
-            tokio::spawn(async move {
-                let version = format_version::read(&metadata).await;
-                events.send(Event::HolesAllowed(
-                    version.is_ok_and(|version| version >= FormatVersion::RECORD_PARTS),
-                ));
-            });
-        }
-        self.holes.are_allowed
-    }
-
-    pub(super) fn is_checking_format(&self) -> bool {
-        self.holes.is_checking
-    }
-
-    pub(crate) fn allow_holes(&mut self, are_allowed: bool, base: &mut Base) {
-        self.holes.is_checking = false;
-        self.holes.are_allowed = are_allowed;
-        base.due.trim |= are_allowed;
     }
 
     pub(super) fn make_holes(&mut self, parts: &mut TopicParts<'_>, decision: &Decision) {

@@ -270,7 +270,6 @@ impl Upkeep {
             || is_compacting
             || !parts.base.operations.is_idle()
             || parts.base.is_asking_groups()
-            || self.is_checking_format()
             || self.cleaning.is_busy(now)
             || !ml.is_at_rest();
         let is_at_rest = !is_busy && parts.subscriptions.is_settled();

@@ -63,7 +63,6 @@ impl EtcdStore {
 
     /// Connects like [`connect`](Self::connect). If `tls_files` are given, they take the place of [`EtcdConfig::tls`], and
     /// are reread for each new connection.
-    #[doc(hidden)]
     #[crate::boxed]
     pub async fn connect_with_files(
         config: &EtcdConfig,

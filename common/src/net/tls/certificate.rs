@@ -19,7 +19,6 @@ pub struct Certificate {
 }
 
 /// The part of a certificate's subject that becomes [`Certificate::name`].
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Naming {
     CommonName,
@@ -33,7 +32,6 @@ impl Certificate {
         Self::read_named(path, Naming::CommonName)
     }
 
-    #[doc(hidden)]
     pub fn read_named(path: &Path, naming: Naming) -> Result<Option<Self>, TlsError> {
         Ok(Self::parse(&File::read(path)?.certificates()?[0], naming))
     }

@@ -61,7 +61,6 @@ fn attribute_text(attribute: &AttributeTypeAndValue) -> String {
 }
 
 /// The subject of a certificate, in the form of RFC 2253.
-#[doc(hidden)]
 pub struct Subject {
     attributes: Vec<Attribute>,
 }

@@ -116,8 +116,10 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
         security,
         metadata,
         waits_for_metadata: args.wait.wait_for_metadata,
-        bookie: args.tuning.config(journal_dir, args.ledger_dir),
-        extra_journal_dirs: args.extra_journal_dir,
+        bookie: magnetar_bookie::Config {
+            extra_journal_dirs: args.extra_journal_dir,
+            ..args.tuning.config(journal_dir, args.ledger_dir)
+        },
         bind: args.bind,
         port: args.port,
         grpc_port: args.grpc_port,

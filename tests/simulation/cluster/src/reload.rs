@@ -19,7 +19,7 @@ use crate::plan::{Fault, Node};
 use crate::world::sleep;
 
 const STEPS: usize = 50;
-/// The number of idempotent producers. It exceeds the number that release bb1f8bf0 has saved.
+/// The number of idempotent producers. It exceeds the number that a snapshot of format version 4 holds.
 const PRODUCERS: usize = 140;
 /// The time in which a change that has no receipt becomes durable.
 const SAVE_TIME: Duration = Duration::from_secs(5);

@@ -48,7 +48,7 @@ impl Access {
                     .into(),
             ));
         }
-        self.check_may_store(namespace, "an access rule").await?;
+        self.check_may_store(namespace, "an access rule")?;
         self.records.set(namespace, &key_of::<Rule>(namespace, &rule.id()), Some(rule)).await
     }
 
@@ -82,7 +82,7 @@ impl Access {
         grant: &PatternGrant,
     ) -> Result<bool, StoreError> {
         grant.check().map_err(StoreError::Invalid)?;
-        self.check_may_store(namespace, "a RabbitMQ permission").await?;
+        self.check_may_store(namespace, "a RabbitMQ permission")?;
         let key = key_of::<PatternGrant>(namespace, &grant.principal);
         let is_new = self.records.read::<PatternGrant>(&key).await?.is_none();
         self.records.set(namespace, &key, Some(grant)).await?;
@@ -114,13 +114,13 @@ impl Access {
         self.remove_access_record::<PatternGrant>(namespace, name).await
     }
 
-    /// Checks that users, rules and policies can be stored in a namespace, and will be enforced.
-    pub async fn check_may_store(&self, namespace: &NamespaceName, feature: &str) -> Result<(), StoreError> {
+    /// Checks that users, rules and policies can be stored in a namespace.
+    pub fn check_may_store(&self, namespace: &NamespaceName, feature: &str) -> Result<(), StoreError> {
         if namespace.tenant() == SYSTEM_TENANT {
             return Err(StoreError::Invalid(format!(
                 "{feature} cannot be stored in the brokers' own tenant"
             )));
         }
-        self.check_format_allows(feature).await
+        Ok(())
     }
 }

@@ -231,7 +231,7 @@ impl Access {
         change: &(dyn Fn(&mut Option<User>) -> Result<bool, UserError> + Sync),
     ) -> Result<bool, UserError> {
         check_name(name).map_err(StoreError::Invalid)?;
-        self.check_may_store(home, "a stored user").await?;
+        self.check_may_store(home, "a stored user")?;
         let key = key_of::<User>(home, name);
         let mut is_new = false;
         let checked = |stored: &mut Option<User>| {

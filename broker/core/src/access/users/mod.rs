@@ -16,5 +16,5 @@ pub use self::manage::{Administered, UserError};
 pub use self::record::{
     ADMINISTRATOR, ImportedHash, KeySecret, Password, Secrets, User, check_name, short_name, tenant_role,
 };
-pub use self::record::{CREDENTIALS, has_sealed_secret, is_user_key};
+pub use self::record::{CREDENTIALS, is_user_key};
 pub(super) use self::record::{PASSWORD_BYTES_MAX, is_tenant_role};

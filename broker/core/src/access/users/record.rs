@@ -253,12 +253,6 @@ pub fn is_user_key(key: &str) -> bool {
     kind_of(key) == Some(User::KIND)
 }
 
-/// Returns whether the stored form of a user has an encrypted secret.
-pub fn has_sealed_secret(record: &serde_json::Value) -> bool {
-    let secrets = Secrets::deserialize(&record[CREDENTIALS]).unwrap_or_default();
-    secrets.access_keys.values().any(|secret| secret.sealed().is_some())
-}
-
 /// Returns the role that the tenant's grants and rules know as `name`, and that means nothing to any other tenant.
 pub fn tenant_role(tenant: &str, name: &str) -> String {
     format!("{TENANT_ROLE_PREFIX}{tenant}/{name}")

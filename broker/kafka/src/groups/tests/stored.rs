@@ -1,4 +1,4 @@
-//! Tests the stored members of the consumer protocol, and compatibility with the records of release 0b170d4.
+//! Tests the stored members of the consumer protocol, and the records from before format version 1.
 
 use bytes::Buf;
 use magnetar_common::topic_name::TopicName;
@@ -7,7 +7,7 @@ use magnetar_proto_kafka::primitives::read_string;
 use super::*;
 use crate::groups::consumer;
 
-/// The record of group `public/default/g` as release 0b170d4 writes it while the group has members of the consumer protocol.
+/// The record of group `public/default/g` from before format version 1, while the group has members of the consumer protocol.
 const RELEASED_GROUP: (&[u8], &[u8]) = (
     b"\0\x02\0\x10public/default/g",
     b"\0\x03\0\x08consumer\0\0\0\0\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\0\0\0\0",

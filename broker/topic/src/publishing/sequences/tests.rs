@@ -407,7 +407,7 @@ fn a_rebuilt_source_is_deduplicated_from_its_first_entry_on() {
     assert!(store("6:1", 11) && !store("6:0", 20) && !store("6:1", 11));
 }
 
-/// Returns a topic whose snapshot overestimates a sequence id, and the batch that caused it. Release 0b170d4
+/// Returns a topic whose snapshot overestimates a sequence id, and the batch that caused it. A release before format version 1
 /// counted this batch as 99 + 99.
 fn with_overestimated_snapshot() -> (Topic, Sent) {
     let (table, is_unversioned) = Sequences::restore(&[("p".into(), 198)], 0);

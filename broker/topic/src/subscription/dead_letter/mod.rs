@@ -24,7 +24,7 @@ pub(super) use queue::{DeadLetterQueue, Target};
 
 use super::Context;
 use super::state::Subscription;
-use crate::dispatch::{Leases, MessageId};
+use crate::dispatch::MessageId;
 use crate::guards;
 use crate::replication::is_replicator;
 use crate::request::Name;

@@ -12,7 +12,7 @@ use super::{
     all_parts, has_part, lease_holder,
 };
 use crate::delivery::after;
-use crate::dispatch::{ConsumerId, Leases, MessageId, Part, Ranking};
+use crate::dispatch::{ConsumerId, MessageId, Part, Ranking};
 use crate::request::{Acked, ConsumerKey};
 use crate::subscription::state::Subscription;
 use crate::subscription::{AckWaiter, Context, Subscriptions};

@@ -36,7 +36,7 @@ use crate::actor::Topic;
 use crate::base::Base;
 use crate::client::{Attached, Client};
 use crate::departed::RemovedClient;
-use crate::dispatch::{Amount, ConsumerId, Leases, MessageId, Ranking};
+use crate::dispatch::{Amount, ConsumerId, MessageId, Ranking};
 use crate::error::TopicError;
 use crate::handle::Handle;
 use crate::mailbox::Message;

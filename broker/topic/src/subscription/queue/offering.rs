@@ -10,7 +10,7 @@ use super::prefetch::{OVERTIME_MS, Reservation};
 use super::sorting::Audience;
 use super::{Exit, LEASE_BYTES, Opening, PullTerms, Stage, Traits, count_parts, has_part};
 use crate::delivery::{Runs, after};
-use crate::dispatch::{ConsumerId, Lane, Leases, MessageId, Part, Ranking};
+use crate::dispatch::{ConsumerId, Lane, MessageId, Part, Ranking};
 use crate::policies::default_dead_letter_topic;
 use crate::subscription::Context;
 use crate::subscription::dead_letter::{Target, Verdict};

@@ -2,7 +2,7 @@
 //!
 //! RabbitMQ would have sent them already, so they neither expire nor count against a length limit.
 
-use crate::dispatch::{Amount, Leases};
+use crate::dispatch::Amount;
 use crate::subscription::Context;
 use crate::subscription::state::Subscription;
 

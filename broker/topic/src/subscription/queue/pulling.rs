@@ -9,7 +9,7 @@ use magnetar_proto_base::ids::Position;
 use tokio::sync::oneshot;
 
 use super::{NO_HOLDER, PullTerms, Pulled, PulledMessage, has_part, lease_holder};
-use crate::dispatch::{Deadlines, Leases, MessageId};
+use crate::dispatch::{Deadlines, MessageId};
 use crate::subscription::Context;
 use crate::subscription::state::Subscription;
 

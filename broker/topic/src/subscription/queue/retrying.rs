@@ -4,7 +4,7 @@
 //! counted when that lease ends.
 
 use super::{NO_HOLDER, lease_holder};
-use crate::dispatch::{Leases, MessageId};
+use crate::dispatch::MessageId;
 use crate::subscription::Context;
 use crate::subscription::state::Subscription;
 

@@ -11,7 +11,7 @@ use magnetar_broker_message::Entry;
 use magnetar_proto_base::ids::Position;
 
 use super::{Queue, is_lease_holder};
-use crate::dispatch::{Amount, Aside, ConsumerId, GroupOwner, Groups, Lane, Leases, MessageId, Ranking};
+use crate::dispatch::{Amount, Aside, ConsumerId, GroupOwner, Groups, Lane, MessageId, Ranking};
 use crate::subscription::Context;
 use crate::subscription::filter::Verdict;
 use crate::subscription::state::Subscription;

@@ -50,7 +50,11 @@ async fn forget_by_force(client: &Client, bookie: &BookieId, code: Option<&str>)
     drain::check_stopped(client.metadata_store(), bookie).await?;
     check_tls(client).await?;
     let loss = match code {
-        Some(code) => losses::accept(client, None, Scope::Bookie(bookie), code).await?,
+        Some(code) => {
+            // This command writes to the cluster as a server does.
+            magnetar_common::migration::run(client.metadata_store()).await?;
+            losses::accept(client, None, Scope::Bookie(bookie), code).await?
+        }
         None => losses::preview(client, Scope::Bookie(bookie)).await?,
     };
     print_line(&replicas::loss(&loss));

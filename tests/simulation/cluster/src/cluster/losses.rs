@@ -33,8 +33,7 @@ impl Cluster {
         let dice = &self.world.dice;
         let disk = self.bookies[bookie].state.lock().disk.clone();
         let ledger_dir = dice.pick(&config.ledger_dirs);
-        let journal_dirs =
-            [vec![config.journal_dir], roles::extra_journal_dirs(&self.bookies[bookie])].concat();
+        let journal_dirs = config.journal_dirs();
         let journal_dir = dice.pick(&journal_dirs);
         let all_dirs = [journal_dirs, config.ledger_dirs].concat();
         tracing::info!(bookie, ?loss, entries = held.len(), "a bookie loses storage");

@@ -119,8 +119,7 @@ impl<'a> Inspector<'a> {
             let copy: Arc<dyn Storage> = Arc::new(server.state.lock().disk.crash(unsynced));
             let config = roles::bookie_config(server, &self.cluster.plan.cluster);
             disks.extend(
-                StoredEntries::open(&copy, &config, roles::extra_journal_dirs(server), &self.clock)
-                    .map(|stored| (self.id(index), stored)),
+                StoredEntries::open(&copy, &config, &self.clock).map(|stored| (self.id(index), stored)),
             );
         }
         Disks(disks)

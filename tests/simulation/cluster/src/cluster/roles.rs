@@ -2,7 +2,6 @@
 
 use std::error::Error;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -105,13 +104,12 @@ pub(super) fn bookie_config(server: &Server, plan: &ClusterPlan) -> magnetar_boo
         gc_interval: plan.gc_interval,
         gc_grace: Duration::from_secs(3),
         lease_ttl: plan.lease,
+        // The third bookie has two journals, and so two shards.
+        extra_journal_dirs: Vec::from_iter(
+            matches!(server.node, Node::Bookie(2)).then(|| "/extra-journal".into()),
+        ),
         ..magnetar_bookie::Config::new("/journal".into(), ledger_dirs)
     }
-}
-
-/// The third bookie has two journals, and so two shards.
-pub(super) fn extra_journal_dirs(server: &Server) -> Vec<PathBuf> {
-    if matches!(server.node, Node::Bookie(2)) { vec!["/extra-journal".into()] } else { Vec::new() }
 }
 
 async fn run_bookie(
@@ -122,13 +120,7 @@ async fn run_bookie(
     ledgers: Client,
 ) -> Exit {
     let dice = Dice::new(environment.random.next_u64());
-    let bookie = ThreadlessBookie::start(
-        bookie_config(server, plan),
-        extra_journal_dirs(server),
-        metadata,
-        environment,
-    )
-    .await?;
+    let bookie = ThreadlessBookie::start(bookie_config(server, plan), metadata, environment).await?;
     let defaults = Settings::default();
     let settings = Settings {
         lost_bookie_delay: plan.lost_bookie_delay,
@@ -141,7 +133,7 @@ async fn run_bookie(
     let damage = bookie.bookie().damage();
     server.state.lock().damage = Some(Arc::downgrade(&damage));
     let reporter = DamageReporter::new(ledgers.clone(), id.clone(), damage, settings.open_ledger_grace);
-    let recovery = AutoRecovery::start_for(ledgers, id, settings);
+    let recovery = AutoRecovery::start(ledgers, id, settings);
     let scrub = async {
         loop {
             server.scrub.notified().await;
