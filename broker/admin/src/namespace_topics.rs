@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use axum::response::NoContent;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use magnetar_broker_controller as controller;
-use magnetar_broker_controller::Request;
 use magnetar_broker_core::calls::routes::{self, THIS_BROKER, TopicRead};
 use magnetar_broker_core::namespace::internal_topics::is_protected;
 use magnetar_broker_core::namespace::topic_list;
 use magnetar_broker_core::service::{BrokerService, partitions};
+use magnetar_broker_scalable as controller;
+use magnetar_broker_scalable::Request;
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 

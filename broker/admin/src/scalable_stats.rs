@@ -1,7 +1,7 @@
 //! Computes a scalable topic's statistics by summing those of its segments, under Pulsar 5's field names.
 
-use magnetar_broker_controller::{Order, order, order_all};
 use magnetar_broker_core::scalable::Segment;
+use magnetar_broker_scalable::{Order, order, order_all};
 use magnetar_broker_topic::timestamp::iso8601;
 use magnetar_broker_topic::{TopicStats, is_internal_cursor};
 use serde::Deserialize;

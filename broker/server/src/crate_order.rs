@@ -7,17 +7,17 @@ use std::path::{Path, PathBuf};
 /// The shared broker crates, in dependency order: each may depend only on those before it. Every other crate
 /// below `broker/` is a protocol or the admin API, except this one, which assembles them.
 const SHARED: [&str; 11] = [
-    "log",
-    "message",
-    "dispatch",
-    "policy",
-    "topic",
+    "engine/log",
+    "engine/message",
+    "engine/dispatch",
+    "engine/policy",
+    "engine/topic",
     "core",
-    "backup",
-    "controller",
+    "features/backup",
+    "features/scalable",
     "queue",
-    "registry",
-    "replication",
+    "protocols/registry",
+    "features/replication",
 ];
 
 /// The modules of `core` below its `BrokerService`, in dependency order: each may import only those before it.
@@ -57,26 +57,30 @@ fn dependencies(folder: &Path, prefix: &str) -> BTreeSet<String> {
     names.map(str::to_owned).collect()
 }
 
+/// Returns the folders of the crates at or below a folder.
+fn crates(folder: PathBuf) -> Vec<PathBuf> {
+    if folder.join("Cargo.toml").exists() {
+        return vec![folder];
+    }
+    fs::read_dir(folder).unwrap().flat_map(|entry| crates(entry.unwrap().path())).collect()
+}
+
 #[test]
 fn no_broker_crate_depends_on_a_protocol_or_on_a_crate_above_it() {
-    let mut checked = BTreeSet::new();
-    for entry in fs::read_dir(workspace().join("broker")).unwrap() {
-        let folder = entry.unwrap().path();
-        if !folder.join("Cargo.toml").exists() || folder.ends_with("server") {
-            continue;
-        }
-        let name = folder.file_name().unwrap().to_str().unwrap().to_owned();
-        let allowed = Vec::from_iter(SHARED.into_iter().take_while(|below| *below != name));
-        for dependency in dependencies(&folder, "magnetar-broker-") {
+    let folders = crates(workspace().join("broker"));
+    assert!(SHARED.iter().all(|shared| folders.iter().any(|folder| folder.ends_with(shared))), "{folders:?}");
+    for folder in folders.iter().filter(|folder| !folder.ends_with("server")) {
+        let name = folder.display();
+        let below = SHARED.into_iter().take_while(|shared| !folder.ends_with(shared));
+        let allowed = Vec::from_iter(below.filter_map(|shared| shared.rsplit('/').next()));
+        for dependency in dependencies(folder, "magnetar-broker-") {
             assert!(
                 allowed.contains(&&*dependency),
                 "{name} depends on {dependency}; it may use {allowed:?}"
             );
         }
-        assert_eq!(dependencies(&folder, "magnetar-bookie").len(), 0, "{name} depends on the bookie");
-        checked.insert(name);
+        assert_eq!(dependencies(folder, "magnetar-bookie").len(), 0, "{name} depends on the bookie");
     }
-    assert!(SHARED.iter().all(|name| checked.contains(*name)), "{checked:?}");
 }
 
 /// Returns the source files at or below a path, except those of tests.

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_amqp::AmqpProtocol;
-use magnetar_broker_controller as controller;
 use magnetar_broker_core::balance::{BrokerRecord, Listener};
 use magnetar_broker_core::config::{BrokerConfig, Membership};
 use magnetar_broker_core::deletion::{ResumeDeletions, ResumeUserDeletions, delete_unused};
@@ -32,6 +31,7 @@ use magnetar_broker_log::offload::Tier;
 use magnetar_broker_openwire::OpenWireProtocol;
 use magnetar_broker_replication::GeoReplication;
 use magnetar_broker_rocketmq::RocketMqProtocol;
+use magnetar_broker_scalable as controller;
 use magnetar_broker_topic::accounts::Accounts;
 use magnetar_broker_topic::meters::Meters;
 use magnetar_broker_topic::{ProducerNames, ResourceGroups, TailBudget, TopicEnv, TopicLimits};

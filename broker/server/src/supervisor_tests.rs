@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use magnetar_broker_controller as controller;
 use magnetar_broker_core::config::{BrokerConfig, Membership};
+use magnetar_broker_scalable as controller;
 use magnetar_common::metadata::{Expect, WatchEvent};
 use magnetar_common::topic_name::TopicName;
 use magnetar_common::{Environment, layout};

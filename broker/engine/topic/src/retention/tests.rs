@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use super::*;
 use crate::policies::{DEFAULT_RETENTION, LENT_RETENTION, TopicPolicies};
 
-const MANUAL: &str = include_str!("../../../../docs/reference/retention.md");
+const MANUAL: &str = include_str!("../../../../../docs/reference/retention.md");
 const ROLES: [(&str, Role); 3] =
     [("pub-sub", Role::PubSub), ("stream", Role::Stream), ("queue", Role::Queue)];
 const READERS: [(&str, ReaderKind); 5] = [

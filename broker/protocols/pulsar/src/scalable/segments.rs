@@ -1,8 +1,8 @@
 //! Handles the special cases of producers and consumers on a segment of a scalable topic.
 
-use magnetar_broker_controller as controller;
-use magnetar_broker_controller::{Request, Start};
 use magnetar_broker_core::namespace::LoadError;
+use magnetar_broker_scalable as controller;
+use magnetar_broker_scalable::{Request, Start};
 use magnetar_broker_topic::{Handle, TopicError};
 use magnetar_common::topic_name::{Form, TopicName};
 use magnetar_proto_pulsar::api::command_subscribe::InitialPosition;

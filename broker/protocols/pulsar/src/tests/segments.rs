@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use magnetar_broker_controller as controller;
 use magnetar_broker_core::namespace::PartitionedTopicMetadata;
 use magnetar_broker_core::scalable::Step;
+use magnetar_broker_scalable as controller;
 use magnetar_common::metadata::Expect;
 use magnetar_proto_pulsar::Command;
 use magnetar_proto_pulsar::api::{self, ScalableConsumerType, ServerError};

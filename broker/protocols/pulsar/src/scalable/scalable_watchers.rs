@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use magnetar_broker_controller::Scalable;
 use magnetar_broker_core::namespace::LoadError;
+use magnetar_broker_scalable::Scalable;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto_pulsar::api;
 
