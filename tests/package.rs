@@ -1,4 +1,4 @@
-//! Tests the packages that `deploy/package` builds. Each is unpacked or installed in its own folder, and must
+//! Tests the packages that `deploy/packages/package` builds. Each is unpacked or installed in its own folder, and must
 //! publish and consume a message from there.
 //!
 //! The packages contain the binary that the other tests use, so no release build is needed.
@@ -102,7 +102,7 @@ fn installed_packages_publish_and_consume() -> Result<()> {
     }
     let made = tempfile::tempdir()?;
     let roots = tempfile::tempdir()?;
-    let mut package = Command::new(deploy().join("package"));
+    let mut package = Command::new(deploy().join("packages/package"));
     // At the default level, compressing the program takes most of this test's time.
     package.env("DPKG_DEB_COMPRESSOR_LEVEL", "0");
     output(package.arg(made.path()).env("MAGNETAR_BIN", binary()))?;

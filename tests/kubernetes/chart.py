@@ -11,7 +11,7 @@ from typing import Any
 import yaml
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-CHART = str(ROOT / "deploy/helm/magnetar")
+CHART = str(ROOT / "deploy/kubernetes/helm/magnetar")
 NAMESPACE = "messaging"
 # Timeout in seconds for anything that should take a moment, long enough for a busy machine.
 TIMEOUT = 60

@@ -12,7 +12,7 @@ from network import Mount, Network
 class Compose(Network):
     def __init__(self) -> None:
         super().__init__()
-        self.services = yaml.safe_load((ROOT / "deploy/docker/compose.yaml").read_text())["services"]
+        self.services = yaml.safe_load((ROOT / "deploy/packages/docker/compose.yaml").read_text())["services"]
 
     def mount(self, volume: str | Object) -> Mount:
         if isinstance(volume, str):

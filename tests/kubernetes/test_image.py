@@ -1,4 +1,4 @@
-"""Builds the container image with deploy/image, unpacks it, and runs the README's example in it."""
+"""Builds the container image with deploy/packages/image, unpacks it, and runs the README's example in it."""
 
 import filecmp
 import hashlib
@@ -13,7 +13,7 @@ import unittest
 from chart import ROOT
 from host import BINARY, Host
 
-SCRIPT = str(ROOT / "deploy/image")
+SCRIPT = str(ROOT / "deploy/packages/image")
 # When the first process of these namespaces ends, the kernel ends all others.
 NAMESPACES = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
 if os.geteuid() != 0:
@@ -45,7 +45,7 @@ class ImageTest(unittest.TestCase):
         return file
 
     def test_the_image_has_the_settings_of_the_dockerfile(self):
-        stage = (ROOT / "deploy/docker/Dockerfile").read_text().rpartition("\nFROM ")[2]
+        stage = (ROOT / "deploy/packages/docker/Dockerfile").read_text().rpartition("\nFROM ")[2]
         lines = dict(re.findall(r"^([A-Z]+) (.*)", stage, re.MULTILINE))
         expected = {
             "User": lines["USER"],

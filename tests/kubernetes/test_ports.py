@@ -104,8 +104,8 @@ class PortsTest(unittest.TestCase):
         self.assert_pods_are_closed(plain_manifests())
 
     def test_the_image(self):
-        # test_image.py checks that deploy/image writes the same command, and runs it in the image's own files.
-        command = json.loads(re.search(r"^CMD (.*)", (ROOT / "deploy/docker/Dockerfile").read_text(), re.MULTILINE)[1])
+        # test_image.py checks that deploy/packages/image writes the same command, and runs it in the image's own files.
+        command = json.loads(re.search(r"^CMD (.*)", (ROOT / "deploy/packages/docker/Dockerfile").read_text(), re.MULTILINE)[1])
         network = self.enterContext(Network())
         mounts = [Mount(network.volume("data"), "/data")]
         process = network.start_container("image", network.add_machine(), ["magnetar", *command], {}, mounts)
@@ -131,7 +131,7 @@ class PortsTest(unittest.TestCase):
                 client.create_producer("orders").send(b"from the host")
 
     def start_unit(self, network, role, settings):
-        unit = (ROOT / f"deploy/systemd/magnetar-{role}.service").read_text()
+        unit = (ROOT / f"deploy/packages/systemd/magnetar-{role}.service").read_text()
         _, *arguments = shlex.split(re.search(r"^ExecStart=(.*)", unit, re.MULTILINE)[1])
         (network.volume("etc") / "magnetar.toml").write_text(settings)
         mounts = [Mount(network.volume("etc"), "/etc/magnetar", True), Mount(network.volume(role), "/var/lib/magnetar")]
@@ -139,7 +139,7 @@ class PortsTest(unittest.TestCase):
 
     def test_the_systemd_units(self):
         network = self.enterContext(Network())
-        settings = (ROOT / "deploy/systemd/magnetar.toml").read_text()
+        settings = (ROOT / "deploy/packages/systemd/magnetar.toml").read_text()
         self.until_ready(network, "standalone", self.start_unit(network, "standalone", settings))
         self.assertEqual(self.served(network), set())
         # A bookie and a broker cannot start without etcd's address, and that setting alone must not open them.

@@ -195,9 +195,9 @@ fn commands(command: &clap::Command, path: &str) -> String {
 
 /// Compares the text between the markers of a page with `expected`, or replaces it.
 fn check_page(name: &str, part: &str, expected: &str) {
-    let begin = format!("<!-- BEGIN GENERATED {part}: edit deploy/src/cli, not this part -->\n");
+    let begin = format!("<!-- BEGIN GENERATED {part}: edit deploy/magnetar/src/cli, not this part -->\n");
     let end = format!("<!-- END GENERATED {part} -->\n");
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference").join(name);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference").join(name);
     let page = std::fs::read_to_string(&path).expect("the page is readable");
     let (before, rest) = page.split_once(&begin).expect("the page has the BEGIN marker");
     let (actual, after) = rest.split_once(&end).expect("the page has the END marker");

@@ -9,7 +9,7 @@ const VARIABLE: &str = "MAGNETAR_BUILD_COMMIT";
 fn main() {
     println!("cargo:rerun-if-env-changed={VARIABLE}");
     // Without this check, a copy of the source inside another repository would get that repository's commit.
-    if std::env::var_os(VARIABLE).is_some() || !Path::new("../.git").exists() {
+    if std::env::var_os(VARIABLE).is_some() || !Path::new("../../.git").exists() {
         return;
     }
     let Some(commit) = git(&["rev-parse", "--short=7", "HEAD"]) else { return };

@@ -8,7 +8,7 @@ use clap::{Command, CommandFactory};
 
 use super::Cli;
 
-const FOLDERS: [&str; 5] = ["bookie", "broker", "common", "deploy/src", "deploy/monitoring"];
+const FOLDERS: [&str; 5] = ["bookie", "broker", "common", "deploy/magnetar/src", "deploy/monitoring"];
 /// The texts before and after a quoted command. The last two pairs are for the console and the alerts.
 const QUOTES: [(&str, char); 4] =
     [("`magnetar ", '`'), ("'magnetar ", '\''), ("code { \"magnetar ", '"'), (": magnetar ", '"')];
@@ -39,7 +39,7 @@ fn add_sources(folder: &Path, sources: &mut Vec<(PathBuf, String)>) {
 fn sources() -> Vec<(PathBuf, String)> {
     let mut sources = Vec::new();
     for folder in FOLDERS {
-        add_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(folder), &mut sources);
+        add_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(folder), &mut sources);
     }
     sources
 }

@@ -1,4 +1,4 @@
-# One image for every role: docker build -f deploy/docker/Dockerfile -t magnetar .
+# One image for every role: docker build -f deploy/packages/docker/Dockerfile -t magnetar .
 # The build needs only the sources. The image contains the binary and runs it as a non-root user.
 FROM rust:1.95-bookworm AS build
 WORKDIR /src

@@ -1,4 +1,4 @@
-# Three etcd members, four bookies, two brokers: docker compose -f deploy/docker/compose.yaml up --build
+# Three etcd members, four bookies, two brokers: docker compose -f deploy/packages/docker/compose.yaml up --build
 # Clients inside the network use pulsar+ssl://broker-1:6651,broker-2:6651; clients on the host select the listener `host`.
 # This file needs Docker 26 and Compose 2.26, which can mount one folder of a volume.
 name: magnetar
@@ -45,8 +45,8 @@ x-etcd: &etcd
 x-image: &image
   image: magnetar
   build:
-    context: ../..
-    dockerfile: deploy/docker/Dockerfile
+    context: ../../..
+    dockerfile: deploy/packages/docker/Dockerfile
 
 x-role: &role
   <<: *image

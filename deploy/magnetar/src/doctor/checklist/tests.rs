@@ -104,7 +104,7 @@ fn without_facts_no_check_passes() {
 
 #[test]
 fn the_page_lists_every_check_with_its_requirement_and_remedy() {
-    let page = include_str!("../../../../docs/operate/checklist.md");
+    let page = include_str!("../../../../../docs/operate/checklist.md");
     let (automatic, manual) = page.split_once("## Manual checks").expect("the page has that heading");
     for (section, is_automatic) in [(automatic, true), (manual, false)] {
         // The name of a check links to the page that explains it.

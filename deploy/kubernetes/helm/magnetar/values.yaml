@@ -8,7 +8,7 @@ fullnameOverride: ""
 # DNS domain of the Kubernetes cluster. It is part of each bookie's permanent id, so never change it after installation.
 clusterDomain: cluster.local
 
-# The defaults find the image that `docker build -f deploy/docker/Dockerfile -t magnetar .` builds, if the nodes have it.
+# The defaults find the image that `docker build -f deploy/packages/docker/Dockerfile -t magnetar .` builds, if the nodes have it.
 image:
   repository: magnetar
   tag: latest

@@ -103,7 +103,7 @@ mod tests {
             let names = Vec::from_iter(section.commands.iter().map(|command| command.get_name()));
             assert!(
                 groups.is_empty() && names.len() <= UNGROUPED_MAX,
-                "`{path}` has {names:?} in no group; add them to deploy/src/cli/help/pages.rs"
+                "`{path}` has {names:?} in no group; add them to deploy/magnetar/src/cli/help/pages.rs"
             );
         }
         let exists = |name: &str| command.find_subcommand(name).is_some();

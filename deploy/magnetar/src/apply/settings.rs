@@ -312,7 +312,7 @@ mod tests {
 
     #[test]
     fn every_policy_is_one_of_the_brokers_and_every_key_is_in_the_manual() {
-        let page = include_str!("../../../docs/operate/apply.md");
+        let page = include_str!("../../../../docs/operate/apply.md");
         for setting in Kind::ALL.into_iter().flat_map(of) {
             let key = setting.field.key;
             assert!(setting.place != Place::Policy || setting.policy().is_some(), "{key} is no policy");
