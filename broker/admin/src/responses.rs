@@ -12,7 +12,7 @@ use magnetar_broker_core::calls::Gathered;
 use serde::Serialize;
 
 /// JSON that has the form of `T`, but was assembled from parts or encoded earlier. The compiler cannot check that, so
-/// `tests/journeys/tools/test_openapi.py` does.
+/// `tests/system/journeys/tools/test_openapi.py` does.
 pub(crate) struct JsonOf<T>(Response, PhantomData<fn() -> T>);
 
 impl<T> JsonOf<T> {

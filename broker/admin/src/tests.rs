@@ -538,12 +538,13 @@ async fn unsupported_features_return_a_reason_for_any_body_size() {
     assert_eq!(admin.status("POST", clusters, json!(["standalone"])).await, 204);
 }
 
-/// Checks that `routes.txt` lists every route. That table states who may call each route, and `tests/access`
+/// Checks that `routes.txt` lists every route. That table states who may call each route, and `tests/system/access`
 /// verifies it against a running process.
 #[tokio::test]
 async fn every_route_has_its_row_in_the_table_of_access() {
     let mut rows = BTreeSet::new();
-    for row in include_str!("../../../tests/access/routes.txt").lines().filter(|line| !line.starts_with('#'))
+    for row in
+        include_str!("../../../tests/system/access/routes.txt").lines().filter(|line| !line.starts_with('#'))
     {
         let [_, methods, path] = row.split_whitespace().collect::<Vec<_>>()[..] else { panic!("{row}") };
         for domain in ["persistent/", "non-persistent/"] {

@@ -8,7 +8,7 @@ import unittest
 
 import pika
 
-sys.path.insert(0, str(pathlib.Path(__file__).parents[2] / "journeys"))
+sys.path.insert(0, str(pathlib.Path(__file__).parents[2] / "support/python"))
 from stage import SOON, Stage, password_of, receive, wait_for
 
 __all__ = ["SOON", "STANDALONE", "Case", "Inbox", "Stage", "password_of", "receive", "url_of", "wait_for"]

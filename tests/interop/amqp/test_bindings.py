@@ -4,11 +4,12 @@ import concurrent.futures
 import json
 import os
 import signal
+import sys
 
 from site_of_amqp import STANDALONE, Case, Stage, url_of, wait_for
-from stage import metric
+from stage import ROOT, metric
 
-# isort: split
+sys.path.append(str(ROOT / "tests/system/journeys"))
 from releases import sample
 
 # An earlier release refused the 2,209th binding at the latest.

@@ -12,7 +12,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar/log"
 )
 
-// `interop logins URL TOPIC LOGIN...`: see tests/access/clients.rs.
+// `interop logins URL TOPIC LOGIN...`: see tests/system/access/clients.rs.
 func logins(url, topic string, all []string) {
 	time.AfterFunc(6*patience, func() { fail("a login does not end") })
 	for _, login := range all {

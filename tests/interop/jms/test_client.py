@@ -6,7 +6,7 @@ import sys
 import unittest
 
 HERE = pathlib.Path(__file__).resolve().parent
-sys.path.insert(0, str(HERE.parents[1] / "journeys"))
+sys.path.insert(0, str(HERE.parents[1] / "support/python"))
 from stage import SOON, Stage
 
 

@@ -7,7 +7,7 @@ import shutil
 import sys
 import unittest
 
-sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "journeys"))
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "support/python"))
 
 import confluent_kafka as rdkafka
 from confluent_kafka.admin import AdminClient, NewTopic

@@ -7,7 +7,7 @@ import subprocess
 import sys
 
 HERE = pathlib.Path(__file__).resolve().parent
-sys.path.insert(0, str(HERE.parents[1] / "journeys"))
+sys.path.insert(0, str(HERE.parents[1] / "support/python"))
 from stage import SOON, Stage, full_run_only, password_of, receive, wait_for
 
 __all__ = ["HERE", "SOON", "STANDALONE", "Program", "Stage", "full_run_only", "java", "password_of", "receive", "url_of", "wait_for"]

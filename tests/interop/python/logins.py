@@ -1,4 +1,4 @@
-"""`logins.py URL TOPIC LOGIN...`: see tests/access/clients.rs."""
+"""`logins.py URL TOPIC LOGIN...`: see tests/system/access/clients.rs."""
 
 import os
 import subprocess

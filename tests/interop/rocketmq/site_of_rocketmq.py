@@ -13,7 +13,7 @@ import sys
 import unittest
 
 HERE = pathlib.Path(__file__).resolve().parent
-sys.path.insert(0, str(HERE.parents[1] / "journeys"))
+sys.path.insert(0, str(HERE.parents[1] / "support/python"))
 from stage import SOON, Stage, receive, wait_for
 
 __all__ = ["HERE", "SOON", "STANDALONE", "Client", "Programs", "Refused", "Stage", "receive", "wait_for"]

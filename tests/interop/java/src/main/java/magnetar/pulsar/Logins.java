@@ -13,7 +13,7 @@ import org.apache.pulsar.client.api.PulsarClient;
 import org.apache.pulsar.client.api.PulsarClientException;
 import org.apache.pulsar.client.api.Schema;
 
-/** {@code magnetar.pulsar.Logins URL TOPIC LOGIN...}: see tests/access/clients.rs. */
+/** {@code magnetar.pulsar.Logins URL TOPIC LOGIN...}: see tests/system/access/clients.rs. */
 public final class Logins {
     private static final Semaphore ASKED = new Semaphore(0);
 

@@ -1,0 +1,46 @@
+//! Tests the Helm chart, the plain manifests, the Compose file and the image. Each test runs one Python suite next to this file.
+//! No pod runs: a real API server checks the objects, and their containers are started in network namespaces.
+
+use anyhow::Result;
+use magnetar_tests::etcd;
+use magnetar_tests::python::{run_suite, variable};
+
+fn helm() -> Result<(), String> {
+    variable("MAGNETAR_HELM").map(drop)
+}
+
+fn helm_and_etcd() -> Result<(), String> {
+    helm().and(etcd::program().map(drop))
+}
+
+#[test]
+fn the_chart_rejects_bad_values_and_agrees_with_the_manifests() -> Result<()> {
+    run_suite("system/kubernetes", "chart", helm())
+}
+
+#[test]
+fn an_api_server_accepts_the_objects_and_a_bookie_is_removed_safely() -> Result<()> {
+    let needs = helm_and_etcd().and(variable("MAGNETAR_KUBE_APISERVER").map(drop));
+    run_suite("system/kubernetes", "apiserver", needs)
+}
+
+#[test]
+fn the_rendered_containers_run_and_deliver_messages() -> Result<()> {
+    run_suite("system/kubernetes", "processes", helm_and_etcd())
+}
+
+#[test]
+fn each_way_to_deploy_serves_only_health_probes_without_credentials() -> Result<()> {
+    run_suite("system/kubernetes", "ports", helm_and_etcd())
+}
+
+#[test]
+fn an_upgrade_restarts_pods_only_while_the_cluster_is_whole() -> Result<()> {
+    let needs = helm_and_etcd().and(variable("MAGNETAR_KUBE_CONTROLLER_MANAGER").map(drop));
+    run_suite("system/kubernetes", "rollout", needs)
+}
+
+#[test]
+fn the_image_runs_the_example_of_the_readme() -> Result<()> {
+    run_suite("system/kubernetes", "image", Ok(()))
+}
