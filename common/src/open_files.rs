@@ -19,6 +19,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+/// Open-file limit below which a server warns, because a few hundred clients can exhaust it.
+pub const FEW: usize = 4096;
+
 /// Advice on how to raise the limit of open files, for use in log and error messages.
 pub const ADVICE: &str = "raise the limit of open files with LimitNOFILE= in the systemd unit, `docker run --ulimit nofile=`, \
      or `ulimit -n`";

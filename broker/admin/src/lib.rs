@@ -5,90 +5,21 @@
 //! the topic registry or a topic's handle. Handlers must not hold state of their own or access a ledger or
 //! cursor directly. Requests about a topic are redirected to the topic's owner before the handler runs.
 
-mod access;
-mod anti_affinity;
-mod applied;
-mod backlog;
-mod backups;
-mod between_brokers;
-mod bookie_affinity;
-mod bookies;
-mod broker_stats;
-mod brokers;
+pub mod access;
 pub mod browse;
-mod bundles;
-mod clusters;
-mod connections;
-pub mod console;
-mod cross_site;
-mod dead_letters;
-mod detached;
-mod dynamic_configuration;
-mod entries;
-mod error;
-mod extract;
-mod failure_domains;
-mod fan_out;
-mod fitness;
-mod forwarding;
-mod guard;
-mod header_names;
-mod health;
-mod history;
-mod internal_info;
-mod isolation;
-mod kafka_groups;
-mod lookup;
-pub mod members;
-mod merged_stats;
-mod message_id;
+pub mod cluster;
+mod http;
 mod messages;
 mod metrics;
-mod namespace_topics;
-mod namespaces;
-mod offload;
 mod openapi;
-mod overview;
-mod partitioners;
-mod partitions;
-mod permissions;
 pub mod plan;
-mod policies;
-mod protocols;
-mod publishing;
 pub mod readers;
-mod redirect;
-mod replay;
-mod replicas;
-mod request_body;
-mod resource_groups;
-mod resource_quotas;
-mod responses;
-mod routes;
-mod scalable;
-mod scalable_stats;
-mod schemas;
-mod secrets;
-pub mod setup;
-mod similar;
-mod storage_quotas;
-mod streaming;
-mod subscription_changes;
-mod subscriptions;
 pub mod survey;
-mod targets;
-mod tenants;
+pub mod tenancy;
 #[cfg(test)]
 mod tests;
-mod top;
 mod topics;
-mod transactions;
-mod unsupported;
-pub mod upgrade;
-mod v1;
-mod views;
 mod websocket;
-mod why;
 
 use std::sync::Arc;
 
@@ -98,13 +29,29 @@ use axum::response::Redirect;
 use axum::{Extension, Router, middleware};
 use magnetar_broker_core::service::BrokerService;
 
-use error::AdminError;
-pub use guard::LatestSession;
-pub use kafka_groups::KafkaGroup;
-pub use responses::PARTIAL;
-use routes::Requirement::{Login, Metrics};
-use routes::{Routes, get, undescribed};
-pub use similar::HINTS;
+use crate::access::permissions;
+use crate::cluster::{
+    backups, bookies, broker_stats, brokers, clusters, connections, dynamic_configuration, failure_domains,
+    fitness, health, isolation, members, replicas, resource_quotas, secrets, setup, upgrade,
+};
+use crate::http::error::AdminError;
+pub use crate::http::guard::LatestSession;
+pub use crate::http::responses::PARTIAL;
+use crate::http::routes::Requirement::{Login, Metrics};
+use crate::http::routes::{Routes, get, undescribed};
+pub use crate::http::similar::HINTS;
+use crate::http::{
+    between_brokers, detached, forwarding, guard, protocols, redirect, similar, unsupported, v1,
+};
+use crate::messages::{entries, publishing};
+pub use crate::readers::kafka_groups::KafkaGroup;
+use crate::readers::{dead_letters, kafka_groups, replay, subscriptions};
+use crate::survey::{history, overview, top};
+use crate::tenancy::{
+    anti_affinity, bookie_affinity, bundles, namespace_topics, namespaces, policies, resource_groups,
+    storage_quotas, tenants,
+};
+use crate::topics::{lookup, offload, partitioners, partitions, scalable, schemas, transactions, views, why};
 
 /// Maximum size of an admin request body. Policies and schemas are only a few KiB.
 const BODY_BYTES_MAX: usize = 1 << 20;

@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use magnetar_broker_core::config::BrokerConfig;
-use magnetar_broker_core::loading::{LoadTopic, Purpose};
-use magnetar_broker_core::lookup::Owner;
-use magnetar_broker_core::namespace::{ClusterData, bootstrap};
+use magnetar_broker_cluster::loading::{LoadTopic, Purpose};
+use magnetar_broker_cluster::lookup::Owner;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::config::BrokerConfig;
+use magnetar_broker_metadata::namespace::{ClusterData, bootstrap};
 use magnetar_broker_topic::{Handle, TopicError};
 use magnetar_common::Environment;
 use magnetar_common::metadata::{MemoryStore, SharedMetadata};
@@ -69,7 +69,7 @@ impl Admin {
     async fn over(metadata: SharedMetadata) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
-        tokio::spawn(axum::serve(listener, super::router(Self::service_over(metadata).await)).into_future());
+        tokio::spawn(axum::serve(listener, crate::router(Self::service_over(metadata).await)).into_future());
         Self { address }
     }
 
@@ -145,7 +145,7 @@ async fn every_error_has_a_reason() {
 #[tokio::test]
 async fn a_body_that_is_too_large_is_refused() {
     let admin = Admin::start().await;
-    let body = "x".repeat(super::BODY_BYTES_MAX + 1);
+    let body = "x".repeat(crate::BODY_BYTES_MAX + 1);
     assert_eq!(admin.call("PUT", "/admin/v2/tenants/t", &body).await.status, 413);
 }
 
@@ -222,7 +222,7 @@ async fn policies_are_kept_as_they_were_set() {
 
 #[tokio::test]
 async fn namespace_creation_refuses_each_policy_value_that_could_not_be_set() {
-    use magnetar_broker_core::namespace::BY_CLUSTER;
+    use magnetar_broker_metadata::namespace::BY_CLUSTER;
     use magnetar_broker_topic::policies::POLICIES;
 
     let admin = Admin::start().await;
@@ -553,7 +553,7 @@ async fn every_route_has_its_row_in_the_table_of_access() {
             );
         }
     }
-    let (_, needs) = super::all_routes(&Admin::service().await).into_parts();
+    let (_, needs) = crate::all_routes(&Admin::service().await).into_parts();
     let routes = needs
         .iter()
         .flat_map(|(path, needs)| needs.iter().map(move |known| format!("{} {path}", known.method)));

@@ -4,10 +4,10 @@ use std::any::Any;
 use std::sync::{Arc, OnceLock};
 
 use futures::future::BoxFuture;
+use magnetar_broker_cluster::calls::CallError;
 use magnetar_broker_topic::replication::LinkStatus;
 use magnetar_common::topic_name::TopicName;
 
-use crate::calls::CallError;
 use crate::service::BrokerService;
 
 /// The parts of a broker that are built on this crate. Whoever assembles the broker sets them.

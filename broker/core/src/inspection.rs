@@ -8,14 +8,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{self, BoxFuture};
+use magnetar_broker_metadata::access::Caller;
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_pulsar::api::KeyValue;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::access::Caller;
-use crate::namespace::StoreError;
 use crate::service::BrokerService;
 
 /// The future of an inspection.

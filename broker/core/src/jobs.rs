@@ -6,9 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use magnetar_broker_metadata::cancellation::{spawn_until, within};
 use magnetar_common::shutdown::Signal;
 
-pub use crate::cancellation::{spawn_until, within};
 use crate::service::BrokerService;
 
 /// The brokers that run a job.

@@ -13,6 +13,12 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{self, BoxFuture};
+use magnetar_broker_cluster::calls::{Endpoint, Route};
+use magnetar_broker_cluster::lookup::Owner;
+use magnetar_broker_metadata::access::Caller;
+use magnetar_broker_metadata::config::BrokerConfig;
+use magnetar_broker_metadata::namespace::StoreError;
+use magnetar_broker_metadata::records::RecordType;
 use magnetar_broker_topic::GroupOffset;
 use magnetar_broker_topic::retention::ReaderChange;
 use magnetar_broker_topic::transactions::{Decision, TransactionError};
@@ -22,13 +28,7 @@ use magnetar_common::net::{Link, Stream};
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 
-use crate::access::Caller;
-use crate::calls::{Endpoint, Route};
-use crate::config::BrokerConfig;
 use crate::inspection::Inspection;
-use crate::lookup::Owner;
-use crate::namespace::StoreError;
-use crate::records::RecordType;
 use crate::service::{BrokerService, Census};
 
 /// One wire protocol of a broker.

@@ -6,14 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_metadata::access::users::{KeySecret, KnownUser, User};
+use magnetar_broker_metadata::namespace::{ClusterData, StoreError};
+use magnetar_broker_metadata::secret_keys::{SecretKey, SecretKeys, Undecryptable, is_sealed};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::access::users::{KeySecret, KnownUser, User};
 use crate::jobs::{Job, Scope};
-use crate::namespace::{ClusterData, StoreError};
-use crate::secret_keys::{SecretKey, SecretKeys, Undecryptable, is_sealed};
 use crate::service::BrokerService;
 
 /// The name under which a broker's registration lists the ids of its keys.

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::Arc;
 
-use magnetar_broker_core::access::rules::Operation;
-use magnetar_broker_core::access::{Caller, Object, Otherwise, Permission, Scope, Subscriptions};
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::access::rules::Operation;
+use magnetar_broker_metadata::access::{Caller, Object, Otherwise, Permission, Scope, Subscriptions};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, decode};
 use parking_lot::Mutex;
 use tokio::sync::broadcast;

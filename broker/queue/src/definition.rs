@@ -1,15 +1,14 @@
 //! Defines a queue and its settings, as a protocol has derived them from its records. No IO.
 
-use magnetar_broker_core::records::topic_routing_key;
+/// The queue of each namespace that gets the dead letters of JMS's queues and subscriptions.
+pub use magnetar_broker_metadata::access::origins::JMS_DEAD_LETTER_QUEUE;
+use magnetar_broker_metadata::records::topic_routing_key;
 use magnetar_broker_topic::RetryDelay;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{ErrorCode, QueueError};
 use crate::subscribers::Role;
-
-/// The queue of each namespace that gets the dead letters of JMS's queues and subscriptions.
-pub use magnetar_broker_core::access::origins::JMS_DEAD_LETTER_QUEUE;
 
 #[derive(Debug)]
 pub struct Queue {

@@ -33,7 +33,7 @@ mod turns;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_core::calls::Tunnels;
+use magnetar_broker_cluster::calls::Tunnels;
 use magnetar_broker_core::jobs;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::accounts::Account;

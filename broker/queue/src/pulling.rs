@@ -8,8 +8,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use magnetar_broker_core::jobs;
-use magnetar_broker_core::keyed_locks::KeyedLocks;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::keyed_locks::KeyedLocks;
 use magnetar_broker_topic::accounts::Charge;
 use magnetar_broker_topic::dispatch::MessageId;
 use magnetar_broker_topic::{

@@ -5,44 +5,22 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The shared broker crates, in dependency order: each may depend only on those before it. Every other crate
-/// below `broker/` is a protocol or the admin API, except this one, which assembles them.
-const SHARED: [&str; 11] = [
+/// below `broker/` is a protocol or the console, except this one, which assembles them.
+const SHARED: [&str; 14] = [
     "engine/log",
     "engine/message",
     "engine/dispatch",
     "engine/policy",
     "engine/topic",
+    "metadata",
+    "cluster",
     "core",
     "features/backup",
     "features/scalable",
     "queue",
     "protocols/registry",
     "features/replication",
-];
-
-/// The modules of `core` below its `BrokerService`, in dependency order: each may import only those before it.
-const LOWER_MODULES: [&str; 21] = [
-    "cancellation",
-    "socket",
-    "keyed_locks",
-    "principals",
-    "secret_keys",
-    "config",
-    "balance",
-    "scalable",
-    "namespace",
-    "cache",
-    "policies",
-    "schemas",
-    "lookup",
-    "loading",
-    "ownership",
-    "records",
-    "outages",
-    "catalog",
-    "listings",
-    "access",
-    "calls",
+    "admin",
 ];
 
 fn workspace() -> PathBuf {
@@ -80,38 +58,6 @@ fn no_broker_crate_depends_on_a_protocol_or_on_a_crate_above_it() {
             );
         }
         assert_eq!(dependencies(folder, "magnetar-bookie").len(), 0, "{name} depends on the bookie");
-    }
-}
-
-/// Returns the source files at or below a path, except those of tests.
-fn product_files(path: PathBuf) -> Vec<PathBuf> {
-    if path.is_dir() {
-        return fs::read_dir(path).unwrap().flat_map(|entry| product_files(entry.unwrap().path())).collect();
-    }
-    let is_test = path.strip_prefix(workspace()).unwrap().to_str().unwrap().contains("tests");
-    Vec::from_iter(Some(path).filter(|path| path.exists() && !is_test))
-}
-
-#[test]
-fn the_lower_modules_of_core_import_none_above_them() {
-    for (place, module) in LOWER_MODULES.into_iter().enumerate() {
-        let path = workspace().join("broker/core/src").join(module);
-        let files = [product_files(path.with_extension("rs")), product_files(path)].concat();
-        assert!(!files.is_empty(), "{module}");
-        for file in files {
-            let source = fs::read_to_string(&file).unwrap();
-            let lines = source.lines().take_while(|line| *line != "mod tests {");
-            for line in lines.filter(|line| !line.trim_start().starts_with("//")) {
-                for rest in line.split("crate::").skip(1) {
-                    let imported = rest.split([':', ';', ')']).next().unwrap();
-                    assert!(
-                        LOWER_MODULES[..=place].contains(&imported),
-                        "{} imports {imported}",
-                        file.display()
-                    );
-                }
-            }
-        }
     }
 }
 

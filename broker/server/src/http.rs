@@ -11,10 +11,10 @@ use axum::{Extension, Json, Router};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use magnetar_broker_admin::LatestSession;
-use magnetar_broker_core::config::BrokerConfig;
-use magnetar_broker_core::lookup::Owner;
+use magnetar_broker_cluster::lookup::Owner;
 use magnetar_broker_core::protocol::{ConnectionHandler, Greeting, Port, Transport, port_of};
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::config::BrokerConfig;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::net::{AllowedHosts, Link, Stream, http};
 use magnetar_common::shutdown::Signal;
@@ -38,8 +38,7 @@ pub(super) struct HttpHandler {
 
 impl HttpHandler {
     pub(super) fn new(service: &Arc<BrokerService>, stop: &Signal) -> Self {
-        let mut router =
-            magnetar_broker_admin::console::beside(magnetar_broker_admin::router(Arc::clone(service)));
+        let mut router = magnetar_broker_console::beside(magnetar_broker_admin::router(Arc::clone(service)));
         if service.config.auth.is_none() {
             let check = middleware::from_fn_with_state(Arc::new(allowed_hosts(&service.config)), check_host);
             router = Router::new().fallback_service(router).layer(check);

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use magnetar_broker_core::config::BrokerConfig;
-use magnetar_broker_core::lookup::Owner;
-use magnetar_broker_core::namespace::StoreError;
+use magnetar_broker_cluster::lookup::Owner;
 use magnetar_broker_core::protocol::{Port, Protocol, Registration, Transport};
+use magnetar_broker_metadata::config::BrokerConfig;
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_pulsar::PulsarProtocol;
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::tls::{Naming, Offer, TlsServer};

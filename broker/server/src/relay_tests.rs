@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use magnetar_broker_core::client::{
     ClientError, Consumer, ConsumerOptions, Producer, ProducerEvent, ProducerOptions, Stored,
 };
-use magnetar_broker_core::config::{BrokerConfig, Membership};
+use magnetar_broker_metadata::config::{BrokerConfig, Membership};
 use magnetar_broker_topic::{Acked, Acks, InitialPosition, SubscriptionType};
 use magnetar_common::Environment;
 use magnetar_common::net::{BindError, Listener, Network, Stream, TcpNetwork};

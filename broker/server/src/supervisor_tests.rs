@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use magnetar_broker_core::config::{BrokerConfig, Membership};
+use magnetar_broker_metadata::config::{BrokerConfig, Membership};
 use magnetar_broker_scalable as controller;
 use magnetar_common::metadata::{Expect, WatchEvent};
 use magnetar_common::topic_name::TopicName;

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use magnetar_broker_core::config::BrokerConfig;
-use magnetar_broker_core::namespace::Policies;
+use magnetar_broker_metadata::config::BrokerConfig;
+use magnetar_broker_metadata::namespace::Policies;
 use magnetar_broker_pulsar::outbound::{ConnectionId, Outbound};
 use magnetar_broker_topic::{AccessMode, AddProducer, Handle, ProducerKey};
 use magnetar_common::Environment;

@@ -1,6 +1,6 @@
 //! Recognizes the clients of protocols that RabbitMQ serves and Magnetar does not, and encodes each protocol's refusal.
 
-use magnetar_broker_core::lookup::Owner;
+use magnetar_broker_cluster::lookup::Owner;
 use magnetar_broker_core::protocol::Greeting;
 
 pub(super) struct Unsupported {

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 
-use magnetar_broker_core::config::BrokerConfig;
+use magnetar_broker_metadata::config::BrokerConfig;
 use magnetar_broker_server::{AmqpPorts, Broker, KafkaConfig, KafkaPort, Protocols, RocketMqSettings};
 use tokio::sync::oneshot;
 

@@ -7,44 +7,22 @@
 //! The binary uses the system allocator. Measured against mimalloc, it had the same throughput and CPU time
 //! within noise, 11 MB instead of 25 MB of idle resident memory, and two thirds of the peak.
 
-mod admin;
 mod allocator;
-mod apply;
 mod bookie;
 mod broker;
 mod cli;
-mod client;
-mod contexts;
-mod credentials;
-mod doctor;
 mod embedded;
 mod env_vars;
-mod file_modes;
-mod kubernetes;
-mod local;
-mod login;
-mod metadata;
-mod migration;
 mod object_stores;
-mod open_etcd;
-mod output;
-mod perf;
-mod plan;
 mod security;
-mod settings;
 mod standalone;
-mod text_file;
 mod traces;
 
 use std::process::ExitCode;
 
-use magnetar_common::{open_files, telemetry, version};
-
 pub use embedded::Standalone;
-
-/// Open-file limit below which a server logs a warning at startup. A few hundred clients can exhaust a lower
-/// limit.
-const FEW_OPEN_FILES: usize = 4096;
+use magnetar_common::{open_files, telemetry, version};
+use magnetar_tools::{output, plan, settings};
 
 /// Runs the command line of the process. `commit` is the commit from which the program was built, if it is known.
 pub fn run_command_line(commit: Option<&'static str>) -> ExitCode {
@@ -87,7 +65,7 @@ pub fn run_command_line(commit: Option<&'static str>) -> ExitCode {
 
 /// Queues a startup warning for a server's log if the open-file limit is low.
 fn warn_of_few_open_files(open_files_max: usize) {
-    if open_files_max < FEW_OPEN_FILES {
+    if open_files_max < open_files::FEW {
         let clients = open_files::Peers::Clients.most(open_files_max);
         telemetry::warn_early(format!(
             "only {open_files_max} files may be open, so at most {clients} clients can connect; {}",

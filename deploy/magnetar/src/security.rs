@@ -5,18 +5,18 @@
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
-use magnetar_broker_core::principals::PrincipalRules;
-use magnetar_broker_core::secret_keys::SecretKeys;
+use magnetar_broker_metadata::principals::PrincipalRules;
+use magnetar_broker_metadata::secret_keys::SecretKeys;
 use magnetar_common::Environment;
 use magnetar_common::address::Host;
 use magnetar_common::identity::sign_on::SignOnConfig;
 use magnetar_common::identity::{AuthConfig, Authenticator, CredentialsFrom, Rejected};
 use magnetar_common::net::tls::{Certificate, Naming, Subject, TlsClientConfig, TlsConfig};
 use magnetar_common::net::{AllowedHosts, Link};
+use magnetar_tools::credentials::{Folder, certificate_name};
 
 use crate::bookie::address;
 use crate::broker::first_user;
-use crate::credentials::{Folder, certificate_name};
 
 /// The TLS and authentication settings of a server.
 #[derive(Clone, Debug)]

@@ -1,12 +1,12 @@
 //! Answers what a user or a role may do, whether it may do one thing, and what was refused lately.
 
 use axum::{Extension, Json};
-use magnetar_broker_core::access::rules::{Operation, Resource, WILDCARD};
-use magnetar_broker_core::access::users::short_name;
-use magnetar_broker_core::access::{Caller, Object, Permission, Refusal, Scope, Subscriptions};
-use magnetar_broker_core::calls::Gathered;
-use magnetar_broker_core::namespace::SYSTEM_TENANT;
+use magnetar_broker_cluster::calls::Gathered;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::access::rules::{Operation, Resource, WILDCARD};
+use magnetar_broker_metadata::access::users::short_name;
+use magnetar_broker_metadata::access::{Caller, Object, Permission, Refusal, Scope, Subscriptions};
+use magnetar_broker_metadata::namespace::SYSTEM_TENANT;
 use magnetar_broker_topic::policies::{GRANTS, NAMESPACE_GRANTS, SUBSCRIPTION_GRANTS, TOPIC_GRANTS};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use schemars::JsonSchema;
@@ -14,13 +14,14 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::between_brokers::REFUSALS;
-use crate::error::{AdminError, AdminResult};
-use crate::extract::{Namespace, Params};
-use crate::responses::Collected;
-use crate::routes::Requirement::{AnyAdmin, TenantAdmin};
-use crate::routes::get;
-use crate::{Routes, Service, targets};
+use crate::http::between_brokers::REFUSALS;
+use crate::http::error::{AdminError, AdminResult};
+use crate::http::extract::{Namespace, Params};
+use crate::http::responses::Collected;
+use crate::http::routes::Requirement::{AnyAdmin, TenantAdmin};
+use crate::http::routes::get;
+use crate::http::targets;
+use crate::{Routes, Service};
 
 pub(super) fn routes() -> Routes {
     let question = &["user", "role", "resource", "name", "operation", "subscription", "host"];
@@ -32,23 +33,23 @@ pub(super) fn routes() -> Routes {
 
 /// One source of a role's permissions.
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct Entitlement {
+pub struct Entitlement {
     /// The namespace or the tenant in which it applies, or `*` for the cluster.
-    pub(crate) scope: String,
-    pub(crate) source: String,
-    pub(crate) what: String,
+    pub scope: String,
+    pub source: String,
+    pub what: String,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct Decision {
-    pub(crate) role: String,
+pub struct Decision {
+    pub role: String,
     /// The text that completes "the role may" or "the role may not".
-    pub(crate) request: String,
-    pub(crate) allowed: bool,
-    pub(crate) reason: String,
+    pub request: String,
+    pub allowed: bool,
+    pub reason: String,
     /// Whether the role may create a topic by using it, or a queue by declaring it. Only that question has this answer.
     #[serde(default, rename = "byUse", skip_serializing_if = "Option::is_none")]
-    pub(crate) by_use: Option<bool>,
+    pub by_use: Option<bool>,
 }
 
 /// Returns the role that the query names, directly or through a user.

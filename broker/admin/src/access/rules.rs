@@ -4,15 +4,16 @@ use std::net::IpAddr;
 
 use axum::Json;
 use axum::response::NoContent;
-use magnetar_broker_core::access::rules::{Effect, Match, Operation, Resource, Rule};
+use magnetar_broker_metadata::access::rules::{Effect, Match, Operation, Resource, Rule};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{AdminError, AdminResult};
-use crate::extract::{JsonBody, Last, Namespace, Params};
-use crate::routes::Requirement::TenantAdmin;
-use crate::routes::{delete, get};
-use crate::{Routes, Service, targets};
+use crate::http::error::{AdminError, AdminResult};
+use crate::http::extract::{JsonBody, Last, Namespace, Params};
+use crate::http::routes::Requirement::TenantAdmin;
+use crate::http::routes::{delete, get};
+use crate::http::targets;
+use crate::{Routes, Service};
 
 pub(super) fn routes() -> Routes {
     let path = "/namespaces/{tenant}/{namespace}/rules";
@@ -22,10 +23,10 @@ pub(super) fn routes() -> Routes {
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct ListedRule {
-    pub(crate) id: String,
+pub struct ListedRule {
+    pub id: String,
     #[serde(flatten)]
-    pub(crate) rule: Rule,
+    pub rule: Rule,
 }
 
 /// A rule in a request. An unknown field is an error, because a misspelt `effect` would turn a denial into a permission.

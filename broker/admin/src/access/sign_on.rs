@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use axum::http::{HeaderName, header};
 use axum::{Extension, Json};
-use magnetar_broker_core::access::Login;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::access::Login;
 use magnetar_common::identity::sign_on::SignOn;
 use magnetar_common::identity::{Credentials, Rejected};
 use magnetar_common::net::Link;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{AdminError, AdminResult};
-use crate::extract::JsonBody;
-use crate::routes::Requirement::Public;
-use crate::routes::{get, post};
+use crate::http::error::{AdminError, AdminResult};
+use crate::http::extract::JsonBody;
+use crate::http::routes::Requirement::Public;
+use crate::http::routes::{get, post};
 use crate::{Routes, Service};
 
 pub(super) fn routes() -> Routes {

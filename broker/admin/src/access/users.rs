@@ -4,20 +4,20 @@ use std::collections::BTreeSet;
 
 use axum::response::NoContent;
 use axum::{Extension, Json};
-use magnetar_broker_core::access::users::KeySecret;
-use magnetar_broker_core::access::users::{ADMINISTRATOR, KnownUser, User};
-use magnetar_broker_core::access::{Caller, Permission};
-use magnetar_broker_core::namespace::StoreError;
 use magnetar_broker_core::secrets;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::access::users::KeySecret;
+use magnetar_broker_metadata::access::users::{ADMINISTRATOR, KnownUser, User};
+use magnetar_broker_metadata::access::{Caller, Permission};
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_common::topic_name::NamespaceName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{AdminError, AdminResult};
-use crate::extract::{InPath, JsonBody};
-use crate::routes::Requirement::AnyAdmin;
-use crate::routes::{get, put};
+use crate::http::error::{AdminError, AdminResult};
+use crate::http::extract::{InPath, JsonBody};
+use crate::http::routes::Requirement::AnyAdmin;
+use crate::http::routes::{get, put};
 use crate::{Routes, Service};
 
 pub(super) fn routes() -> Routes {
@@ -33,13 +33,13 @@ pub(super) fn routes() -> Routes {
 /// A user without its secrets.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct UserView {
-    pub(crate) name: String,
-    pub(crate) role: String,
-    pub(crate) home: String,
-    pub(crate) tags: BTreeSet<String>,
-    pub(crate) has_password: bool,
-    pub(crate) access_keys: Vec<String>,
+pub struct UserView {
+    pub name: String,
+    pub role: String,
+    pub home: String,
+    pub tags: BTreeSet<String>,
+    pub has_password: bool,
+    pub access_keys: Vec<String>,
 }
 
 /// The body of a request to create or change a user. What it leaves out stays as it is.

@@ -64,7 +64,7 @@ pub struct Query {
 
 /// The reason why the query parameters of a message search are invalid.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum QueryError {
+pub enum QueryError {
     #[error("{name} must be a whole number, not {value:?}")]
     NotANumber { name: String, value: String },
     #[error("{name} must be true or false, not {value:?}")]
@@ -88,7 +88,7 @@ pub(crate) enum QueryError {
 
 impl Query {
     /// Parses query parameters. An empty value counts as unset, because HTML forms submit unfilled fields.
-    pub(crate) fn parse(pairs: Vec<(String, String)>) -> Result<Query, QueryError> {
+    pub fn parse(pairs: Vec<(String, String)>) -> Result<Query, QueryError> {
         let mut query = Query::default();
         for (name, value) in pairs.into_iter().filter(|(_, value)| !value.is_empty()) {
             let number = || {

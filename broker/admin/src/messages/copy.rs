@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::http::StatusCode;
 use bytes::Bytes;
-use magnetar_broker_core::calls::routes;
+use magnetar_broker_cluster::calls::routes;
 use magnetar_broker_core::client::check_entry_size;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::topic_name::TopicName;
@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Browser;
 use crate::browse::{Change, Id, UnpackedEntry};
-use crate::error::{AdminError, AdminResult};
-use crate::extract::{JsonBody, Topic};
-use crate::targets;
+use crate::http::error::{AdminError, AdminResult};
+use crate::http::extract::{JsonBody, Topic};
+use crate::http::targets;
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(super) struct Copied {

@@ -4,8 +4,11 @@
 //! to another broker. Any broker can merge the pages of all partitions into one stream.
 
 mod copy;
+pub(crate) mod entries;
 mod merge;
+pub(crate) mod message_id;
 mod page;
+pub(crate) mod publishing;
 mod stream;
 
 use std::sync::Arc;
@@ -13,20 +16,19 @@ use std::sync::Arc;
 use axum::RequestPartsExt;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
-use magnetar_broker_core::access::{Caller, Denied, Permission, Scope, Subscriptions};
+pub(crate) use copy::{missing, partition_of};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_message::schemas::Codec;
+use magnetar_broker_metadata::access::{Caller, Denied, Permission, Scope, Subscriptions};
 use magnetar_common::topic_name::TopicName;
 use tokio::sync::OwnedSemaphorePermit;
 
-pub(super) use copy::{missing, partition_of};
-
-use super::Routes;
-use super::error::{AdminError, AdminResult};
-use super::extract::Tenant;
-use super::routes::Requirement::{Consume, Produce};
-use super::routes::{get, post};
+use crate::Routes;
 use crate::browse::{Query, QueryError, SchemaRef};
+use crate::http::error::{AdminError, AdminResult};
+use crate::http::extract::Tenant;
+use crate::http::routes::Requirement::{Consume, Produce};
+use crate::http::routes::{get, post};
 
 const STREAM_PARAMETERS: &[&str] = &[
     "offset",
@@ -47,7 +49,7 @@ const STREAM_PARAMETERS: &[&str] = &[
 /// A page has no `offset`, which the stream turns into `from`.
 const SEARCH_PARAMETERS: &[&str] = STREAM_PARAMETERS.split_at(1).1;
 
-pub(super) fn routes() -> Routes {
+pub(crate) fn routes() -> Routes {
     Routes::new().route(
         "/{tenant}/{namespace}/{topic}/messages",
         get(Consume, stream::messages).query(STREAM_PARAMETERS),
@@ -55,22 +57,22 @@ pub(super) fn routes() -> Routes {
 }
 
 /// Returns the route for a page of messages. Like [`owner_routes`], it must be served by the topic's owner.
-pub(super) fn pages() -> Routes {
+pub(crate) fn pages() -> Routes {
     Routes::new().route(
         "/{tenant}/{namespace}/{topic}/messages/page",
         get(Consume, page::page).query(SEARCH_PARAMETERS),
     )
 }
 
-pub(super) fn owner_routes() -> Routes {
+pub(crate) fn owner_routes() -> Routes {
     pages().route("/{tenant}/{namespace}/{topic}/messages/copy", post(Produce, copy::copy))
 }
 
 /// The context of a request that reads messages. It holds one of the tenant's permits for concurrent
 /// searches.
-pub(super) struct Browser {
-    pub(super) service: Arc<BrokerService>,
-    pub(super) caller: Caller,
+pub(crate) struct Browser {
+    pub(crate) service: Arc<BrokerService>,
+    pub(crate) caller: Caller,
     _permit: OwnedSemaphorePermit,
 }
 

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use axum::Json;
 use futures::future::{OptionFuture, join};
-use magnetar_broker_core::calls::routes::{self, TopicRead};
+use magnetar_broker_cluster::calls::routes::{self, TopicRead};
 use magnetar_broker_message::{Entry, Format};
 use magnetar_broker_topic::History;
 use magnetar_common::topic_name::TopicName;
 
 use super::{Browser, SearchQuery};
 use crate::browse::{Id, Page, Query, Search};
-use crate::error::{AdminError, AdminResult};
-use crate::extract::Topic;
-use crate::targets;
+use crate::http::error::{AdminError, AdminResult};
+use crate::http::extract::Topic;
+use crate::http::targets;
 
 /// Approximate time limit for filling one page, regardless of how slow the bookies are.
 const PAGE_TIME: Duration = Duration::from_millis(250);

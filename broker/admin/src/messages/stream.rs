@@ -13,12 +13,12 @@ use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use super::merge::{Merge, Step};
 use super::{Browser, SearchQuery, missing, partition_of};
 use crate::browse::{Id, Line, Page, Progress, Query, Search};
-use crate::error::{AdminError, AdminResult};
-use crate::extract::Topic;
+use crate::http::error::{AdminError, AdminResult};
+use crate::http::extract::Topic;
+use crate::http::responses::JsonLines;
+use crate::http::streaming::ErrorTrailer;
+use crate::http::targets;
 use crate::readers::{Work, at_owner};
-use crate::responses::JsonLines;
-use crate::streaming::ErrorTrailer;
-use crate::targets;
 
 /// Interval between polls for new messages, between retries, and between progress lines.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

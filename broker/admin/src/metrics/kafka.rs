@@ -157,7 +157,7 @@ pub(super) async fn register_all(
             families.partition(topic, (index.start_offset, index.end_offset));
         }
     }
-    let groups = service.groups_of(crate::kafka_groups::PROTOCOL);
+    let groups = service.groups_of(crate::readers::kafka_groups::PROTOCOL);
     let groups = OptionFuture::from(groups.map(|groups| groups.in_memory(super::STATS_TIMEOUT)));
     for group in groups.await.unwrap_or_default() {
         let namespace = group.namespace.to_string();

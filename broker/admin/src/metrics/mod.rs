@@ -22,7 +22,9 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use families::Families;
 use futures::stream::{self, StreamExt};
+pub(crate) use lines::parse_line;
 use magnetar_broker_core::protocol::Metric;
 use magnetar_broker_core::service::{BrokerService, Census};
 use magnetar_broker_topic::{Handle, TopicStats};
@@ -31,11 +33,8 @@ use magnetar_common::topic_name::TopicName;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 
-use families::Families;
-pub(crate) use lines::parse_line;
-
-use crate::error::{AdminError, AdminResult};
-use crate::responses::MetricsText;
+use crate::http::error::{AdminError, AdminResult};
+use crate::http::responses::MetricsText;
 use crate::survey::Usage;
 
 /// Number of topics whose stats are requested concurrently.
@@ -131,7 +130,7 @@ pub(crate) async fn exposition(service: &Arc<BrokerService>) -> Result<String, s
     }
     let mut metrics = register_broker(&mut registry, service, &census, usize::MAX).await;
     metrics.push(Metric::omitted("topics", asked - topics.len() + census.unmeasured.len()));
-    if service.serves(crate::kafka_groups::PROTOCOL) {
+    if service.serves(crate::readers::kafka_groups::PROTOCOL) {
         metrics.extend(kafka::register_all(&mut registry, service, &census, &topics).await);
     }
     protocols::register(&mut registry, metrics);

@@ -44,7 +44,7 @@ pub(super) async fn exposition(service: &Arc<BrokerService>) -> Option<Result<St
         let families = Families::register(&mut registry);
         metrics.push(record_topics(&families, &own, &census));
         metrics.push(backlogs.record(&families, &own.config.cluster, &census));
-        if own.serves(crate::kafka_groups::PROTOCOL) {
+        if own.serves(crate::readers::kafka_groups::PROTOCOL) {
             metrics.extend(kafka::register_largest(&mut registry, &own, &census, OBJECTS_MAX));
         }
         protocols::register(&mut registry, metrics);

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::{Extension, Json};
-use magnetar_broker_core::access::rules::Operation::{Read, Write};
+use magnetar_broker_metadata::access::rules::Operation::{Read, Write};
 use magnetar_broker_topic::policies::POLICIES;
 use schemars::generate::SchemaSettings;
 use schemars::transform::{RecursiveTransform, ReplaceBoolSchemas};
@@ -18,9 +18,9 @@ use serde_json::{Map, Value, json};
 
 use self::signature::Content;
 pub(crate) use self::signature::{Described, Signature};
-use super::routes::{Operation, Requirement, Requirements};
+use crate::http::routes::{Operation, Requirement, Requirements};
 
-pub(super) const PATH: &str = "/admin/v2/openapi.json";
+pub(crate) const PATH: &str = "/admin/v2/openapi.json";
 
 const SUCCEEDED: &str = "The request has succeeded.";
 
@@ -76,7 +76,7 @@ const NUMBERS: &[&str] = &[
     "version",
 ];
 
-pub(super) async fn serve(Extension(routes): Extension<Arc<Requirements>>) -> Json<Value> {
+pub(crate) async fn serve(Extension(routes): Extension<Arc<Requirements>>) -> Json<Value> {
     Json(describe(&routes))
 }
 

@@ -11,8 +11,8 @@ use axum::response::NoContent;
 use magnetar_broker_core::service::BrokerService;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 
-use crate::extract::{JsonBody, OptionalBody, TextBody};
-use crate::responses::{Collected, JsonLines, JsonOf, MetricsText, OrNoContent, Payload, Served};
+use crate::http::extract::{JsonBody, OptionalBody, TextBody};
+use crate::http::responses::{Collected, JsonLines, JsonOf, MetricsText, OrNoContent, Payload, Served};
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain";

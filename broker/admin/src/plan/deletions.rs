@@ -6,19 +6,20 @@ use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
 use axum::http::Method;
 use axum::{Extension, Json};
-use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::access::Caller;
 use magnetar_broker_topic::{AMQP_SUBSCRIPTION, COMPACTION_CURSOR, StartPosition};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 use serde_json::Value;
 
 use super::unread::{self, Cut, Readers};
 use super::{Plan, Planned, held, no_plan};
-use crate::error::{AdminError, AdminResult};
-use crate::extract::{JsonBody, Last, Namespace, Params, Subscription, Tenant, Topic};
-use crate::message_id::MessageId;
+use crate::http::error::{AdminError, AdminResult};
+use crate::http::extract::{JsonBody, Last, Namespace, Params, Subscription, Tenant, Topic};
+use crate::http::{protocols, targets};
+use crate::messages::message_id::MessageId;
 use crate::readers::{self, Lag, Start};
-use crate::{BODY_BYTES_MAX, Service, protocols, targets};
+use crate::{BODY_BYTES_MAX, Service};
 
 type Who = Extension<Caller>;
 

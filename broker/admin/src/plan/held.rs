@@ -4,8 +4,10 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures::stream::{self, StreamExt};
-use magnetar_broker_core::namespace::internal_topics::{DELAYED_MESSAGES, HALF_MESSAGES, SCHEDULED_MESSAGES};
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::namespace::internal_topics::{
+    DELAYED_MESSAGES, HALF_MESSAGES, SCHEDULED_MESSAGES,
+};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 
 use super::Plan;

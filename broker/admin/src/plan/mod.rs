@@ -5,11 +5,11 @@
 //! [`Planner`]. It never reaches a handler or another broker's route.
 
 mod consequences;
-pub(super) mod deletions;
+pub(crate) mod deletions;
 mod held;
-pub(super) mod policies;
+pub(crate) mod policies;
 mod unread;
-pub(super) mod writes;
+pub(crate) mod writes;
 
 use std::sync::Arc;
 
@@ -24,11 +24,11 @@ use magnetar_broker_core::service::BrokerService;
 use serde::{Deserialize, Serialize};
 use tower::ServiceExt;
 
-use crate::error::{AdminError, AdminResult};
-use crate::extract::Topic;
+use crate::http::error::{AdminError, AdminResult};
+use crate::http::extract::Topic;
+use crate::http::routes::{BoxedHandler, Requirements};
+use crate::http::targets;
 use crate::readers::Lag;
-use crate::routes::{BoxedHandler, Requirements};
-use crate::targets;
 
 /// The prefix that turns the path of a change into the path of its plan.
 pub const PATH: &str = "/admin/plan";
@@ -80,11 +80,11 @@ impl Plan {
     }
 }
 
-pub(super) type Planned = AdminResult<Json<Plan>>;
+pub(crate) type Planned = AdminResult<Json<Plan>>;
 
 /// The way in which a route's changes are planned.
 #[derive(Clone)]
-pub(super) enum Planner {
+pub(crate) enum Planner {
     /// The change deletes no unread message and stops no producer. A test lists these routes.
     Harmless,
     /// The change always does this harm.
@@ -95,10 +95,10 @@ pub(super) enum Planner {
 
 /// The extension that marks a request for a plan, and a planner's response. A client cannot set it.
 #[derive(Clone, Copy)]
-pub(super) struct Planning;
+pub(crate) struct Planning;
 
 /// Returns a router that marks each request below [`PATH`], and routes it again by the path of its change.
-pub(super) fn before(rest: Router) -> Router {
+pub(crate) fn before(rest: Router) -> Router {
     rest.clone().layer(middleware::from_fn_with_state(rest, reroute))
 }
 
@@ -119,7 +119,7 @@ fn path_of_change(uri: &Uri) -> Option<Uri> {
 }
 
 /// Answers a request for a plan, and lets every other request pass.
-pub(super) async fn intercept(
+pub(crate) async fn intercept(
     State((service, requirements)): State<(Arc<BrokerService>, Arc<Requirements>)>,
     request: Request,
     next: Next,

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use axum::{Extension, Json};
-use magnetar_broker_core::access::Caller;
-use magnetar_broker_core::namespace::{BrokerSettings, Policies, SYSTEM_TENANT};
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::access::Caller;
+use magnetar_broker_metadata::namespace::{BrokerSettings, Policies, SYSTEM_TENANT};
 use magnetar_broker_topic::policies::TopicPolicies;
 use magnetar_common::text::size;
 use magnetar_common::topic_name::TopicName;
@@ -13,10 +13,11 @@ use serde_json::{Map, Value};
 
 use super::consequences::{Change, tightened};
 use super::{Plan, Planned, unread, writes};
-use crate::error::{AdminError, AdminResult};
-use crate::extract::{InPath, JsonBody, Last, OptionalBody, Params};
-use crate::policies::{self, Edit, Level};
-use crate::{Service, targets};
+use crate::Service;
+use crate::http::error::{AdminError, AdminResult};
+use crate::http::extract::{InPath, JsonBody, Last, OptionalBody, Params};
+use crate::http::targets;
+use crate::tenancy::policies::{self, Edit, Level};
 
 const LEAD: &str = "Unless they are read first, the policy deletes";
 

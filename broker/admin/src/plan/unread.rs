@@ -7,16 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use magnetar_broker_core::access::{Caller, Permission, Scope};
-use magnetar_broker_core::namespace::internal_topics::is_internal;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::access::{Caller, Permission, Scope};
+use magnetar_broker_metadata::namespace::internal_topics::is_internal;
 use magnetar_common::text::count;
 use magnetar_common::topic_name::{Domain, Form, NamespaceName, TopicName};
 
 use super::Plan;
-use crate::error::{AdminError, AdminResult};
+use crate::http::error::{AdminError, AdminResult};
+use crate::http::targets;
 use crate::readers::{self, Lag, Reader, ReaderKind, Start, Stored, Wanted, Work, at_owner};
-use crate::targets;
 
 /// Time after which a plan reports the remaining topics as not counted.
 pub(super) const COUNT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use axum::{Extension, Json};
-use magnetar_broker_core::access::Caller;
-use magnetar_broker_core::namespace::StoreError;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::storage_quotas::QUOTA_FIELD;
+use magnetar_broker_metadata::access::Caller;
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_common::bookies::Bookies;
 use magnetar_common::text::size;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
@@ -15,10 +15,11 @@ use serde_json::Value;
 use super::consequences::{Change, tightened};
 use super::unread::{self, Cut, Readers};
 use super::{Plan, Planned};
-use crate::error::AdminResult;
-use crate::extract::{InPath, JsonBody, Namespace, Topic};
+use crate::Service;
+use crate::http::error::AdminResult;
+use crate::http::extract::{InPath, JsonBody, Namespace, Topic};
+use crate::http::targets;
 use crate::readers::{Connected, Start, Work, at_owner};
-use crate::{Service, targets};
 
 /// Warns if too few bookies are writable now for a ledger with this ensemble size.
 pub(super) async fn check_writable(

@@ -6,18 +6,19 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use axum::response::NoContent;
 use axum::{Extension, Json};
-use magnetar_broker_core::access::rules::Operation;
-use magnetar_broker_core::access::{Caller, Object};
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::access::rules::Operation;
+use magnetar_broker_metadata::access::{Caller, Object};
 use magnetar_common::topic_name::TopicName;
 
 use super::measuring::{Place, Target};
 use super::owner::{Work, at_coordinator, at_owner};
 use super::{Lag, Listing, PartitionLag, PartitionReset, Reader, ReaderKind, Reset, Wanted, list};
+use crate::Service;
 use crate::browse::Query;
-use crate::error::{AdminError, AdminResult};
-use crate::extract::{Params, Subscription, Topic};
-use crate::{Service, targets};
+use crate::http::error::{AdminError, AdminResult};
+use crate::http::extract::{Params, Subscription, Topic};
+use crate::http::targets;
 
 /// The value of `groupNamespace` that selects the reader that is not a Kafka group.
 const NO_NAMESPACE: &str = "none";

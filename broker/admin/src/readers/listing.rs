@@ -6,20 +6,22 @@ use std::sync::Arc;
 
 use axum::Extension;
 use futures::stream::{self, StreamExt};
-use magnetar_broker_core::access::rules::Operation;
-use magnetar_broker_core::access::{Caller, Object};
 use magnetar_broker_core::inspection::Clients;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::access::rules::Operation;
+use magnetar_broker_metadata::access::{Caller, Object};
 use magnetar_common::topic_name::{Domain, TopicName};
 
 use super::measuring::{SAMPLES_MAX, Survey};
 use super::owner::{Work, at_coordinator, at_owner};
 use super::{Lag, Listing, MEMBERS_MAX, Member, PartitionLag, Reader, ReaderKind};
-use crate::error::AdminResult;
-use crate::extract::{Params, Topic};
-use crate::responses::Collected;
-use crate::targets::TOPICS_AT_A_TIME;
-use crate::{KafkaGroup, Service, kafka_groups, targets};
+use crate::http::error::AdminResult;
+use crate::http::extract::{Params, Topic};
+use crate::http::responses::Collected;
+use crate::http::targets;
+use crate::http::targets::TOPICS_AT_A_TIME;
+use crate::readers::kafka_groups;
+use crate::{KafkaGroup, Service};
 
 /// The survey of each partition that has been used, by its number.
 type Surveys = Vec<(u32, Survey)>;

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Lag, Member, ReaderKind};
 use crate::browse::Id;
-use crate::error::{AdminError, AdminResult};
+use crate::http::error::{AdminError, AdminResult};
 
 /// Size of the read at the start of a backlog, in which its oldest message is looked for.
 const SAMPLE_BYTES: usize = 16 << 10;

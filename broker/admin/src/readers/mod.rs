@@ -4,11 +4,17 @@
 //! Any broker serves a request, and asks the owner of each partition and the coordinator of each group. This module knows a
 //! protocol only through [`magnetar_broker_core::inspection`].
 
+pub(crate) mod backlog;
 mod changing;
+pub(crate) mod dead_letters;
+pub(crate) mod kafka_groups;
 mod listing;
 mod measuring;
 mod owner;
 mod progress;
+pub(crate) mod replay;
+pub(crate) mod subscription_changes;
+pub(crate) mod subscriptions;
 
 use std::fmt;
 
@@ -21,17 +27,17 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::changing::{preview_reset, to_delete};
 pub(crate) use self::listing::{Wanted, backlog, list};
 pub(crate) use self::measuring::{Connected, Start, Stored};
-pub(super) use self::owner::{WORK, serve};
+pub(crate) use self::owner::{WORK, serve};
 pub(crate) use self::owner::{Work, at_owner};
-use super::routes::Requirement::{Consume, Lookup};
-use super::routes::{Routes, delete, get, post};
+use crate::http::routes::Requirement::{Consume, Lookup};
+use crate::http::routes::{Routes, delete, get, post};
 use crate::plan;
 
 /// Maximum number of members that a reader lists.
 const MEMBERS_MAX: usize = 200;
 const RESET_PARAMETERS: &[&str] = &["to", "since", "offset", "partition", "groupNamespace"];
 
-pub(super) fn routes() -> Routes {
+pub(crate) fn routes() -> Routes {
     let reset = get(Consume, preview_reset).query(RESET_PARAMETERS);
     Routes::new()
         .route("/{tenant}/{namespace}/{topic}/readers", get(Lookup, listing::serve).query(&["name"]))

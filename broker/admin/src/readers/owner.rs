@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use magnetar_broker_core::calls::{Endpoint, Route};
+use magnetar_broker_cluster::calls::{Endpoint, Route};
 use magnetar_broker_core::inspection::Inspection;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::StartPosition;
@@ -13,8 +13,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::measuring::{self, Start, Target};
-use crate::error::{AdminError, AdminResult};
-use crate::{kafka_groups, partitioners, targets};
+use crate::http::error::{AdminError, AdminResult};
+use crate::http::targets;
+use crate::readers::kafka_groups;
+use crate::topics::partitioners;
 
 /// The reply depends on the work.
 pub(crate) const WORK: Endpoint<Request, Value> = Endpoint::new(Route::Readers);

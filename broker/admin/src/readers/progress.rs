@@ -13,7 +13,7 @@ const COMMIT_POINTS: usize = 3;
 
 impl Reader {
     /// Completes the diagnosis of a Kafka group with its progress and its assignment. `history` is that of the topic.
-    pub(crate) fn explain_group(&self, history: &[Point], why: &mut Why) {
+    pub fn explain_group(&self, history: &[Point], why: &mut Why) {
         if why.flowing
             && let Some(reason) = falling_behind(self.lag.messages, self.age_seconds, history)
         {

@@ -16,7 +16,7 @@ use magnetar_proto_base::checksum::crc32c;
 use serde::{Deserialize, Serialize};
 
 use super::summary::{Row, Summary, SummaryQuery, whole_name};
-use crate::kafka_groups;
+use crate::readers::kafka_groups;
 
 /// Maximum number of partitions, and of attachments, that a broker examines for one summary. The others keep their gauges.
 const PARTITIONS_MAX: usize = 2_000;

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_core::config::BrokerConfig;
-use magnetar_broker_core::namespace::{StoreError, TOPIC_POLICIES};
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::config::BrokerConfig;
+use magnetar_broker_metadata::namespace::{StoreError, TOPIC_POLICIES};
 use magnetar_common::layout;
 use magnetar_common::topic_name::{TopicName, decode};
 use parking_lot::Mutex;

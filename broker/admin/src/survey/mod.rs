@@ -7,19 +7,21 @@
 mod alerts;
 pub(crate) mod consumers;
 mod demands;
+pub mod history;
 pub(crate) mod object_stores;
+pub(crate) mod overview;
 mod partitioned;
 pub(crate) mod restore_mode;
 mod storage;
 mod summary;
-
-use magnetar_broker_core::losses::Census;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+pub(crate) mod top;
 
 pub use alerts::Alert;
 pub(crate) use demands::RecentDemands;
 pub use demands::{Demand, Demands, LedgerQuorums};
+use magnetar_broker_core::losses::Census;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 pub(crate) use storage::too_few_bookies;
 pub use storage::{Bookie, BookieState, Storage};
 pub use summary::{Broker, Row, Sort, Summary, Usage};

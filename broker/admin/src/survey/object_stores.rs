@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::stream::StreamExt;
-use magnetar_broker_core::balance::BrokerRecord;
-use magnetar_broker_core::calls::{Answer, Endpoint, Route};
+use magnetar_broker_cluster::balance::BrokerRecord;
+use magnetar_broker_cluster::calls::{Answer, Endpoint, Route};
 use magnetar_broker_core::service::BrokerService;
 
 use super::{Alert, Summary};
@@ -33,7 +33,8 @@ pub(crate) async fn reports(service: &BrokerService, others: Vec<BrokerRecord>) 
         failing: answer.required().map_err(|error| error.to_string()),
     };
     let mut reports: Vec<Report> = service.calls.call_each(others, &call).map(report).collect().await;
-    reports.push(Report { broker: crate::brokers::id(service).into(), failing: Ok(failing(service)) });
+    reports
+        .push(Report { broker: crate::cluster::brokers::id(service).into(), failing: Ok(failing(service)) });
     reports.sort_by(|a, b| a.broker.cmp(&b.broker));
     reports
 }

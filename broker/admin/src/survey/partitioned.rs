@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_core::jobs::within;
-use magnetar_broker_core::namespace::{PartitionedTopicMetadata, SYSTEM_TENANT, StoreError};
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::namespace::{PartitionedTopicMetadata, SYSTEM_TENANT, StoreError};
 use magnetar_common::layout;
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, decode};
 
 use super::summary::{Row, Summary, SummaryQuery, Usage};
-use crate::targets::TOPICS_AT_A_TIME;
+use crate::http::targets::TOPICS_AT_A_TIME;
 
 /// Maximum number of records that are read for one summary.
 const RECORDS_MAX: usize = 5_000;

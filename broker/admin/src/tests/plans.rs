@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::Admin;
+use crate::http::routes::Requirement;
 use crate::plan::Planner;
-use crate::routes::Requirement;
 
 const NAMESPACE: &str = "/admin/v2/namespaces/public/default";
 

@@ -9,9 +9,9 @@ use axum::Extension;
 use axum::response::Response;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::future::select_all;
-use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::client::{ClientError, Consumer, ConsumerOptions};
 use magnetar_broker_core::session::Payer;
+use magnetar_broker_metadata::access::Caller;
 use magnetar_broker_topic::accounts::{Account, Charge, Purpose};
 use magnetar_broker_topic::timestamp::iso8601;
 use magnetar_broker_topic::{Acked, Acks, Delivery, InitialPosition, SubscriptionType, Timer, TopicError};
@@ -27,8 +27,8 @@ use super::socket::{Closed, Socket};
 use super::{Endpoint, Partitioned, Upgrade, choice, reject};
 use crate::Service;
 use crate::browse::{UnpackedEntry, UnpackedMessage};
-use crate::error::{AdminError, AdminResult};
-use crate::extract::{Params, Subscription, Topic};
+use crate::http::error::{AdminError, AdminResult};
+use crate::http::extract::{Params, Subscription, Topic};
 
 /// The default and the maximum of `receiverQueueSize`, as in Pulsar.
 const WINDOW_MAX: u64 = 1_000;

@@ -20,9 +20,9 @@ use axum::response::{IntoResponse, Response};
 use futures::FutureExt;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::service::{BrokerService, Closer};
 use magnetar_broker_core::session::{Payer, Renewal};
+use magnetar_broker_metadata::access::Caller;
 use magnetar_common::identity::Credentials;
 use magnetar_common::net::Link;
 use magnetar_common::net::http::Takeover;
@@ -31,17 +31,17 @@ use serde::Deserialize;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
 use self::socket::{Closed, Socket};
-use super::error::{AdminError, AdminResult};
-use super::extract::Params;
-use super::guard::Admitted;
-use super::routes::Requirement::{Consume, Publish};
-use super::routes::{Routes, undescribed};
-use super::{cross_site, targets};
+use crate::http::error::{AdminError, AdminResult};
+use crate::http::extract::Params;
+use crate::http::guard::Admitted;
+use crate::http::routes::Requirement::{Consume, Publish};
+use crate::http::routes::{Routes, undescribed};
+use crate::http::{cross_site, targets};
 
 /// The prefix of the routes whose requests open a WebSocket.
-pub(super) const PREFIX: &str = "/ws/";
+pub(crate) const PREFIX: &str = "/ws/";
 
-pub(super) fn routes() -> Routes {
+pub(crate) fn routes() -> Routes {
     let of_domain = |routes: Routes, domain: &str| {
         let path = |kind: &str, rest: &str| {
             format!("/ws/v2/{kind}/{domain}/{{tenant}}/{{namespace}}/{{topic}}{rest}")
@@ -58,7 +58,7 @@ pub(super) fn routes() -> Routes {
 }
 
 /// Returns the token in the query of an upgrade request. A browser cannot send it in a header.
-pub(super) fn token(head: &Parts) -> Option<Credentials> {
+pub(crate) fn token(head: &Parts) -> Option<Credentials> {
     #[derive(Deserialize)]
     struct WithToken {
         token: String,

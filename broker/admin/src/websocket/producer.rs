@@ -9,10 +9,10 @@ use axum::Extension;
 use axum::response::Response;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::client::{Producer, ProducerEvent, ProducerOptions};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::session::RequestCharge;
+use magnetar_broker_metadata::access::Caller;
 use magnetar_broker_topic::dispatch::key_hash;
 use magnetar_common::net::Link;
 use magnetar_common::topic_name::TopicName;
@@ -25,8 +25,8 @@ use super::id::MessageId;
 use super::socket::{Closed, Received, Socket};
 use super::{Endpoint, Partitioned, Upgrade, choice, reject};
 use crate::Service;
-use crate::error::{AdminError, AdminResult};
-use crate::extract::{Params, Topic};
+use crate::http::error::{AdminError, AdminResult};
+use crate::http::extract::{Params, Topic};
 
 /// Maximum number of messages without a response. The socket is not read while it is reached.
 const IN_FLIGHT_MAX: usize = 1_000;

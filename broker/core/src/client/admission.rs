@@ -2,6 +2,7 @@
 //!
 //! The topic itself applies the encryption policy, to each producer and to each entry.
 
+use magnetar_broker_cluster::loading::Purpose;
 use magnetar_broker_message::schemas::is_of_bytes;
 use magnetar_broker_topic::{ENCRYPTION_REQUIRED, Handle, TopicError};
 use magnetar_common::topic_name::TopicName;
@@ -9,7 +10,6 @@ use magnetar_proto_pulsar::api;
 
 use super::ClientError;
 use crate::coordinator::StateTopic;
-use crate::loading::Purpose;
 use crate::service::BrokerService;
 
 /// A loaded topic that a producer may join.

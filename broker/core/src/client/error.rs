@@ -1,8 +1,7 @@
 //! Defines the errors of producers and consumers.
 
+use magnetar_broker_metadata::namespace::{LoadError, StoreError};
 use magnetar_broker_topic::TopicError;
-
-use crate::namespace::{LoadError, StoreError};
 
 /// The reason why a producer or consumer was rejected, or why an entry has no receipt.
 #[derive(Clone, Debug, thiserror::Error)]

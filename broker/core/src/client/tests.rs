@@ -3,6 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_cluster::loading::Loader;
+use magnetar_broker_cluster::lookup::Owner;
+use magnetar_broker_metadata::config::BrokerConfig;
+use magnetar_broker_metadata::namespace::{ClusterData, bootstrap};
 use magnetar_broker_topic::policies::{Fixed, Rate, TopicPolicies};
 use magnetar_broker_topic::testing::{World, until};
 use magnetar_proto_pulsar::{api, entry};
@@ -10,10 +14,6 @@ use tokio::sync::mpsc;
 
 use super::retry::PROGRESS_TIMEOUT;
 use super::{ClientError, Producer, ProducerEvent, ProducerOptions};
-use crate::config::BrokerConfig;
-use crate::loading::Loader;
-use crate::lookup::Owner;
-use crate::namespace::{ClusterData, bootstrap};
 use crate::service::BrokerService;
 
 fn is_timeout(event: Option<ProducerEvent>, expected: u64) -> bool {

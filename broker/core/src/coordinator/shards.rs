@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use magnetar_broker_cluster::loading::Purpose;
+use magnetar_broker_metadata::namespace::LoadError;
 use magnetar_broker_topic::RateQuota;
 use magnetar_common::backoff::Backoff;
 use magnetar_common::runtime::chained;
@@ -16,8 +18,6 @@ use super::handle::{Coordinator, Unavailable};
 use super::machine::StateMachine;
 use super::state_topic::StateTopic;
 use super::task::{self, Failure};
-use crate::loading::Purpose;
-use crate::namespace::LoadError;
 use crate::service::BrokerService;
 
 /// Maximum number of queued requests at one coordinator. Further requests wait in their connections.

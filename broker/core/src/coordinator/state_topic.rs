@@ -1,11 +1,11 @@
 //! Names and creates the topic that stores a coordinator's state.
 
+use magnetar_broker_metadata::namespace::{Policies, SYSTEM_TENANT, StoreError, TenantInfo};
 use magnetar_common::bundles::Bundles;
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 use magnetar_proto_base::checksum::murmur3_32;
 use serde_json::{Map, json};
 
-use crate::namespace::{Policies, SYSTEM_TENANT, StoreError, TenantInfo};
 use crate::service::BrokerService;
 
 /// Number of new bytes after which a shard is compacted. The next coordinator replays up to this much in

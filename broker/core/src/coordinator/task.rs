@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 
 use magnetar_broker_message::keyed;
+use magnetar_broker_metadata::namespace::LoadError;
 use magnetar_broker_topic::Isolation;
 use magnetar_broker_topic::{ConnectionId, Handle, Read, Timer, TopicError};
 use magnetar_common::budget::ByteBudget;
@@ -17,7 +18,6 @@ use tokio::sync::mpsc;
 use super::handle::Request;
 use super::machine::{Answer, StateMachine, UnknownRecord};
 use crate::client::{ClientError, Producer, ProducerEvent};
-use crate::namespace::LoadError;
 
 /// Maximum size of the records that are not yet durable. No request is served while the limit is reached.
 const PENDING_BYTES_MAX: usize = 8 << 20;

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use magnetar_broker_cluster::loading::Loader;
+use magnetar_broker_cluster::lookup::Owner;
+use magnetar_broker_metadata::config::BrokerConfig;
+use magnetar_broker_metadata::namespace::{ClusterData, bootstrap};
 use magnetar_broker_topic::testing::World;
 use magnetar_common::shutdown::Signal;
 use tokio::sync::oneshot;
 
 use super::*;
-use crate::config::BrokerConfig;
-use crate::loading::Loader;
-use crate::lookup::Owner;
-use crate::namespace::{ClusterData, bootstrap};
 use crate::service::BrokerService;
 
 const TOPIC: StateTopic = StateTopic { namespace: "test", name: "map", shards: 2 };

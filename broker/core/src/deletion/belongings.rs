@@ -6,15 +6,17 @@
 
 use std::sync::Arc;
 
+use magnetar_broker_metadata::namespace::{
+    Mode, SCHEMAS, StoreError, TOPIC_POLICIES, Target, topic_policies_key,
+};
+use magnetar_broker_metadata::namespace::{TOPIC_RECORDS, topic_record_key};
+use magnetar_broker_metadata::records::{Area, topic_routing_key};
+use magnetar_broker_metadata::schemas::schemas_key;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, Op};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 
-use crate::namespace::{Mode, SCHEMAS, StoreError, TOPIC_POLICIES, Target, topic_policies_key};
-use crate::namespace::{TOPIC_RECORDS, topic_record_key};
 use crate::protocol::Deleted;
-use crate::records::{Area, topic_routing_key};
-use crate::schemas::schemas_key;
 use crate::service::BrokerService;
 use crate::storage_quotas::namespace_quota_key;
 

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_message::schemas::is_of_bytes;
+use magnetar_broker_metadata::namespace::StoreError;
+use magnetar_broker_metadata::namespace::areas::topic_routing_key;
+use magnetar_broker_metadata::namespace::{LoadError, Mode, Target, is_heartbeat, topic_list};
 use magnetar_broker_topic::policies::Keeps;
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::TopicName;
 use tokio::sync::mpsc::UnboundedReceiver;
 
-use crate::namespace::StoreError;
-use crate::namespace::areas::topic_routing_key;
-use crate::namespace::{LoadError, Mode, Target, is_heartbeat, topic_list};
 use crate::service::BrokerService;
 
 static DELETION_FAILURES: FailureLog = FailureLog::new("delete inactive topics");

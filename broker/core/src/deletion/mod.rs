@@ -24,11 +24,11 @@ mod users;
 use std::sync::Arc;
 
 pub use inactive::delete_unused;
+use magnetar_broker_cluster::calls::CallError;
+use magnetar_broker_metadata::namespace::{Mark, Mode, StoreError, Target};
 pub use resume::ResumeDeletions;
 pub use users::ResumeUserDeletions;
 
-use crate::calls::CallError;
-use crate::namespace::{Mark, Mode, StoreError, Target};
 use crate::service::BrokerService;
 
 impl BrokerService {

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use magnetar_broker_cluster::calls::CallError;
+use magnetar_broker_metadata::namespace::{Mark, Mode, StoreError, Target};
 use magnetar_common::topic_name::{Form, NamespaceName, TopicName};
 
-use crate::calls::CallError;
-use crate::namespace::{Mark, Mode, StoreError, Target};
 use crate::service::BrokerService;
 
 impl BrokerService {

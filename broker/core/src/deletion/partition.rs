@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 
 use magnetar_broker_log::managed_ledger::{StoredLedgers, empty_log_writes};
+use magnetar_broker_metadata::namespace::{Mark, StoreError, Target};
 use magnetar_broker_topic::is_internal_cursor;
 use magnetar_broker_topic::replication::is_replicator;
 use magnetar_common::metadata::Op;
 use magnetar_common::topic_name::TopicName;
 
-use crate::namespace::{Mark, StoreError, Target};
 use crate::service::BrokerService;
 use crate::unloaded::TopicRecords;
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
+use magnetar_broker_cluster::calls::CallError;
 use magnetar_broker_log::failure_log::FailureLog;
+use magnetar_broker_metadata::namespace::{LoadError, StoreError, Target};
 use magnetar_common::metadata::Version;
 
-use crate::calls::CallError;
 use crate::jobs::{Job, Scope};
-use crate::namespace::{LoadError, StoreError, Target};
 use crate::service::BrokerService;
 
 /// Interval between reads of the deletion marks. A deletion is resumed when two consecutive reads find its

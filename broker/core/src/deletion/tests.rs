@@ -5,7 +5,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use magnetar_broker_cluster::calls::CallError;
+use magnetar_broker_cluster::loading::Loader;
+use magnetar_broker_cluster::lookup::Owner;
 use magnetar_broker_message::schemas::Strategy;
+use magnetar_broker_metadata::config::BrokerConfig;
+use magnetar_broker_metadata::namespace::{
+    AutoTopicCreation, ClusterData, LoadError, Mode, PartitionedTopicMetadata, Policies, StoreError, Target,
+    TenantInfo, bootstrap,
+};
 use magnetar_broker_topic::policies::GRANTS;
 use magnetar_broker_topic::testing::{Peer, World};
 use magnetar_broker_topic::{CompactionState, StartPosition, TopicError};
@@ -18,14 +26,6 @@ use magnetar_proto_pulsar::api;
 use serde_json::json;
 
 use super::resume::{SeenMarks, round};
-use crate::calls::CallError;
-use crate::config::BrokerConfig;
-use crate::loading::Loader;
-use crate::lookup::Owner;
-use crate::namespace::{
-    AutoTopicCreation, ClusterData, LoadError, Mode, PartitionedTopicMetadata, Policies, StoreError, Target,
-    TenantInfo, bootstrap,
-};
 use crate::service::BrokerService;
 
 /// A store that lets some transactions pass and blocks all later ones until `resume` is signalled. To other
@@ -353,7 +353,8 @@ async fn a_tenant_is_deleted_with_every_kind_of_topic_and_record() {
     create_partitioned(&broker, &name("non-persistent://acme/shop/parts"), 2).await.unwrap();
     let volatile = broker.topics.get_or_load(&name("non-persistent://acme/shop/v"), true).await.unwrap();
     let quota = layout::resource_quota(Some((&namespace, "0x00000000_0xffffffff".parse().unwrap())));
-    let of_protocols = crate::records::Area::ALL.map(|area| format!("{}/{namespace}/kind/name", area.root()));
+    let of_protocols = magnetar_broker_metadata::records::Area::ALL
+        .map(|area| format!("{}/{namespace}/kind/name", area.root()));
     let others = [quota, layout::resource_group("tenant:acme"), layout::local_policies(&namespace)];
     for key in others.into_iter().chain(of_protocols) {
         broker.store.change_setting(&key, "a record", |_: &mut serde_json::Map<_, _>| Ok(())).await.unwrap();

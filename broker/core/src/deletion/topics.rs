@@ -5,13 +5,13 @@ use std::sync::Arc;
 use futures::TryFutureExt;
 use futures::future::try_join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
+use magnetar_broker_cluster::calls::CallError;
+use magnetar_broker_cluster::calls::routes;
+use magnetar_broker_metadata::namespace::{LoadError, Mark, Mode, StoreError, Target};
 use magnetar_broker_topic::{CloseReason, TopicError};
 use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_common::topic_name::{Domain, TopicName};
 
-use crate::calls::CallError;
-use crate::calls::routes;
-use crate::namespace::{LoadError, Mark, Mode, StoreError, Target};
 use crate::service::partitions::TOPICS_AT_A_TIME;
 use crate::service::{BrokerService, partitions};
 

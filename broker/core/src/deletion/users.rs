@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use futures::future::try_join;
 use magnetar_broker_log::failure_log::FailureLog;
+use magnetar_broker_metadata::access::Caller;
+use magnetar_broker_metadata::access::users::{User, UserError};
+use magnetar_broker_metadata::namespace::StoreError;
+use magnetar_broker_metadata::records::key_of;
 use magnetar_common::metadata::Op;
 use magnetar_common::topic_name::NamespaceName;
 
 use super::resume::INTERVAL;
-use crate::access::Caller;
-use crate::access::users::{User, UserError};
 use crate::jobs::{Job, Scope};
-use crate::namespace::StoreError;
-use crate::records::key_of;
 use crate::service::BrokerService;
 
 static RESUME_FAILURES: FailureLog = FailureLog::new("finish the deletion of a user");

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use magnetar_broker_cluster::lookup::Owner;
+use magnetar_broker_cluster::ownership::Cluster;
 use magnetar_ledger::Reach;
 
-use crate::lookup::Owner;
-use crate::ownership::Cluster;
 use crate::service::BrokerService;
 
 /// Maximum number of other brokers that are contacted in one check.

@@ -10,15 +10,15 @@
 use std::time::Duration;
 
 use futures::future::{join, join_all};
+use magnetar_broker_cluster::balance::BrokerRecord;
+use magnetar_broker_cluster::calls::{Call, routes};
+use magnetar_broker_cluster::lookup::Owner;
+use magnetar_broker_cluster::ownership::Cluster;
+use magnetar_broker_metadata::namespace::StoreError;
 
 use super::roster;
 use super::view::{SYNC_INTERVAL, VALIDITY};
-use crate::balance::BrokerRecord;
-use crate::calls::{Call, routes};
 use crate::jobs::within;
-use crate::lookup::Owner;
-use crate::namespace::StoreError;
-use crate::ownership::Cluster;
 use crate::service::BrokerService;
 
 /// Time after which a broker is asked again.

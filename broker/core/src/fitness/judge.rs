@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::balance::{Condition, Rank, Stance};
+use magnetar_broker_cluster::balance::{Condition, Rank, Stance};
 
 /// Time for which a fitter broker must exist before this one steps aside. It is longer than the time by which two brokers
 /// may differ in noticing a fault that both have.

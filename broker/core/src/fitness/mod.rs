@@ -18,13 +18,12 @@ mod witnesses;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+pub use magnetar_broker_cluster::balance::{Condition, Lack, Rank, Ranking, Stance};
 use magnetar_broker_topic::Validity;
-use parking_lot::Mutex;
-use tokio::sync::watch;
-
-pub use crate::balance::{Condition, Lack, Rank, Ranking, Stance};
 pub use monitor::start;
+use parking_lot::Mutex;
 pub use status::{Finding, Report};
+use tokio::sync::watch;
 pub use view::View;
 
 /// This broker's own fitness. A standalone broker is always fit.

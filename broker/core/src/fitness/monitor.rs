@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::join_all;
+use magnetar_broker_cluster::ownership::Cluster;
 use magnetar_common::shutdown::Signal;
 use magnetar_ledger::{Client, Contacts};
 use parking_lot::Mutex;
@@ -19,7 +20,6 @@ use super::view::SYNC_INTERVAL;
 use super::witnesses::{self, Verdict};
 use super::{Condition, Rank, Stance, roster};
 use crate::jobs::{self, within};
-use crate::ownership::Cluster;
 use crate::service::BrokerService;
 
 /// Interval between decisions while no check has a new result.

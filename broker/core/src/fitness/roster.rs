@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
+use magnetar_broker_cluster::balance::BrokerRecord;
+use magnetar_broker_cluster::ownership::Cluster;
 use magnetar_common::metadata::{Expect, Lease, MetadataError, SharedMetadata};
 
-use crate::balance::BrokerRecord;
-use crate::ownership::Cluster;
 use crate::service::BrokerService;
 
 const ROSTER: &str = "/magnetar/running-brokers/";

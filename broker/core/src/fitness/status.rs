@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use futures::future::join;
 use futures::stream::{self, StreamExt};
+use magnetar_broker_cluster::balance::BrokerRecord;
+use magnetar_broker_cluster::calls::{Endpoint, Route};
+use magnetar_broker_cluster::lookup::Owner;
 use serde::{Deserialize, Serialize};
 
 use super::{Lack, Stance, roster};
-use crate::balance::BrokerRecord;
-use crate::calls::{Endpoint, Route};
 use crate::jobs::within;
-use crate::lookup::Owner;
 use crate::service::BrokerService;
 
 /// The path at which a broker serves its [`Report`], also while it has no metadata store.

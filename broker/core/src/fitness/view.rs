@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use magnetar_broker_cluster::loading::POLICY_PREFIXES;
+use magnetar_broker_metadata::namespace::StoreError;
+use magnetar_broker_metadata::records::RecordStore;
 use magnetar_broker_topic::Validity;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::metadata::SharedMetadata;
 use tokio::sync::{Notify, watch};
 
 use crate::guards;
-use crate::loading::POLICY_PREFIXES;
-use crate::namespace::StoreError;
-use crate::records::RecordStore;
 use crate::service::BrokerService;
 
 pub(super) const SYNC_INTERVAL: Duration = Duration::from_secs(1);

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use futures::future::{join, join_all};
+use magnetar_broker_cluster::ownership::Cluster;
 use magnetar_common::bookie_check::Testimony;
 use magnetar_ledger::Contacts;
 
@@ -13,7 +14,6 @@ use super::checks::sample_of_brokers;
 use super::status::Answer;
 use super::view::VALIDITY;
 use crate::jobs::within;
-use crate::ownership::Cluster;
 use crate::service::BrokerService;
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -7,15 +7,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_cluster::calls::{CallError, Endpoint, Route};
+use magnetar_broker_cluster::lookup::Owner;
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_topic::retention::{ReaderChange, ReaderKind};
 use magnetar_broker_topic::{GroupOffset, GroupsAnswer};
 use magnetar_common::topic_name::TopicName;
 use serde::{Deserialize, Serialize};
 
-use crate::calls::{CallError, Endpoint, Route};
 use crate::jobs::within;
-use crate::lookup::Owner;
-use crate::namespace::StoreError;
 use crate::service::BrokerService;
 
 pub const GROUPS: Endpoint<Question, Vec<GroupOffset>> = Endpoint::new(Route::SlowestOffset);

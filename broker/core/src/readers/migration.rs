@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_cluster::calls::CallError;
 use magnetar_broker_log::failure_log::FailureLog;
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_topic::retention::{ReaderChange, ReaderKind};
 use magnetar_common::metadata::{Expect, Op};
 use magnetar_common::topic_name::{NamespaceName, SYSTEM_TENANT, TopicName};
 
-use crate::calls::CallError;
 use crate::jobs::{Job, Scope};
-use crate::namespace::StoreError;
 use crate::service::BrokerService;
 use crate::service::indexing::{index_at_owner, is_indexed};
 

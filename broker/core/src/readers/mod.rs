@@ -5,12 +5,12 @@
 pub mod groups;
 mod migration;
 
+use magnetar_broker_metadata::keyed_locks::KeyedLocks;
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_topic::retention::{ReaderChange, TopicRecord};
 use magnetar_common::topic_name::TopicName;
 
 pub use self::migration::RegisterOlderReaders;
-use crate::keyed_locks::KeyedLocks;
-use crate::namespace::StoreError;
 use crate::service::BrokerService;
 
 #[derive(Default)]

@@ -5,6 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use magnetar_broker_message::contents;
 use magnetar_broker_message::selector::properties::find;
+use magnetar_broker_metadata::access::{LostAccess, Permission, Scope, StoredCaller};
+use magnetar_broker_metadata::namespace::internal_topics::PARKED_TOPIC;
 use magnetar_broker_topic::dead_letter_notes as notes;
 use magnetar_common::topic_name::{Domain, TopicName};
 use magnetar_proto_base::ids::Position;
@@ -12,9 +14,7 @@ use magnetar_proto_pulsar::api::{KeyValue, MessageMetadata};
 use magnetar_proto_pulsar::entry;
 
 use super::Log;
-use crate::access::{LostAccess, Permission, Scope, StoredCaller};
 use crate::client::ClientError;
-use crate::namespace::internal_topics::PARKED_TOPIC;
 use crate::service::BrokerService;
 
 /// The names of the properties are part of the stored format. Only the id stays in a released message.

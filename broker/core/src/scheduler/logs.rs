@@ -3,6 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use magnetar_broker_metadata::access::{Caller, StoredCaller};
+use magnetar_broker_metadata::cache::Cache;
+use magnetar_broker_metadata::keyed_locks::KeyedLocks;
+use magnetar_broker_metadata::namespace::StoreError;
+use magnetar_broker_metadata::namespace::internal_topics::{DELAYED_MESSAGES, HALF_MESSAGES};
+use magnetar_broker_metadata::records::TIMED_TOPICS;
 use magnetar_broker_topic::meters::Oversized;
 use magnetar_broker_topic::{ENCRYPTION_REQUIRED, TopicError};
 use magnetar_common::metadata::{Expect, Op};
@@ -14,13 +20,7 @@ use serde_json::{Map, Value, json};
 
 use super::Host;
 use super::held::{ID, INCARNATION, SENDER, TARGET};
-use crate::access::{Caller, StoredCaller};
-use crate::cache::Cache;
 use crate::client::ClientError;
-use crate::keyed_locks::KeyedLocks;
-use crate::namespace::StoreError;
-use crate::namespace::internal_topics::{DELAYED_MESSAGES, HALF_MESSAGES};
-use crate::records::TIMED_TOPICS;
 use crate::service::BrokerService;
 
 /// The kind of the holding logs in the keys of their records. It is part of the stored format.
@@ -277,14 +277,14 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::Ordering;
 
+    use magnetar_broker_cluster::loading::Loader;
+    use magnetar_broker_cluster::lookup::Owner;
+    use magnetar_broker_metadata::config::BrokerConfig;
+    use magnetar_broker_metadata::namespace::{ClusterData, bootstrap};
+    use magnetar_broker_metadata::outages::unreadable::Unreadable;
     use magnetar_broker_topic::testing::World;
 
     use super::*;
-    use crate::config::BrokerConfig;
-    use crate::loading::Loader;
-    use crate::lookup::Owner;
-    use crate::namespace::{ClusterData, bootstrap};
-    use crate::outages::unreadable::Unreadable;
 
     #[tokio::test]
     async fn a_log_and_its_target_stay_known_in_an_outage_that_follows_a_change_of_policies() {

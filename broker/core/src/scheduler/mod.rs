@@ -24,6 +24,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use magnetar_broker_log::failure_log::FailureLog;
+use magnetar_broker_metadata::keyed_locks::KeyedLocks;
 use magnetar_broker_topic::dispatch::MessageId;
 use magnetar_broker_topic::{
     Acks, Handle, InitialPosition, StartPosition, SubscriptionType, TopicError, dead_letter_notes,
@@ -40,7 +41,6 @@ pub use self::logs::{
 };
 use self::state::State;
 use crate::client::{ClientError, Consumer, ConsumerOptions};
-use crate::keyed_locks::KeyedLocks;
 use crate::service::BrokerService;
 
 /// The only subscription of a holding log. The name is part of the stored format.

@@ -3,16 +3,16 @@
 //! Other crates can change rules and permissions only through these functions. A client may use the result at any broker as
 //! soon as it has the response.
 
+use magnetar_broker_metadata::access::Caller;
+use magnetar_broker_metadata::access::rules::{PatternGrant, Rule};
+use magnetar_broker_metadata::access::users::{User, UserError};
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_common::topic_name::NamespaceName;
 
 use super::BrokerService;
-use crate::access::Caller;
-use crate::access::rules::{PatternGrant, Rule};
-use crate::access::users::{User, UserError};
-use crate::namespace::StoreError;
 
 impl BrokerService {
-    /// Works like [`Access::change_user`](crate::access::Access::change_user).
+    /// Works like [`Access::change_user`](magnetar_broker_metadata::access::Access::change_user).
     #[magnetar_common::boxed]
     pub async fn change_user(
         &self,

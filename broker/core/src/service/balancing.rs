@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join;
+use magnetar_broker_cluster::balance::{Action, Balancer, Limits, View};
+use magnetar_broker_cluster::calls::routes;
+use magnetar_broker_cluster::ownership::Cluster;
 
 use super::BrokerService;
-use crate::balance::{Action, Balancer, Limits, View};
-use crate::calls::routes;
 use crate::jobs::{Job, Scope};
-use crate::ownership::Cluster;
 
 /// Interval between balancing rounds. It is longer than the interval between load reports.
 const BALANCE_INTERVAL: Duration = Duration::from_secs(10);

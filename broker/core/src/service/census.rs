@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
+use magnetar_broker_metadata::namespace::is_heartbeat;
 use magnetar_broker_topic::{Gauges, Handle};
 use magnetar_common::runtime::spawn_blocking;
 use magnetar_common::topic_name::TopicName;
 
 use super::BrokerService;
 use super::group_lag::Lags;
-use crate::namespace::is_heartbeat;
 use crate::unloaded::Figures;
 
 /// Minimum number of topics for a census to be cached. A smaller census is recomputed for each caller.

@@ -1,10 +1,10 @@
 //! Checks the permission to create a topic by using it.
 
+use magnetar_broker_metadata::access::{Caller, Denied, Permission};
+use magnetar_broker_metadata::namespace::LoadError;
 use magnetar_common::topic_name::TopicName;
 
 use super::BrokerService;
-use crate::access::{Caller, Denied, Permission};
-use crate::namespace::LoadError;
 
 impl BrokerService {
     /// Fails if using the topic would create it, and the caller may not do that.

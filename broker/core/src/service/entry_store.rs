@@ -6,6 +6,9 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use magnetar_broker_cluster::calls::{CallError, routes};
+use magnetar_broker_cluster::loading::Purpose;
+use magnetar_broker_metadata::namespace::LoadError;
 use magnetar_broker_topic::replication::{LinkStatus, Replicators};
 use magnetar_broker_topic::retention::{ReaderChange, TopicRecord};
 use magnetar_broker_topic::transactions::{
@@ -18,12 +21,9 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use super::BrokerService;
-use crate::calls::{CallError, routes};
 use crate::client::{
     BatchWriter, ClientError, EntrySchema, Producer, ProducerEvent, ProducerOptions, partition_for,
 };
-use crate::loading::Purpose;
-use crate::namespace::LoadError;
 use crate::readers;
 use crate::transactions;
 

@@ -9,6 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
+use magnetar_broker_cluster::calls::{Endpoint, Route, routes};
+use magnetar_broker_cluster::lookup::Owner;
+use magnetar_broker_cluster::ownership::Cluster;
 use magnetar_broker_topic::Gauges;
 use magnetar_common::clock::Clock;
 use magnetar_common::topic_name::TopicName;
@@ -16,10 +19,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::{BrokerService, Census};
-use crate::calls::{Endpoint, Route, routes};
 use crate::jobs::{Job, within};
-use crate::lookup::Owner;
-use crate::ownership::Cluster;
 use crate::protocol::Group;
 
 /// The path on which a broker receives the [`Report`]s of other brokers.

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_cluster::balance::Parts;
+use magnetar_broker_cluster::calls::routes;
+use magnetar_broker_cluster::ownership::Cluster;
+use magnetar_broker_metadata::namespace::StoreError;
+
 use super::BrokerService;
-use crate::balance::{BrokerRecord, Parts};
-use crate::calls::routes;
 use crate::jobs::Job;
-use crate::lookup::Owner;
-use crate::namespace::StoreError;
-use crate::ownership::Cluster;
 
 /// Interval between usage reports to the leader.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
@@ -50,14 +50,4 @@ async fn fetch_shares(
     let leader = cluster.leader_addresses().await?;
     let answer = service.calls.call(&leader, &routes::divide_rates(cluster.id(), &used)).await;
     answer.required().map_err(|error| StoreError::Unplaced(error.to_string()))
-}
-
-impl Cluster {
-    /// Returns the addresses of the current leader.
-    pub(crate) async fn leader_addresses(&self) -> Result<Owner, StoreError> {
-        let failed = |reason: &str| StoreError::Unplaced(reason.into());
-        let leader = self.current_leader().await?.ok_or_else(|| failed("there is no leader"))?;
-        let leader = self.directory().now().get(&leader).map(BrokerRecord::addresses);
-        leader.ok_or_else(|| failed("the leader is not registered"))
-    }
 }

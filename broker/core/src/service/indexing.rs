@@ -1,13 +1,13 @@
 //! Indexes a partition on whichever broker serves it. Only an indexed partition keeps its messages for Kafka groups.
 
+use magnetar_broker_cluster::calls::{CallError, Endpoint, Route};
 use magnetar_broker_log::managed_ledger::StoredLedgers;
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_topic::{Handle, TopicError};
 use magnetar_common::layout;
 use magnetar_common::topic_name::TopicName;
 
 use super::BrokerService;
-use crate::calls::{CallError, Endpoint, Route};
-use crate::namespace::StoreError;
 
 /// The request is the partition's name.
 pub const INDEX: Endpoint<String, ()> = Endpoint::new(Route::KafkaIndex);

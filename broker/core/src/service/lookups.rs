@@ -3,12 +3,12 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use magnetar_broker_cluster::lookup::{Located, LookupOptions, Owner};
+use magnetar_broker_metadata::namespace::{LOOKUPS, StoreError};
 use magnetar_common::topic_name::TopicName;
 use serde_json::Value;
 
 use super::BrokerService;
-use crate::lookup::{Located, LookupOptions, Owner};
-use crate::namespace::{LOOKUPS, StoreError};
 
 /// Default limit on concurrent lookups, which is the same as Pulsar's.
 const LOOKUPS_MAX: usize = 50_000;

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use futures::stream::StreamExt;
+use magnetar_broker_cluster::calls::http::Unreachable;
+use magnetar_broker_cluster::calls::routes;
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 
 use super::BrokerService;
-use crate::calls::http::Unreachable;
-use crate::calls::routes;
 
 /// Timeout for one broker's topic list.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_metadata::keyed_locks::KeyedLocks;
 use magnetar_broker_topic::{ConsumerUsage, Handle};
 use magnetar_common::topic_name::{Domain, Form, TopicName};
 
 use super::BrokerService;
-use crate::keyed_locks::KeyedLocks;
 use crate::protocol::GroupsError;
 
 /// Timeout for counting a topic's consumer groups. After it, a subscribe request proceeds with the topic's

@@ -4,6 +4,10 @@
 use std::collections::BTreeMap;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
+use magnetar_broker_cluster::calls::http::Unreachable;
+use magnetar_broker_cluster::calls::routes::{self, TopicRead};
+use magnetar_broker_cluster::calls::{Answer, CallError};
+use magnetar_broker_metadata::namespace::{LoadError, StoreError};
 use magnetar_broker_topic::retention::groups_hold;
 use magnetar_broker_topic::{ConsumerUsage, IndexStats, StartPosition, TopicError, is_internal_cursor};
 use magnetar_common::topic_name::TopicName;
@@ -12,10 +16,6 @@ use serde::de::IgnoredAny;
 
 use super::BrokerService;
 use super::indexing::{index_at_owner, is_indexed};
-use crate::calls::http::Unreachable;
-use crate::calls::routes::{self, TopicRead};
-use crate::calls::{Answer, CallError};
-use crate::namespace::{LoadError, StoreError};
 
 /// Maximum number of topics that one operation works on concurrently. It is high enough to hide ledger
 /// latency, and low enough that an operation on a thousand partitions does not monopolize the bookies.

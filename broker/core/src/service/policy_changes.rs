@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
+use magnetar_broker_cluster::loading::follow_view;
 use magnetar_broker_topic::policies::PolicySource;
 use magnetar_common::layout;
 use magnetar_common::metadata::WatchEvent;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 
 use super::BrokerService;
-use crate::loading::follow_view;
 
 /// Maximum number of topics that get a changed policy before the request that changed it is answered.
 const APPLIED_AT_ONCE_MAX: usize = 64;
 
 impl BrokerService {
-    /// Works like [`crate::loading::follow_policies`] for this broker, and keeps the validity of its topics' policies.
+    /// Works like [`magnetar_broker_cluster::loading::follow_policies`] for this broker, and keeps the validity of its topics' policies.
     pub fn follow_policies(&self) -> impl Future<Output = ()> + Send + use<> {
         let changes = self.policies.changes().clone();
         let view = &self.fitness.view;
@@ -51,7 +51,7 @@ impl BrokerService {
     }
 
     /// Sends the current policies to this broker's loaded topics in a namespace, or to one topic and its partitions, so
-    /// that the caller's next request finds them in force. [`crate::loading::follow_policies`] updates all other topics shortly afterwards.
+    /// that the caller's next request finds them in force. [`magnetar_broker_cluster::loading::follow_policies`] updates all other topics shortly afterwards.
     pub async fn apply_policies_now(&self, namespace: &NamespaceName, only: Option<&TopicName>) {
         let is_affected = |topic: &TopicName| only.is_none_or(|only| *only == topic.without_partition());
         for topic in

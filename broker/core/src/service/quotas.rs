@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_topic::RateQuota;
 use magnetar_common::topic_name::NamespaceName;
 
 use super::BrokerService;
-use crate::namespace::StoreError;
 
 impl BrokerService {
     /// Returns the publish quota for a namespace's writes to a state topic. Fails only if the policies cannot

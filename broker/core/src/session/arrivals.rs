@@ -16,10 +16,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_metadata::access::Caller;
 use magnetar_broker_topic::accounts::{Accounts, Charge, Purpose};
 use tokio::sync::Notify;
-
-use crate::access::Caller;
 
 /// Maximum time that the oldest request of a full account may block the account's other requests before it is
 /// evicted.

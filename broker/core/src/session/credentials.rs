@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
+use magnetar_broker_metadata::access::Login;
 use magnetar_common::identity::Rejected;
 use tokio::sync::watch;
 
 use super::{Ended, Session};
-use crate::access::Login;
 
 /// Maximum time that a session stays open after its key or user was removed. `docs/operate/security.md` promises this
 /// bound.

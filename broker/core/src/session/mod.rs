@@ -14,6 +14,10 @@ mod unsent;
 
 use std::sync::Arc;
 
+pub use magnetar_broker_cluster::socket::Socket;
+use magnetar_broker_metadata::access::users::KnownUser;
+use magnetar_broker_metadata::access::{Caller, Denied, Login, Permission};
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_topic::accounts::{Account, Refused};
 use magnetar_broker_topic::policies::Grants;
 use magnetar_common::identity::{self, Rejected};
@@ -29,11 +33,7 @@ use self::payers::Payers;
 pub use self::permits::Permit;
 use self::permits::Permits;
 pub use self::unsent::{StalledReaders, UNSENT_STEP_BYTES, Unsent};
-use crate::access::users::KnownUser;
-use crate::access::{Caller, Denied, Login, Permission};
-use crate::namespace::StoreError;
 use crate::service::BrokerService;
-pub use crate::socket::Socket;
 
 /// An authenticated client. Clones share one session.
 #[derive(Clone)]

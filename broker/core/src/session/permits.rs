@@ -10,13 +10,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::FutureExt;
+use magnetar_broker_metadata::access::{Denied, Permission, Scope, Subscriptions};
 use magnetar_broker_topic::accounts::{Charge, Purpose};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Session;
-use crate::access::{Denied, Permission, Scope, Subscriptions};
 
 /// Delay between a change of policies and the check of permits, so that a burst of changes causes one check.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);

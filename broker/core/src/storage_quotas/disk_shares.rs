@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_log::failure_log::FailureLog;
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, Watch};
 use magnetar_common::topic_name::SYSTEM_TENANT;
 
 use crate::jobs::{Job, Scope};
-use crate::namespace::StoreError;
 use crate::service::BrokerService;
 use crate::unloaded::stored_bytes;
 

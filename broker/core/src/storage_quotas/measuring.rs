@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_log::failure_log::FailureLog;
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_topic::storage_quota::StorageLimits;
 use magnetar_common::topic_name::NamespaceName;
 
 use super::Leader;
 use super::book::{Book, StoredSize};
 use crate::jobs::Job;
-use crate::namespace::StoreError;
 use crate::service::BrokerService;
 use crate::unloaded::stored_bytes;
 

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_cluster::calls::{CallError, Endpoint, Route};
+
 use super::Leader;
 use super::book::{Grants, Report};
-use crate::calls::{CallError, Endpoint, Route};
 use crate::jobs::{Job, within};
 use crate::service::BrokerService;
 

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use magnetar_broker_cluster::lookup::Owner;
+use magnetar_broker_metadata::namespace::StoreError;
 use tokio::sync::Mutex;
 
 use super::{COORDINATORS, STATE_TOPIC};
-use crate::lookup::Owner;
-use crate::namespace::StoreError;
 use crate::service::BrokerService;
 
 /// Maximum age of a result. All watchers of a broker share it, so their number adds no lookups.

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use magnetar_broker_cluster::calls::{CallError, Endpoint, Route};
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_topic::Purpose;
 use magnetar_broker_topic::transactions::{
     Claim, Decision, Outcome, Participant, Status, TransactionError, TransactionId, TransactionInfo,
@@ -15,8 +17,6 @@ use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::{Deserialize, Serialize};
 
 use super::{COORDINATORS, Description, Local, Overview, STATE_TOPIC, timeout_limit};
-use crate::calls::{CallError, Endpoint, Route};
-use crate::namespace::StoreError;
 use crate::protocol::Groups;
 use crate::service::BrokerService;
 

@@ -4,15 +4,15 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
+use magnetar_broker_cluster::calls::routes;
+use magnetar_broker_cluster::lookup::{Located, LookupOptions};
+use magnetar_broker_cluster::ownership::Cluster;
 use magnetar_broker_log::failure_log::FailureLog;
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::layout;
 use magnetar_common::topic_name::{NamespaceName, TopicName, decode};
 
-use crate::calls::routes;
-use crate::lookup::{Located, LookupOptions};
-use crate::namespace::StoreError;
-use crate::ownership::Cluster;
 use crate::service::BrokerService;
 
 /// Interval at which the leader checks for bundles without an owner. A bundle without clients may stay

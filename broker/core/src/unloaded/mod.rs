@@ -20,25 +20,24 @@ mod visit;
 use std::sync::Arc;
 use std::time::Duration;
 
+use claims::Claims;
+use figures::Due;
+pub use figures::{Figures, Unloaded};
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_log::managed_ledger::MlError;
+use magnetar_broker_metadata::namespace::{StoreError, topic_record_key};
 use magnetar_broker_topic::policies::TopicPolicies;
 use magnetar_broker_topic::retention::TopicRecord;
 use magnetar_broker_topic::{AtRest, READER_GRACE_PERIOD};
 use magnetar_common::layout;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
-use serde_json::{Map, Value};
-
-use claims::Claims;
-use figures::Due;
-pub use figures::{Figures, Unloaded};
 use namespaces::Namespaces;
 use records::Pages;
 pub use records::TopicRecords;
+use serde_json::{Map, Value};
 use stored_topic::{RecordError, StoredTopic};
 
 use crate::jobs::Job;
-use crate::namespace::{StoreError, topic_record_key};
 use crate::service::BrokerService;
 
 /// Interval between maintenance rounds.

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
+use magnetar_broker_metadata::namespace::{StoreError, TOPIC_POLICIES, TOPIC_RECORDS};
 use magnetar_broker_topic::retention::TopicRecord;
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::topic_name::{NamespaceName, TopicName, decode};
 use serde_json::{Map, Value};
 
-use crate::namespace::{StoreError, TOPIC_POLICIES, TOPIC_RECORDS};
 use crate::service::BrokerService;
 
 /// Minimum interval between the rescans that policy changes trigger.

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
+use magnetar_broker_cluster::loading::Purpose;
 use magnetar_broker_log::failure_log::FailureLog;
+use magnetar_broker_metadata::namespace::LoadError;
 use magnetar_common::topic_name::TopicName;
 
 use super::figures::Due;
 use super::{Figures, RETRY_DELAY, VisitResult, inspect_topic, later, pause_after_work};
-use crate::loading::Purpose;
-use crate::namespace::LoadError;
 use crate::service::BrokerService;
 
 /// Maximum number of topics that are loaded for maintenance concurrently.

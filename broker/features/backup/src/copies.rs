@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_metadata::namespace::LoadError;
 use magnetar_broker_topic::{is_internal_cursor, uses_transactions};
 use magnetar_common::topic_name::TopicName;
 use parking_lot::Mutex;
@@ -15,7 +16,6 @@ use tokio::sync::watch;
 use super::error::BackupError;
 use super::job::Job;
 use super::peers::{PeerRequest, call_owner};
-use magnetar_broker_core::namespace::LoadError;
 
 /// Maximum time that a request waits for a copy before it returns the progress.
 const WAIT_MAX: Duration = Duration::from_secs(1);

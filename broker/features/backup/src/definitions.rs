@@ -4,11 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::{StreamExt, TryStreamExt, stream};
+use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_log::cursor::CursorStore;
 use magnetar_broker_log::managed_ledger::{ImageSource, Restored, StoredLedgers, TopicImage};
-use magnetar_broker_topic::retention::{Role, TopicRecord};
-
+use magnetar_broker_metadata::access::is_access_key;
+use magnetar_broker_metadata::access::users::{CREDENTIALS, is_user_key};
+use magnetar_broker_metadata::config::BrokerConfig;
+use magnetar_broker_metadata::namespace::{
+    BY_CLUSTER, BrokerSettings, PartitionedTopicMetadata, Policies, SCHEMAS, SYSTEM_TENANT, TOPIC_POLICIES,
+    TOPIC_RECORDS, Target, TenantInfo, check_depth, topic_policies_key,
+};
+use magnetar_broker_metadata::records::{Area, is_part};
+use magnetar_broker_metadata::schemas::{SchemaRecord, schemas_key};
 use magnetar_broker_topic::policies::GRANTS;
+use magnetar_broker_topic::retention::{Role, TopicRecord};
 use magnetar_broker_topic::{check_subscription_name, is_internal_cursor, is_reserved_property};
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, Op};
@@ -20,16 +29,6 @@ use serde_json::{Map, Value};
 
 use super::error::BackupError;
 use super::job::{CONCURRENCY, log_env};
-use magnetar_broker_core::access::is_access_key;
-use magnetar_broker_core::access::users::{CREDENTIALS, is_user_key};
-use magnetar_broker_core::config::BrokerConfig;
-use magnetar_broker_core::namespace::{
-    BY_CLUSTER, BrokerSettings, PartitionedTopicMetadata, Policies, SCHEMAS, SYSTEM_TENANT, TOPIC_POLICIES,
-    TOPIC_RECORDS, Target, TenantInfo, check_depth, topic_policies_key,
-};
-use magnetar_broker_core::records::{Area, is_part};
-use magnetar_broker_core::schemas::{SchemaRecord, schemas_key};
-use magnetar_broker_core::service::BrokerService;
 
 const FORMAT: u32 = 1;
 
@@ -536,7 +535,7 @@ impl Definitions {
                 PartitionedTopicMetadata::deserialize(&value).map(drop)
             }
             _ if below(key, layout::SCALABLE_TOPICS).is_some() => {
-                magnetar_broker_core::scalable::Record::deserialize(&value).map(drop)
+                magnetar_broker_metadata::scalable::Record::deserialize(&value).map(drop)
             }
             _ => Ok(()),
         };

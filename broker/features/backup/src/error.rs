@@ -2,9 +2,8 @@
 
 use magnetar_broker_log::managed_ledger::ImageError;
 use magnetar_broker_log::offload::ObjectError;
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_common::metadata::MetadataError;
-
-use magnetar_broker_core::namespace::StoreError;
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum BackupError {

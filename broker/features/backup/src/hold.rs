@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
+use magnetar_broker_cluster::lookup::Owner;
+use magnetar_broker_cluster::ownership::Directory;
+use magnetar_broker_core::jobs::within;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::transactions::{self, COORDINATORS, Request};
 use serde::{Deserialize, Serialize};
 
 use super::error::BackupError;
 use super::peers::{PeerRequest, call_broker};
-use magnetar_broker_core::jobs::within;
-use magnetar_broker_core::lookup::Owner;
-use magnetar_broker_core::ownership::Directory;
-use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::transactions::{self, COORDINATORS, Request};
 
 /// Time after which a broker ends a hold that was not extended.
 const HOLD_TIME: Duration = Duration::from_secs(30);

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures::future::{try_join, try_join_all};
 use futures::{StreamExt, TryStreamExt, stream};
+use magnetar_broker_metadata::namespace::scalable_topic_of;
 use magnetar_broker_topic::uses_transactions;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use parking_lot::Mutex;
@@ -24,7 +25,6 @@ use super::error::BackupError;
 use super::hold;
 use super::job::{CONCURRENCY, Job};
 use super::peers::{PeerRequest, call_owner};
-use magnetar_broker_core::namespace::scalable_topic_of;
 
 const ATTEMPTS_MAX: u32 = 20;
 const RETRY_DELAY: Duration = Duration::from_secs(1);

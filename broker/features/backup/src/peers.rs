@@ -2,6 +2,10 @@
 
 use std::sync::Arc;
 
+use magnetar_broker_cluster::calls::{Endpoint, Route};
+use magnetar_broker_cluster::lookup::Owner;
+use magnetar_broker_core::protocol::Groups;
+use magnetar_broker_core::service::BrokerService;
 use magnetar_common::topic_name::TopicName;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -11,10 +15,6 @@ use super::copies::{self, CopyRequest};
 use super::error::BackupError;
 use super::hold::{self, HoldStep};
 use super::job::Job;
-use magnetar_broker_core::calls::{Endpoint, Route};
-use magnetar_broker_core::lookup::Owner;
-use magnetar_broker_core::protocol::Groups;
-use magnetar_broker_core::service::BrokerService;
 
 /// The reply depends on the request.
 pub const STEP: Endpoint<PeerRequest, Value> = Endpoint::new(Route::BackupStep);

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::records::routing_key;
 use magnetar_common::topic_name::NamespaceName;
 use serde_json::Value;
 
 use super::definitions::{add_records, namespace_of_key};
 use super::error::BackupError;
-use magnetar_broker_core::records::routing_key;
-use magnetar_broker_core::service::BrokerService;
 
 const SCHEMAS: &str = "registry-schemas";
 const SETTINGS: &str = "registry-settings";

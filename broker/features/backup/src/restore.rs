@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_log::managed_ledger::{ImageSource, Restored};
+use magnetar_broker_metadata::access::is_access_key;
 use magnetar_broker_topic::policies::RESOURCE_GROUP;
 use magnetar_common::bookies::Bookies;
 use magnetar_common::layout;
@@ -24,8 +26,6 @@ use super::job::{CONCURRENCY, Job, log_env};
 use super::moment::GroupOffsets;
 use super::peers::{PeerRequest, call_owner, groups_with};
 use super::selection::Selection;
-use magnetar_broker_core::access::is_access_key;
-use magnetar_broker_core::service::BrokerService;
 
 /// Maximum size of the offsets in one request, which stays below the limit of the admin API.
 const OFFSETS_BYTES_MAX: usize = 512 << 10;

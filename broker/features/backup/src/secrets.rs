@@ -4,11 +4,11 @@
 
 use std::fmt;
 
-use magnetar_broker_core::access::users::{CREDENTIALS, KeySecret, Secrets, is_user_key};
-use magnetar_broker_core::namespace::{BrokerSettings, ClusterData};
-use magnetar_broker_core::secret_keys::{SecretKey, SecretKeys};
 use magnetar_broker_core::secrets::{open_cluster, remove_plain_from_cluster, seal_cluster};
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::access::users::{CREDENTIALS, KeySecret, Secrets, is_user_key};
+use magnetar_broker_metadata::namespace::{BrokerSettings, ClusterData};
+use magnetar_broker_metadata::secret_keys::{SecretKey, SecretKeys};
 use magnetar_broker_topic::policies::offload::OFFLOAD_POLICIES;
 use magnetar_common::layout;
 use magnetar_common::topic_name::decode;

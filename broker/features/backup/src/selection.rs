@@ -3,6 +3,15 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use magnetar_broker_metadata::access::is_access_key;
+use magnetar_broker_metadata::access::users::is_user_key;
+use magnetar_broker_metadata::namespace::internal_topics::is_internal;
+use magnetar_broker_metadata::namespace::topic_list::is_system;
+use magnetar_broker_metadata::namespace::{
+    SYSTEM_TENANT, TOPIC_POLICIES, topic_policies_key, topic_record_key,
+};
+use magnetar_broker_metadata::records::{Area, topic_routing_key};
+use magnetar_broker_metadata::schemas::schemas_key;
 use magnetar_broker_topic::policies::cleanup::{MIRROR_OF, OWN_PROPERTY};
 use magnetar_common::layout;
 use magnetar_common::topic_name::{Domain, Form, NamespaceName, TopicName};
@@ -10,13 +19,6 @@ use serde_json::{Map, Value};
 
 use super::catalog::Problem;
 use super::definitions::{Definitions, namespace_of_key, of_namespaces};
-use magnetar_broker_core::access::is_access_key;
-use magnetar_broker_core::access::users::is_user_key;
-use magnetar_broker_core::namespace::internal_topics::is_internal;
-use magnetar_broker_core::namespace::topic_list::is_system;
-use magnetar_broker_core::namespace::{SYSTEM_TENANT, TOPIC_POLICIES, topic_policies_key, topic_record_key};
-use magnetar_broker_core::records::{Area, topic_routing_key};
-use magnetar_broker_core::schemas::schemas_key;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Selection {

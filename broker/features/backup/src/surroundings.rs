@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::namespace::BookieAffinityGroup;
 use magnetar_common::bookies::Bookies;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError};
@@ -13,8 +15,6 @@ use serde_json::Value;
 use super::definitions::{Definitions, namespace_of_key};
 use super::error::BackupError;
 use super::selection::Selection;
-use magnetar_broker_core::namespace::BookieAffinityGroup;
-use magnetar_broker_core::service::BrokerService;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -24,7 +24,11 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_cluster::loading::Purpose;
 use magnetar_broker_core::features::Replication;
+use magnetar_broker_core::protocol::Metric;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::namespace::LoadError;
 use magnetar_broker_topic::replication::LinkStatus;
 use magnetar_broker_topic::{Handle, TopicError};
 use magnetar_common::topic_name::TopicName;
@@ -33,10 +37,6 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
 use self::snapshots::Snapshots;
-use magnetar_broker_core::loading::Purpose;
-use magnetar_broker_core::namespace::LoadError;
-use magnetar_broker_core::protocol::Metric;
-use magnetar_broker_core::service::BrokerService;
 
 /// Interval between snapshots, and between checks of the replicated subscriptions.
 const TICK: Duration = Duration::from_secs(1);

@@ -6,7 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::Method;
+use magnetar_broker_cluster::calls::http::{PeerAnswer, PeerClient};
+use magnetar_broker_cluster::calls::routes::topic_path;
+use magnetar_broker_core::client::ForeignCluster;
+use magnetar_broker_core::jobs::within;
+use magnetar_broker_core::secrets;
+use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_log::failure_log::FailureLog;
+use magnetar_broker_metadata::namespace::ClusterData;
 use magnetar_common::identity::{Credentials, CredentialsFrom};
 use magnetar_common::net::tls::{TlsClient, TlsClientConfig, TlsIdentity, system_authorities};
 use magnetar_common::text::printable;
@@ -15,13 +22,6 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 
 use super::stall::{Stall, stall};
-use magnetar_broker_core::calls::http::{PeerAnswer, PeerClient};
-use magnetar_broker_core::calls::routes::topic_path;
-use magnetar_broker_core::client::ForeignCluster;
-use magnetar_broker_core::jobs::within;
-use magnetar_broker_core::namespace::ClusterData;
-use magnetar_broker_core::secrets;
-use magnetar_broker_core::service::BrokerService;
 
 /// Time after which a change of a cluster's record takes effect for new connections.
 const RECORD_AGE_MAX: Duration = Duration::from_secs(2);

@@ -10,14 +10,14 @@
 //! Two segments therefore never accept the same key at the same time, and messages are delayed only during
 //! steps 4 and 5.
 
+use magnetar_broker_cluster::calls::CallError;
+use magnetar_broker_metadata::namespace::StoreError;
+use magnetar_broker_metadata::scalable::{Change, Step, Subscriptions};
 use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_common::topic_name::TopicName;
 
 use super::control::Control;
 use super::orders::{Order, Start, order_all};
-use magnetar_broker_core::calls::CallError;
-use magnetar_broker_core::namespace::StoreError;
-use magnetar_broker_core::scalable::{Change, Step, Subscriptions};
 
 impl Control<'_> {
     pub(super) fn plan(&self, steps: &[Step]) -> Result<Change, StoreError> {

@@ -4,6 +4,10 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
+use magnetar_broker_cluster::calls::CallError;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::namespace::{LoadError, Mode, StoreError, Target};
+use magnetar_broker_metadata::scalable::Record;
 use magnetar_broker_topic::TopicError;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, Op, Version};
@@ -14,10 +18,6 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::Scalable;
 use super::orders::{Order, order_all};
-use magnetar_broker_core::calls::CallError;
-use magnetar_broker_core::namespace::{LoadError, Mode, StoreError, Target};
-use magnetar_broker_core::scalable::Record;
-use magnetar_broker_core::service::BrokerService;
 
 /// The per-topic locks that serialize a controller's operations.
 #[derive(Default)]

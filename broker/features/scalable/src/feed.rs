@@ -9,6 +9,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::OptionFuture;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::namespace::{LoadError, StoreError, scalable_topic_of};
+use magnetar_broker_metadata::scalable::{Layout, Properties};
 use magnetar_common::layout;
 use magnetar_common::metadata::WatchEvent;
 use magnetar_common::shutdown::Signal;
@@ -18,9 +21,6 @@ use tokio::sync::watch;
 
 use super::Scalable;
 use super::growth::PartitionWatch;
-use magnetar_broker_core::namespace::{LoadError, StoreError, scalable_topic_of};
-use magnetar_broker_core::scalable::{Layout, Properties};
-use magnetar_broker_core::service::BrokerService;
 
 /// Delay before a failed read is retried. Followers keep their current layout in the meantime.
 const RETRY_DELAY: Duration = Duration::from_millis(200);

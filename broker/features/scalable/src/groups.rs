@@ -10,6 +10,9 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
+use magnetar_broker_cluster::lookup::LookupOptions;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::scalable::{Assignment, Group, Progress, Reading};
 use magnetar_common::topic_name::TopicName;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, watch};
@@ -17,9 +20,6 @@ use tokio::sync::{mpsc, watch};
 use super::Scalable;
 use super::feed::LayoutFeed;
 use super::orders::{Order, order};
-use magnetar_broker_core::lookup::LookupOptions;
-use magnetar_broker_core::scalable::{Assignment, Group, Progress, Reading};
-use magnetar_broker_core::service::BrokerService;
 
 /// Interval at which a broker in a cluster checks whether it still controls the topic of a group.
 const OWNERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(5);

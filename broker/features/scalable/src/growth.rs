@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::namespace::{StoreError, TopicFeed};
 use magnetar_common::backoff::Backoff;
 use magnetar_common::topic_name::TopicName;
-
-use magnetar_broker_core::namespace::{StoreError, TopicFeed};
-use magnetar_broker_core::service::BrokerService;
 
 /// Initial delay before the partition count is read again. New partitions are created before the record
 /// counts them. The delay doubles, because a partition may never be counted.

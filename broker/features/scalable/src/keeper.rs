@@ -8,7 +8,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_log::failure_log::FailureLog;
+use magnetar_broker_metadata::namespace::StoreError;
+use magnetar_broker_metadata::scalable::Record;
 use magnetar_broker_topic::Handle;
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::shutdown::Signal;
@@ -20,10 +24,6 @@ use tokio::task::JoinSet;
 use super::Scalable;
 use super::requests::{Request, request};
 use super::review::{ReviewHistory, review};
-use magnetar_broker_core::namespace::StoreError;
-use magnetar_broker_core::scalable::Record;
-use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
 
 /// Interval between checks for hot segments and newly acquired bundles.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

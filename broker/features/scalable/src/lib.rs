@@ -24,22 +24,20 @@ mod tests;
 
 use std::sync::Arc;
 
+pub use feed::{LayoutFeed, follow_records};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use magnetar_broker_core::calls::CallError;
-use magnetar_broker_core::features::Controller;
-use magnetar_common::topic_name::{Form, TopicName};
-
-pub use feed::{LayoutFeed, follow_records};
 pub use groups::{MemberUpdate, Membership};
 pub use keeper::run_maintenance;
+use magnetar_broker_cluster::calls::CallError;
+use magnetar_broker_core::features::Controller;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::namespace::{LoadError, StoreError};
+use magnetar_broker_metadata::scalable::{Layout, Properties, Record};
+use magnetar_common::topic_name::{Form, TopicName};
 pub use orders::{ORDER, Order, Start, carry_out, order, order_all};
 pub use requests::{REQUEST, Request, request, serve};
 pub use supervisor::ResumeOperations;
-
-use magnetar_broker_core::namespace::{LoadError, StoreError};
-use magnetar_broker_core::scalable::{Layout, Properties, Record};
-use magnetar_broker_core::service::BrokerService;
 
 /// A broker's in-memory state for scalable topics. An unused topic has no entry.
 #[derive(Default)]

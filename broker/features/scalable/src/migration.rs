@@ -6,6 +6,11 @@
 
 use std::sync::Arc;
 
+use magnetar_broker_cluster::calls::CallError;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::namespace::{LoadError, StoreError};
+use magnetar_broker_metadata::records::topic_routing_key;
+use magnetar_broker_metadata::scalable::{Layout, Properties, Record, Subscriptions};
 use magnetar_broker_topic::is_internal_cursor;
 use magnetar_common::topic_name::TopicName;
 use serde::Deserialize;
@@ -14,11 +19,6 @@ use serde_json::Value;
 use super::Scalable;
 use super::control::Control;
 use super::orders::{Order, Start, order_all};
-use magnetar_broker_core::calls::CallError;
-use magnetar_broker_core::namespace::{LoadError, StoreError};
-use magnetar_broker_core::records::topic_routing_key;
-use magnetar_broker_core::scalable::{Layout, Properties, Record, Subscriptions};
-use magnetar_broker_core::service::BrokerService;
 
 /// The property by which Pulsar's V5 client marks its producers and queue consumers on a regular topic.
 const V5_CLIENT_PROPERTY: &str = "__pulsar.v5.managed";

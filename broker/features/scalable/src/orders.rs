@@ -5,19 +5,18 @@ use std::future::ready;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
+use magnetar_broker_cluster::calls::{CallError, Endpoint, Route};
+use magnetar_broker_cluster::loading::Purpose;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
+use magnetar_broker_metadata::namespace::LoadError;
+use magnetar_broker_metadata::scalable::{Progress, Subscriptions};
 use magnetar_broker_topic::policies::Traffic;
 use magnetar_broker_topic::{Handle, SeekTarget, StartPosition, TopicError, is_internal_cursor};
 use magnetar_common::topic_name::TopicName;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-
-use magnetar_broker_core::calls::{CallError, Endpoint, Route};
-use magnetar_broker_core::loading::Purpose;
-use magnetar_broker_core::namespace::LoadError;
-use magnetar_broker_core::scalable::{Progress, Subscriptions};
-use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
 
 /// Maximum time that [`Order::Progress`] waits for a segment to drain. It is well below the timeout of calls
 /// between brokers.

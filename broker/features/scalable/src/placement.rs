@@ -4,13 +4,13 @@
 
 use std::collections::HashMap;
 
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::namespace::StoreError;
+use magnetar_broker_metadata::scalable::{Change, Segment};
 use magnetar_common::bundles::{BundleRange, Bundles};
 use magnetar_common::topic_name::TopicName;
 
 use super::control::Control;
-use magnetar_broker_core::namespace::StoreError;
-use magnetar_broker_core::scalable::{Change, Segment};
-use magnetar_broker_core::service::BrokerService;
 
 /// Number of ids that are tried for each child segment.
 const CANDIDATES: u64 = 32;

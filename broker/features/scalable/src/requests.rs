@@ -3,6 +3,10 @@
 
 use std::sync::Arc;
 
+use magnetar_broker_cluster::calls::{CallError, Endpoint, Route};
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::namespace::LoadError;
+use magnetar_broker_metadata::scalable::{Properties, Step};
 use magnetar_common::topic_name::TopicName;
 use serde::{Deserialize, Serialize};
 
@@ -10,10 +14,6 @@ use super::Scalable;
 use super::control::Control;
 use super::migration::migrate;
 use super::orders::Start;
-use magnetar_broker_core::calls::{CallError, Endpoint, Route};
-use magnetar_broker_core::namespace::LoadError;
-use magnetar_broker_core::scalable::{Properties, Step};
-use magnetar_broker_core::service::BrokerService;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {

@@ -5,7 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_cluster::calls::CallError;
+use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_log::managed_ledger::{Retention, StoredLedgers};
+use magnetar_broker_metadata::namespace::StoreError;
+use magnetar_broker_metadata::scalable::{Layout, Scaler, Segment};
 use magnetar_broker_topic::READER_GRACE_PERIOD;
 use magnetar_broker_topic::policies::{AutoScale, Traffic};
 use magnetar_common::layout;
@@ -14,10 +18,6 @@ use magnetar_common::topic_name::TopicName;
 use super::Scalable;
 use super::control::Control;
 use super::orders::{Order, order, order_all};
-use magnetar_broker_core::calls::CallError;
-use magnetar_broker_core::namespace::StoreError;
-use magnetar_broker_core::scalable::{Layout, Scaler, Segment};
-use magnetar_broker_core::service::BrokerService;
 
 /// Minimum interval between reviews of a topic that may need a merge. The interval is a tenth of the topic's
 /// merge window, up to `PAUSE_MAX`.

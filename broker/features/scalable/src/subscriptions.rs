@@ -1,14 +1,14 @@
 //! Manages the subscriptions of a scalable topic. A subscription spans all segments, so that a consumer that
 //! is still reading a parent later finds every message that the children accepted in the meantime.
 
+use magnetar_broker_cluster::calls::CallError;
+use magnetar_broker_metadata::namespace::StoreError;
+use magnetar_broker_metadata::scalable::{Properties, Subscriptions};
 use magnetar_broker_topic::{TopicError, check_subscription_name, is_internal_cursor};
 
 use super::Scalable;
 use super::control::Control;
 use super::orders::{Order, Start};
-use magnetar_broker_core::calls::CallError;
-use magnetar_broker_core::namespace::StoreError;
-use magnetar_broker_core::scalable::{Properties, Subscriptions};
 
 impl Control<'_> {
     /// Creates a subscription on every segment, and only then adds it to the topic's record.

@@ -10,18 +10,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
+use magnetar_broker_core::jobs::{Job, Scope};
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_log::failure_log::FailureLog;
+use magnetar_broker_metadata::namespace::StoreError;
+use magnetar_broker_metadata::scalable::Record;
 use magnetar_common::metadata::Version;
 use magnetar_common::topic_name::TopicName;
 use parking_lot::Mutex;
 
 use super::Scalable;
 use super::requests::{Request, request};
-use magnetar_broker_core::jobs::{Job, Scope};
-use magnetar_broker_core::namespace::StoreError;
-use magnetar_broker_core::scalable::Record;
-use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
 
 /// Interval between rounds. An operation has stalled if its record is unchanged in two consecutive rounds.
 const INTERVAL: Duration = Duration::from_secs(3);

@@ -5,8 +5,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_core::namespace::{ClusterData, LoadError, PartitionedTopicMetadata, Target, bootstrap};
+use magnetar_broker_cluster::loading::Loader;
+use magnetar_broker_cluster::lookup::Owner;
+use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_log::managed_ledger::test_store::FailingStore;
+use magnetar_broker_metadata::config::BrokerConfig;
+use magnetar_broker_metadata::namespace::{
+    ClusterData, LoadError, PartitionedTopicMetadata, Target, bootstrap,
+};
+use magnetar_broker_metadata::scalable::{Progress, Properties, Record, Step};
 use magnetar_broker_topic::testing::{Peer, World};
 use magnetar_broker_topic::{READER_GRACE_PERIOD, StartPosition};
 use magnetar_common::layout;
@@ -17,11 +24,6 @@ use serde_json::{Value, json};
 use super::control::Control;
 use super::review::{ReviewHistory, review};
 use super::{Order, Request, Start, create, order, request};
-use magnetar_broker_core::config::BrokerConfig;
-use magnetar_broker_core::loading::Loader;
-use magnetar_broker_core::lookup::Owner;
-use magnetar_broker_core::scalable::{Progress, Properties, Record, Step};
-use magnetar_broker_core::service::BrokerService;
 
 async fn world() -> World {
     let world = World::start().await;
@@ -275,7 +277,7 @@ async fn a_settled_topic_needs_no_review_and_its_segments_never_expire_by_themse
     create(&broker, &topic, 1, Properties::new()).await.unwrap();
     assert_eq!(review(&broker, &topic, &mut ReviewHistory::default()).await.unwrap(), None);
     assert!(stored(&broker, &topic).await.is_empty(), "a review creates nothing");
-    let expire = |policies: &mut magnetar_broker_core::namespace::Policies| {
+    let expire = |policies: &mut magnetar_broker_metadata::namespace::Policies| {
         policies.others.insert("subscription_expiration_time_minutes".into(), json!(1));
         Ok(())
     };

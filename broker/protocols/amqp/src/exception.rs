@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use magnetar_broker_core::access::Denied;
-use magnetar_broker_core::namespace::StoreError;
+use magnetar_broker_metadata::access::Denied;
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_queue::{ErrorCode, QueueError};
 use magnetar_common::metadata::MetadataError;
 use magnetar_proto_amqp::Malformed;

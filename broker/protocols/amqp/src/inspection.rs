@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use magnetar_broker_core::access::{Caller, Permission, Scope};
 use magnetar_broker_core::inspection::{Clients, Inspected, Inspection, InspectionError, PropertyDecoder};
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::access::{Caller, Permission, Scope};
+use magnetar_broker_queue::{Counts, Request};
 use magnetar_broker_topic::Why;
 use magnetar_common::text::{count, size};
 use magnetar_common::topic_name::TopicName;
@@ -16,7 +17,6 @@ use serde_json::{Value, json};
 use crate::names::{self, SUBSCRIPTION};
 use crate::topology::{Overflow, Queue, QueueKind};
 use crate::{Amqp, AmqpProtocol, message};
-use magnetar_broker_queue::{Counts, Request};
 
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 const BINDINGS_SHOWN: usize = 100;

@@ -31,11 +31,10 @@ use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 
-use magnetar_broker_core::cache::Cache;
-use magnetar_broker_queue::QueueState;
-
 use magnetar_broker_core::jobs;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::cache::Cache;
+use magnetar_broker_queue::QueueState;
 use magnetar_broker_topic::accounts::Account;
 use magnetar_common::shutdown::Gate;
 use magnetar_common::topic_name::NamespaceName;

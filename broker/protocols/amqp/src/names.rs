@@ -1,11 +1,10 @@
 //! Maps virtual hosts to namespaces and queues to topics. No IO.
 
-use magnetar_broker_core::access::{Caller, home_of};
+use magnetar_broker_metadata::access::{Caller, home_of};
+pub(crate) use magnetar_broker_queue::{SUBSCRIPTION, queue_of, topic_of};
 use magnetar_common::topic_name::NamespaceName;
 
 use crate::exception::{Code, Exception};
-
-pub(crate) use magnetar_broker_queue::{SUBSCRIPTION, queue_of, topic_of};
 
 /// The prefix of the names that only the broker may create.
 pub(crate) const RESERVED_PREFIX: &str = "amq.";

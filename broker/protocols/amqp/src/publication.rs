@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use magnetar_broker_core::access::user_of;
 use magnetar_broker_core::client::check_entry_size;
+use magnetar_broker_metadata::access::user_of;
 use magnetar_broker_topic::meters::Oversized;
 use magnetar_proto_amqp::properties::{Properties, Property};
 use magnetar_proto_amqp::table;

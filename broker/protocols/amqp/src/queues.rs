@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use magnetar_broker_core::records::Record;
 use magnetar_broker_message::Expansion;
+use magnetar_broker_metadata::records::Record;
 use magnetar_broker_queue::{
     self as layer, Codec, Declaration, Decoded, Handler, Mark, QueueError, QueueKind, QueueLayer, Reply,
     Request, RoutedLetter, UnroutedLetter,

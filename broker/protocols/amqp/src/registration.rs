@@ -9,18 +9,17 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{self, BoxFuture};
-use magnetar_broker_core::access::Caller;
-
-use magnetar_broker_core::config::BrokerConfig;
+use magnetar_broker_cluster::lookup::Owner;
 use magnetar_broker_core::inspection::Inspection;
 use magnetar_broker_core::jobs;
-use magnetar_broker_core::lookup::Owner;
-use magnetar_broker_core::namespace::StoreError;
 use magnetar_broker_core::protocol::{
     ConnectionHandler, Greeting, HttpApi, HttpServices, Monitoring, Port, Protocol, Registration, Transport,
 };
-use magnetar_broker_core::records::RecordType;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::access::Caller;
+use magnetar_broker_metadata::config::BrokerConfig;
+use magnetar_broker_metadata::namespace::StoreError;
+use magnetar_broker_metadata::records::RecordType;
 use magnetar_broker_queue::{QueueLayer, QueueProvider};
 use magnetar_broker_topic::retention::ReaderChange;
 use magnetar_common::metadata::SharedMetadata;
@@ -32,7 +31,6 @@ use magnetar_proto_amqp::connection::{AMQPMethod, Close};
 use magnetar_proto_amqp::{Method, ShortString, frame};
 
 use crate::host::SweepBindings;
-
 use crate::{Amqp, State, connection, management, topology};
 
 /// Time for which the queues go on after the broker has begun to shut down, so that they report their last receipts.

@@ -106,7 +106,7 @@ impl Amqp {
     }
 
     /// Returns the other broker that an address names.
-    fn broker_of_address(&self, address: &str) -> Option<magnetar_broker_core::lookup::Owner> {
+    fn broker_of_address(&self, address: &str) -> Option<magnetar_broker_cluster::lookup::Owner> {
         let name = address.split('.').nth(3)?;
         self.queues().other_brokers().into_iter().find(|broker| broker_name(&broker.http_url) == name)
     }

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use magnetar_broker_core::namespace::StoreError;
 use magnetar_broker_log::managed_ledger::Retention;
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_topic::policies::cleanup::Setting;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_kafka::frame::Header;

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_core::access::Object;
+use magnetar_broker_metadata::access::Object;
 use magnetar_proto_kafka::frame::Header;
 use magnetar_proto_kafka::messages::consumer_group_describe_request::ConsumerGroupDescribeRequestData;
 use magnetar_proto_kafka::messages::consumer_group_describe_response::{

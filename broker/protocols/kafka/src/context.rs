@@ -4,14 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(super) use magnetar_broker_core::access::rules::Operation;
-use magnetar_broker_core::access::{Denied, Object, Permission, audit};
-use magnetar_broker_core::loading::Purpose;
-use magnetar_broker_core::namespace::internal_topics::is_internal;
-use magnetar_broker_core::namespace::{LoadError, recording};
+use magnetar_broker_cluster::loading::Purpose;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::session::{Session, Unsent};
 use magnetar_broker_core::transactions::{Origin, is_state_topic};
+pub(super) use magnetar_broker_metadata::access::rules::Operation;
+use magnetar_broker_metadata::access::{Denied, Object, Permission, audit};
+use magnetar_broker_metadata::namespace::internal_topics::is_internal;
+use magnetar_broker_metadata::namespace::{LoadError, recording};
 use magnetar_broker_topic::Handle;
 use magnetar_common::net::Link;
 use magnetar_common::topic_name::{NamespaceName, TopicName};

@@ -1,9 +1,9 @@
 //! Maps each of the broker's error types to a Kafka error code and message.
 
-use magnetar_broker_core::calls::{CallError, Failure, Verdict};
+use magnetar_broker_cluster::calls::{CallError, Failure, Verdict};
 use magnetar_broker_core::client::ClientError;
-use magnetar_broker_core::listings::ListError;
-use magnetar_broker_core::namespace::{LoadError, StoreError};
+use magnetar_broker_metadata::listings::ListError;
+use magnetar_broker_metadata::namespace::{LoadError, StoreError};
 use magnetar_broker_topic::{SequenceError, TopicError};
 use magnetar_proto_kafka::batch::BatchError;
 use magnetar_proto_kafka::{Code, Text, text};

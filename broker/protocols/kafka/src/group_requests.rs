@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
-use magnetar_broker_core::access::Object;
+use magnetar_broker_metadata::access::Object;
 use magnetar_proto_kafka::frame::Header;
 use magnetar_proto_kafka::messages::delete_groups_request::DeleteGroupsRequestData;
 use magnetar_proto_kafka::messages::delete_groups_response::{

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use magnetar_broker_core::access::rules::Operation;
-use magnetar_broker_core::access::{Caller, Object};
 use magnetar_broker_core::inspection::{Clients, Inspected, Inspection, InspectionError, Member};
-use magnetar_broker_core::records::key_of;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::access::rules::Operation;
+use magnetar_broker_metadata::access::{Caller, Object};
+use magnetar_broker_metadata::records::key_of;
 use magnetar_broker_topic::policies::cleanup::{
     CLEANUP, OWN_PROPERTY, RETENTION_BYTES, RETENTION_MS, deletes,
 };

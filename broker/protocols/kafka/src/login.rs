@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use magnetar_broker_core::access::scram::Exchange;
-use magnetar_broker_core::access::{Login, home_of, user_of};
 use magnetar_broker_core::session::{Renewal, Session};
 use magnetar_broker_core::transactions::Origin;
+use magnetar_broker_metadata::access::scram::Exchange;
+use magnetar_broker_metadata::access::{Login, home_of, user_of};
 use magnetar_common::identity::Rejected;
 use magnetar_common::net::Link;
 use magnetar_common::shutdown::{Gate, GateGuard, Signal};

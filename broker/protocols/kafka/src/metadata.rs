@@ -5,11 +5,11 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use magnetar_broker_core::access::Object;
-use magnetar_broker_core::namespace::topic_list::is_system;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_core::transactions;
+use magnetar_broker_metadata::access::Object;
+use magnetar_broker_metadata::namespace::topic_list::is_system;
 use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_kafka::frame::Header;

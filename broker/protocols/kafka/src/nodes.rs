@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use magnetar_broker_core::config::{BrokerConfig, Membership};
-use magnetar_broker_core::namespace::StoreError;
+use magnetar_broker_metadata::config::{BrokerConfig, Membership};
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_common::metadata::{Expect, MetadataError, SharedMetadata};
 use magnetar_common::topic_name::{TopicName, encode};
 use serde::{Deserialize, Serialize};

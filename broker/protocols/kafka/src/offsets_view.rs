@@ -6,8 +6,8 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use magnetar_broker_core::access::{Object, Otherwise, Permission};
 use magnetar_broker_message::{Entry, conversion};
+use magnetar_broker_metadata::access::{Object, Otherwise, Permission};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_kafka::record::Record;
 use magnetar_proto_kafka::{Code, batch};

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
-use magnetar_broker_core::config::BrokerConfig;
+use magnetar_broker_cluster::lookup::Owner;
 use magnetar_broker_core::inspection::Inspection;
-use magnetar_broker_core::lookup::Owner;
-use magnetar_broker_core::namespace::StoreError;
 use magnetar_broker_core::protocol::{
     ConnectionHandler, Deleted, Greeting, Group, Groups, GroupsError, HttpServices, Monitoring, Port,
     Protocol, Registration, TopicGroups, Transport,
 };
-use magnetar_broker_core::records::RecordType;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::config::BrokerConfig;
+use magnetar_broker_metadata::namespace::StoreError;
+use magnetar_broker_metadata::records::RecordType;
 use magnetar_broker_topic::ConsumerUsage;
 use magnetar_broker_topic::GroupOffset;
 use magnetar_broker_topic::retention::{ReaderChange, ReaderKind};

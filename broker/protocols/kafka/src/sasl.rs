@@ -1,7 +1,7 @@
 //! Parses a client's SASL message into credentials for the broker and the namespace that the client works in.
 //! No IO.
 
-use magnetar_broker_core::access::scram::Hash;
+use magnetar_broker_metadata::access::scram::Hash;
 use magnetar_common::identity::Credentials;
 use magnetar_common::topic_name::NamespaceName;
 

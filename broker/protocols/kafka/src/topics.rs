@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use magnetar_broker_core::access::{Object, Otherwise, Permission, Scope};
-use magnetar_broker_core::namespace::{LoadError, StoreError};
 use magnetar_broker_core::service::{BrokerService, partitions};
+use magnetar_broker_metadata::access::{Object, Otherwise, Permission, Scope};
+use magnetar_broker_metadata::namespace::{LoadError, StoreError};
 use magnetar_broker_topic::policies::RequestedReplicas;
 use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
 use magnetar_common::topic_name::TopicName;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_core::jobs::{Job, Scope};
-use magnetar_broker_core::records::{Record, RecordType, Update, key_of};
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::records::{Record, RecordType, Update, key_of};
 use magnetar_broker_topic::accounts::Limit;
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::NamespaceName;

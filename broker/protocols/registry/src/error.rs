@@ -3,8 +3,8 @@
 use std::fmt::Display;
 
 use axum::http::StatusCode;
-use magnetar_broker_core::access::Denied;
-use magnetar_broker_core::namespace::StoreError;
+use magnetar_broker_metadata::access::Denied;
+use magnetar_broker_metadata::namespace::StoreError;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Code {

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use magnetar_broker_core::records::{Record, RecordType};
+use magnetar_broker_metadata::records::{Record, RecordType};
 use magnetar_broker_topic::accounts::Limit;
 use serde::{Deserialize, Serialize};
 

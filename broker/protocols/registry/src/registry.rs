@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_core::access::rules::Operation;
-use magnetar_broker_core::access::{Caller, Object, Permission};
-use magnetar_broker_core::namespace::StoreError;
-use magnetar_broker_core::records::{Record, key_of};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_message::schemas::Codec;
+use magnetar_broker_metadata::access::rules::Operation;
+use magnetar_broker_metadata::access::{Caller, Object, Permission};
+use magnetar_broker_metadata::namespace::StoreError;
+use magnetar_broker_metadata::records::{Record, key_of};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 
 use crate::error::{Code, Outcome};

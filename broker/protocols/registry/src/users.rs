@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use magnetar_broker_core::records::key_of;
+use magnetar_broker_metadata::records::key_of;
 
 use crate::candidate::Candidate;
 use crate::error::{Code, Error, Outcome};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use magnetar_broker_core::records::{Record, key_of};
+use magnetar_broker_metadata::records::{Record, key_of};
 
 use crate::candidate::Candidate;
 use crate::error::{Code, Error, Outcome};

@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Once};
 
 use futures::future::select_all;
-use magnetar_broker_core::access::rules::Operation;
-use magnetar_broker_core::access::users::KnownUser;
-use magnetar_broker_core::access::{
+use magnetar_broker_core::session::{Ended, Renewal, Session};
+use magnetar_broker_metadata::access::rules::Operation;
+use magnetar_broker_metadata::access::users::KnownUser;
+use magnetar_broker_metadata::access::{
     Attempt, Caller, Denied, Login, Object, Otherwise, Permission, Scope, Subscriptions, home_of,
 };
-use magnetar_broker_core::session::{Ended, Renewal, Session};
 use magnetar_broker_topic::ConnectionId;
 use magnetar_common::identity::{Credentials, check_role, tokens};
 use magnetar_common::net::Link;

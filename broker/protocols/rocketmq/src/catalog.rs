@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use magnetar_broker_core::keyed_locks::KeyedLocks;
-use magnetar_broker_core::namespace::{LoadError, StoreError};
+use magnetar_broker_metadata::keyed_locks::KeyedLocks;
+use magnetar_broker_metadata::namespace::{LoadError, StoreError};
 use magnetar_broker_topic::policies::DEFAULT_RETENTION;
 use magnetar_common::topic_name::TopicName;
 use serde_json::{Map, Value, json};

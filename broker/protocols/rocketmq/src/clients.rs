@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
-use magnetar_broker_core::access::{Permission, Scope};
-use magnetar_broker_core::calls::Contract;
+use magnetar_broker_cluster::calls::Contract;
+use magnetar_broker_metadata::access::{Permission, Scope};
 use magnetar_broker_topic::accounts::{Charge, Count, Limit, Purpose};
 use magnetar_common::topic_name::NamespaceName;
 use parking_lot::Mutex;

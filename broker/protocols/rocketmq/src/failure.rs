@@ -1,9 +1,9 @@
 //! Defines why a request fails, in terms that both of RocketMQ's protocols can express.
 
-use magnetar_broker_core::access::Denied;
-use magnetar_broker_core::calls::CallError;
+use magnetar_broker_cluster::calls::CallError;
 use magnetar_broker_core::client::ClientError;
-use magnetar_broker_core::namespace::{LoadError, StoreError};
+use magnetar_broker_metadata::access::Denied;
+use magnetar_broker_metadata::namespace::{LoadError, StoreError};
 use magnetar_broker_topic::TopicError;
 use magnetar_broker_topic::accounts::Refused;
 use magnetar_common::identity::Rejected;

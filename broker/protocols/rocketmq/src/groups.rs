@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_core::records::{Record, key_of};
+use magnetar_broker_metadata::records::{Record, key_of};
 use magnetar_broker_topic::accounts::Limit;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::{Deserialize, Serialize};

@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use magnetar_broker_backup::is_restoring;
-use magnetar_broker_core::access::Caller;
-use magnetar_broker_core::access::origins::UNDECIDED_TOPIC;
+use magnetar_broker_cluster::loading::Purpose;
+use magnetar_broker_cluster::lookup::Owner;
 use magnetar_broker_core::jobs::Job;
-use magnetar_broker_core::loading::Purpose;
-use magnetar_broker_core::lookup::Owner;
 use magnetar_broker_core::scheduler::{
     self, CheckBack, Decision, HeldMessage, Host, KnownLogs, Log, Release, Schedule,
 };
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_message::Expansion;
+use magnetar_broker_metadata::access::Caller;
+use magnetar_broker_metadata::access::origins::UNDECIDED_TOPIC;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use magnetar_proto_pulsar::api::{KeyValue, MessageMetadata};

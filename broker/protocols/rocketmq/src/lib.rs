@@ -39,7 +39,7 @@ use std::net::SocketAddrV4;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use magnetar_broker_core::calls::Tunnels;
+use magnetar_broker_cluster::calls::Tunnels;
 use magnetar_broker_core::jobs;
 use magnetar_broker_core::scheduler::KnownLogs;
 use magnetar_broker_core::service::BrokerService;

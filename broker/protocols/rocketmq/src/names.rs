@@ -1,6 +1,6 @@
 //! Maps RocketMQ's names to topics, and encodes the numbers by which clients refer to messages. No IO.
 
-use magnetar_broker_core::access::origins::{DEAD_LETTERS_PREFIX, RETRIES_PREFIX, UNDECIDED_TOPIC};
+use magnetar_broker_metadata::access::origins::{DEAD_LETTERS_PREFIX, RETRIES_PREFIX, UNDECIDED_TOPIC};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 use magnetar_proto_rocketmq::message::TOPIC_BYTES_MAX;
 use serde::{Deserialize, Serialize};

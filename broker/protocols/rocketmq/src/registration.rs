@@ -9,17 +9,17 @@ use std::time::Duration;
 use bytes::BytesMut;
 use futures::FutureExt;
 use futures::future::{self, BoxFuture};
-use magnetar_broker_core::calls::Contract;
-use magnetar_broker_core::config::BrokerConfig;
+use magnetar_broker_cluster::calls::Contract;
+use magnetar_broker_cluster::lookup::Owner;
 use magnetar_broker_core::inspection::Inspection;
 use magnetar_broker_core::jobs::{self, Job};
-use magnetar_broker_core::lookup::Owner;
-use magnetar_broker_core::namespace::StoreError;
 use magnetar_broker_core::protocol::{
     ConnectionHandler, Greeting, HttpServices, Monitoring, Port, Protocol, Registration, Transport,
 };
-use magnetar_broker_core::records::RecordType;
 use magnetar_broker_core::service::{BrokerService, Closer};
+use magnetar_broker_metadata::config::BrokerConfig;
+use magnetar_broker_metadata::namespace::StoreError;
+use magnetar_broker_metadata::records::RecordType;
 use magnetar_common::address::HostPort;
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::tls::{Offer, TlsServer};

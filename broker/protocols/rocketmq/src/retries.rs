@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use magnetar_broker_core::access::rules::Operation;
-use magnetar_broker_core::access::{Object, Otherwise};
+use magnetar_broker_metadata::access::rules::Operation;
+use magnetar_broker_metadata::access::{Object, Otherwise};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_rocketmq::message::Message;
 

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use futures::FutureExt;
-use magnetar_broker_core::calls::{self, Contract, Packet, Served};
-use magnetar_broker_core::lookup::Owner;
+use magnetar_broker_cluster::calls::{self, Contract, Packet, Served};
+use magnetar_broker_cluster::lookup::Owner;
 use magnetar_common::net::Stream;
 use serde::{Deserialize, Serialize};
 
@@ -119,7 +119,7 @@ impl Rocket {
 
 #[cfg(test)]
 mod tests {
-    use magnetar_broker_core::calls::Encoding;
+    use magnetar_broker_cluster::calls::Encoding;
     use magnetar_common::text::hex;
 
     use super::*;

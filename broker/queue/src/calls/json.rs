@@ -1,6 +1,6 @@
 //! Gives the packets between brokers the form that the previous release understands too.
 
-use magnetar_broker_core::calls::Packet;
+use magnetar_broker_cluster::calls::Packet;
 use serde::{Deserialize, Serialize};
 
 use super::{Answer, Calls, Request};
@@ -89,7 +89,7 @@ impl From<Json> for Packet<Calls> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use magnetar_broker_core::calls::Encoding;
+    use magnetar_broker_cluster::calls::Encoding;
     use magnetar_common::text::hex;
 
     use super::*;

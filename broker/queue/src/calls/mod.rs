@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use magnetar_broker_core::calls::{self, Broken, Contract, EventSender, Packet, Served, Tunnel};
-use magnetar_broker_core::lookup::Owner;
-use magnetar_broker_core::namespace::StoreError;
+use magnetar_broker_cluster::calls::{self, Broken, Contract, EventSender, Packet, Served, Tunnel};
+use magnetar_broker_cluster::lookup::Owner;
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_common::net::Stream;
 use magnetar_common::topic_name::NamespaceName;
 use serde::{Deserialize, Serialize};

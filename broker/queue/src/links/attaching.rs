@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_core::calls::RemoteLink;
+use magnetar_broker_cluster::calls::RemoteLink;
+use magnetar_broker_cluster::lookup::Owner;
 use magnetar_broker_core::client::ClientError;
-use magnetar_broker_core::lookup::Owner;
 
 use crate::QueueLayer;
 use crate::calls::{self, Answer, Calls};

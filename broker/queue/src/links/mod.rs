@@ -17,8 +17,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
-use magnetar_broker_core::calls::FOLLOW_BACKOFF;
-
+use magnetar_broker_cluster::calls::FOLLOW_BACKOFF;
 use magnetar_broker_topic::transactions::Claim;
 use magnetar_common::backoff::Backoff;
 use tokio::sync::mpsc;

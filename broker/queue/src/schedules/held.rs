@@ -3,9 +3,9 @@
 //! An entry is the message, with its next time as the delivery time and a [`Schedule`] in one property.
 
 use bytes::Bytes;
-use magnetar_broker_core::access::{Caller, StoredCaller};
 use magnetar_broker_message::contents;
 use magnetar_broker_message::selector::properties::find;
+use magnetar_broker_metadata::access::{Caller, StoredCaller};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 use magnetar_proto_base::ids::Position;
 use magnetar_proto_pulsar::api::{KeyValue, MessageMetadata};

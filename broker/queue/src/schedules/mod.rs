@@ -21,11 +21,11 @@ mod timing;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use magnetar_broker_core::access::StoredCaller;
 use magnetar_broker_core::client::ClientError;
-use magnetar_broker_core::namespace::internal_topics::SCHEDULED_MESSAGES;
-use magnetar_broker_core::namespace::{LoadError, StoreError};
 use magnetar_broker_core::scheduler;
+use magnetar_broker_metadata::access::StoredCaller;
+use magnetar_broker_metadata::namespace::internal_topics::SCHEDULED_MESSAGES;
+use magnetar_broker_metadata::namespace::{LoadError, StoreError};
 use magnetar_broker_topic::{Handle, StartPosition, TopicError};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 use parking_lot::Mutex;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use magnetar_broker_core::access::LostAccess;
+use magnetar_broker_metadata::access::LostAccess;
 
 use super::held::{Held, Target};
 use super::releasing::{Log, acks_of, unavailable};

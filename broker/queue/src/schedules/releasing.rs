@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use magnetar_broker_core::access::{LostAccess, Permission, Scope};
-use magnetar_broker_core::records::topic_routing_key;
+use magnetar_broker_metadata::access::{LostAccess, Permission, Scope};
+use magnetar_broker_metadata::records::topic_routing_key;
 use magnetar_broker_topic::dispatch::MessageId;
 use magnetar_broker_topic::transactions::Claim;
 use magnetar_broker_topic::{Acks, ConsumerKey, Handle};

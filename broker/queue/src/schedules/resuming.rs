@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use magnetar_broker_core::access::StoredCaller;
+use magnetar_broker_metadata::access::StoredCaller;
 
 use super::held::Held;
 use super::log_of;

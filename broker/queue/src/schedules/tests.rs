@@ -1,7 +1,7 @@
 //! Tests the order in which the lanes release a target's messages.
 
 use bytes::Bytes;
-use magnetar_broker_core::access::Caller;
+use magnetar_broker_metadata::access::Caller;
 use magnetar_common::random::{Random, SeededRandom};
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use magnetar_proto_pulsar::api::MessageMetadata;

@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_metadata::config::{BrokerConfig, TlsPorts};
 use magnetar_common::clock::{Clock, ManualClock};
 use magnetar_common::identity::keys::{self, Algorithm};
 use magnetar_common::identity::{AuthConfig, Roles, TokenConfig};
@@ -26,7 +27,6 @@ use super::network::MemoryNetwork;
 use super::unreliable_store::UnreliableStore;
 use crate::{AccessKeys, AmqpPorts, Broker, OpenWirePorts, Protocols, RocketMqSettings, Stores};
 use crate::{KafkaConfig, KafkaPort};
-use magnetar_broker_core::config::{BrokerConfig, TlsPorts};
 
 /// The topic on which the role `acme` may produce and consume.
 pub(super) const ACME: &str = "acme/shop/orders";

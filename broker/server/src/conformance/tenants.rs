@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use magnetar_broker_core::namespace::SYSTEM_TENANT;
+use magnetar_broker_metadata::namespace::SYSTEM_TENANT;
 use magnetar_broker_topic::accounts::{Account, Limit, Purpose};
 use serde_json::Value;
 

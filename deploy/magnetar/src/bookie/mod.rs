@@ -4,11 +4,7 @@
 //! depending on the bookie's internals.
 
 pub(crate) mod address;
-pub(crate) mod drain_plan;
-pub(crate) mod drain_progress;
 pub(crate) mod recovery;
-pub(crate) mod rollout;
-pub(crate) mod safe_to_stop;
 pub(crate) mod start;
 
 use std::net::{IpAddr, SocketAddr};
@@ -21,11 +17,11 @@ use magnetar_common::metadata::SharedMetadata;
 use magnetar_ledger::replication::Settings;
 use magnetar_ledger::{Client, ClientConfig};
 use magnetar_proto_bookkeeper::BookieId;
+use magnetar_tools::metadata;
+use magnetar_tools::signals::StopSignals;
 
 use self::recovery::Recovery;
-use crate::metadata;
 use crate::security::Security;
-use crate::standalone::StopSignals;
 
 /// Timeout for a graceful shutdown. It is below the 30 s after which service managers kill a process.
 /// Unflushed data is replayed from the journal at the next start.

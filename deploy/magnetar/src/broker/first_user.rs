@@ -12,14 +12,8 @@ use magnetar_common::layout;
 use magnetar_common::metadata::Expect;
 use magnetar_common::random::SharedRandom;
 use magnetar_common::topic_name::NamespaceName;
-
-use crate::text_file;
-
-/// The name and the role of the first administrator.
-pub(crate) const NAME: &str = "admin";
-
-/// The length of a generated password, which has 124 random bits.
-pub(crate) const PASSWORD_CHARS: usize = 24;
+use magnetar_tools::credentials::{FIRST_PASSWORD_CHARS, FIRST_USER};
+use magnetar_tools::text_file;
 
 /// The source of the first administrator's login.
 #[derive(Clone, Debug)]
@@ -43,7 +37,7 @@ pub(super) async fn create(broker: &Broker, settings: &Settings) -> Result<Strin
         return Ok(String::new());
     }
     let text = create_if_missing(broker, settings).await?;
-    if !text.is_empty() || service.access.has_user(NAME).await? {
+    if !text.is_empty() || service.access.has_user(FIRST_USER).await? {
         service.metadata.put(layout::FIRST_USER, Bytes::new(), Expect::Any).await?;
     }
     Ok(text)
@@ -53,7 +47,7 @@ async fn create_if_missing(broker: &Broker, settings: &Settings) -> Result<Strin
     let file = &settings.password_file;
     let service = broker.service();
     let mut is_created = false;
-    let is_missing = match service.access.has_first_user(NAME).await {
+    let is_missing = match service.access.has_first_user(FIRST_USER).await {
         Ok(exists) => !exists,
         // Stored data must never keep a broker from serving its other clients.
         Err(error) => {
@@ -70,14 +64,16 @@ async fn create_if_missing(broker: &Broker, settings: &Settings) -> Result<Strin
         }
         let password = read_or_generate(file, &service.random)
             .with_context(|| format!("cannot use {}", file.display()))?;
-        is_created = service.access.create_first_user(NAME, &password).await?;
+        is_created = service.access.create_first_user(FIRST_USER, &password).await?;
     }
     if !is_created {
-        tracing::info!("the user {NAME} exists, so --auth-admin-password leaves its password unchanged");
+        tracing::info!(
+            "the user {FIRST_USER} exists, so --auth-admin-password leaves its password unchanged"
+        );
         return Ok(String::new());
     }
     let mut text = format!(
-        "\nThe user {NAME} was created. Its password is in {}. Clients log in like this:",
+        "\nThe user {FIRST_USER} was created. Its password is in {}. Clients log in like this:",
         file.display()
     );
     for (clients, login) in logins(broker, settings) {
@@ -91,7 +87,7 @@ fn read_or_generate(path: &Path, random: &SharedRandom) -> io::Result<String> {
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         read => return read,
     }
-    let password = random.alphanumeric(PASSWORD_CHARS);
+    let password = random.alphanumeric(FIRST_PASSWORD_CHARS);
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     writeln!(file, "{password}")?;
     file.sync_all()?;
@@ -105,12 +101,12 @@ fn logins(broker: &Broker, settings: &Settings) -> Vec<(&'static str, String)> {
     let pulsar = advertised.broker_url_tls.as_ref().unwrap_or(&advertised.broker_url);
     let login = match &settings.credentials {
         Some(folder) => format!("--credentials {}", folder.display()),
-        None => format!("--user {NAME} --password-file {}", settings.password_file.display()),
+        None => format!("--user {FIRST_USER} --password-file {}", settings.password_file.display()),
     };
     let mut logins = vec![
         ("Commands", format!("magnetar admin --admin-url {http} {login} users list")),
         ("Console", format!("{http}/console/ with the user name and the password")),
-        ("Pulsar", format!("{pulsar} with basic authentication as {NAME}:PASSWORD")),
+        ("Pulsar", format!("{pulsar} with basic authentication as {FIRST_USER}:PASSWORD")),
     ];
     if let Some((address, has_tls)) = preferred(broker.kafka_addresses()) {
         let protocol = if has_tls { "SASL_SSL" } else { "SASL_PLAINTEXT" };
@@ -120,11 +116,11 @@ fn logins(broker: &Broker, settings: &Settings) -> Vec<(&'static str, String)> {
     if let Some((address, has_tls)) = preferred(broker.amqp_addresses()) {
         logins.push((
             "AMQP",
-            format!("{}://{NAME}:PASSWORD@{address}", if has_tls { "amqps" } else { "amqp" }),
+            format!("{}://{FIRST_USER}:PASSWORD@{address}", if has_tls { "amqps" } else { "amqp" }),
         ));
     }
     if let Some((address, _)) = preferred(broker.rocketmq_addresses()) {
-        logins.push(("RocketMQ", format!("{address} with a key from `magnetar admin users set-access-key {NAME} KEY --secret-file FILE`")));
+        logins.push(("RocketMQ", format!("{address} with a key from `magnetar admin users set-access-key {FIRST_USER} KEY --secret-file FILE`")));
     }
     logins
 }

@@ -10,15 +10,15 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::Context;
-use magnetar_broker_core::config::{BrokerConfig, Membership, TlsPorts};
+use magnetar_broker_metadata::config::{BrokerConfig, Membership, TlsPorts};
 use magnetar_broker_server::{Broker, Protocols, Stores};
 use magnetar_common::Environment;
 use magnetar_common::identity::CredentialsFrom;
+use magnetar_tools::metadata;
+use magnetar_tools::signals::StopSignals;
 
 use crate::bookie::address;
-use crate::metadata;
 use crate::security::{Logins, Security};
-use crate::standalone::StopSignals;
 
 /// Timeout for a graceful shutdown, including the handover of bundles. It is below the 30 s after which
 /// service managers kill a process.

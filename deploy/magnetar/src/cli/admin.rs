@@ -1,14 +1,15 @@
 //! Implements `magnetar admin`, which administers a cluster through the REST API of one of its brokers.
 //!
-//! This module only declares the shared flags; [`crate::admin`] defines the individual commands.
+//! This module only declares the shared flags; [`magnetar_tools::admin`] defines the individual commands.
 
 use std::process::ExitCode;
 
+use magnetar_tools::admin::{Output, Request, Rest, top};
+use magnetar_tools::login::Login;
+use magnetar_tools::output;
+use magnetar_tools::plan::Approval;
+
 use super::PARTIAL_EXIT_CODE;
-use crate::admin::{Output, Request, Rest, top};
-use crate::login::Login;
-use crate::output;
-use crate::plan::Approval;
 
 /// Flags of `magnetar admin`.
 #[derive(Debug, clap::Args)]

@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
+use magnetar_tools::apply::{self, Changes};
+use magnetar_tools::login::Login;
+use magnetar_tools::output;
+use magnetar_tools::plan::PlanFlags;
 use tokio::task::block_in_place;
 
 use super::admin::AdminUrl;
-use crate::apply::{self, Changes};
-use crate::login::Login;
-use crate::output;
-use crate::plan::PlanFlags;
 
 #[derive(Debug, clap::Args)]
 #[group(id = "apply")]

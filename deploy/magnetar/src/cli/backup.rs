@@ -9,15 +9,15 @@ use anyhow::{Context, Result, bail};
 use magnetar_broker_topic::timestamp::iso8601;
 use magnetar_common::layout;
 use magnetar_common::text::{printable, size};
+use magnetar_tools::admin::{Call, Method, Output, Rest, encode};
+use magnetar_tools::login::Login;
+use magnetar_tools::output::{self, Status};
+use magnetar_tools::plan::{Approval, Plan};
+use magnetar_tools::units;
 use serde_json::{Map, Value, json};
 
 use super::PARTIAL_EXIT_CODE;
 use super::admin::AdminUrl;
-use super::units;
-use crate::admin::{Call, Method, Output, Rest, encode};
-use crate::login::Login;
-use crate::output::{self, Status};
-use crate::plan::{Approval, Plan};
 
 const BACKUPS: &str = "/admin/v2/backups";
 const DEFINITIONS: &str = "/admin/v2/definitions";
@@ -242,7 +242,7 @@ fn perform(rest: &Rest, args: Args) -> Result<(String, Value)> {
             )
         }
         Verb::Export { namespace } => {
-            crate::file_modes::close_redirected_output();
+            magnetar_tools::file_modes::close_redirected_output();
             (rest.get(&path(DEFINITIONS, &[("namespace", namespace)]))?, |all| format!("{all:#}"))
         }
         Verb::Import { file } => (import(rest, &file)?, |counts| {
@@ -395,7 +395,8 @@ fn unit_of(key: &str) -> String {
 
 /// Imports a file in several requests, with every record after those that it belongs to.
 fn import(rest: &Rest, file: &Path) -> Result<Value> {
-    let read = || anyhow::Ok(serde_json::from_str::<Map<String, Value>>(&crate::text_file::read(file)?)?);
+    let read =
+        || anyhow::Ok(serde_json::from_str::<Map<String, Value>>(&magnetar_tools::text_file::read(file)?)?);
     let mut head = read().with_context(|| format!("cannot read the definitions in {}", file.display()))?;
     let mut items = Vec::new();
     for part in ["records", "topics"] {

@@ -5,12 +5,12 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use magnetar_broker_core::config::BrokerConfig;
+use magnetar_broker_metadata::config::BrokerConfig;
 use magnetar_common::address::{Host, ServiceUrl};
 use magnetar_common::identity::CredentialsFrom;
+use magnetar_tools::signals::StopSignals;
 
 use crate::broker::{Config, Role};
-use crate::standalone::StopSignals;
 
 /// Maximum length of a rack, which every response with Kafka's metadata repeats.
 const RACK_BYTES_MAX: usize = 255;
@@ -51,7 +51,7 @@ pub(crate) struct Args {
     rack: Option<String>,
     /// Duration of this broker's lease in the metadata store, in seconds, from 2 (etcd's minimum) to 300;
     /// other brokers take over its bundles if the lease is not renewed in time
-    #[arg(long, default_value_t = 3, value_parser = super::units::seconds_in(2..=300), value_name = "SECONDS")]
+    #[arg(long, default_value_t = 3, value_parser = magnetar_tools::units::seconds_in(2..=300), value_name = "SECONDS")]
     lease: u64,
     /// Ensemble size: the number of bookies that each ledger is spread over
     #[arg(long, default_value_t = 3)]
@@ -68,10 +68,10 @@ pub(crate) struct Args {
           value_parser = clap::value_parser!(u64).range(1..), value_name = "COUNT")]
     ledger_entries_max: u64,
     /// Ledger age after which a topic rolls over to a new ledger (ms, s, m, h)
-    #[arg(long, default_value = "4h", value_parser = super::units::positive_duration, value_name = "TIME")]
+    #[arg(long, default_value = "4h", value_parser = magnetar_tools::units::positive_duration, value_name = "TIME")]
     ledger_age_max: Duration,
     /// Approximate time after which a topic without clients is unloaded from memory (ms, s, m, h)
-    #[arg(long, default_value = "5m", value_parser = super::units::positive_duration, value_name = "TIME")]
+    #[arg(long, default_value = "5m", value_parser = magnetar_tools::units::positive_duration, value_name = "TIME")]
     idle_topics: Duration,
     /// File with a superuser token that this broker uses to authenticate to other brokers [default:
     /// authenticate with --tls-cert]
@@ -142,7 +142,7 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
     let mut signals = StopSignals::install()?;
     args.memory.apply();
     let folder = args.security.folder()?;
-    let metadata = crate::metadata::Settings::from(args.metadata).with_credentials(folder.as_ref());
+    let metadata = magnetar_tools::metadata::Settings::from(args.metadata).with_credentials(folder.as_ref());
     let (security, logins) = args.security.checked_with(args.logins, folder)?;
     if security.tls_required {
         args.kafka.add_tls_port();
@@ -187,6 +187,6 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
         // The broker has not reported that it is ready, so there are no bundles to hand over.
         () = signals.received() => return Ok(()),
     };
-    crate::output::ready(role.ready_text());
+    magnetar_tools::output::ready(role.ready_text());
     role.serve(signals).await
 }

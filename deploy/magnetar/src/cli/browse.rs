@@ -8,10 +8,10 @@ use anyhow::{Context, Result, bail};
 use magnetar_broker_admin::browse::{Id, Line, Message, Progress, Query, death, own_properties};
 use magnetar_broker_message::schemas::Format;
 use magnetar_common::text::{count, from_hex, printable};
+use magnetar_tools::admin::{Rest, topic_path};
+use magnetar_tools::output::{self, Status};
 
 use super::admin::AdminUrl;
-use crate::admin::{Rest, topic_path};
-use crate::output::{self, Status};
 
 const TABLE_PAYLOAD_BYTES: u64 = 1_000;
 /// Number of existing messages that `--follow` prints before new ones, as `tail -f` does.

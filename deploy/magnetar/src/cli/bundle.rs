@@ -11,12 +11,13 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use flate2::write::GzEncoder;
 use magnetar_common::clock::{Clock, SystemClock};
+use magnetar_tools::admin::topic_path;
+use magnetar_tools::output::{self, Status};
+use magnetar_tools::settings;
+use magnetar_tools::units;
 use serde_json::Value;
 
-use super::{doctor, units};
-use crate::admin::topic_path;
-use crate::output::{self, Status};
-use crate::settings;
+use super::doctor;
 
 const BROKER_ENDPOINTS: [(&str, &str); 5] = [
     ("overview.json", "/admin/v2/broker-stats/overview?limit=200"),

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::ensure;
+use magnetar_clients::client::{Client, SubType};
 use magnetar_common::Environment;
+use magnetar_tools::login::Login;
 use tokio::task::block_in_place;
 
 use super::admin::AdminUrl;
 use super::{browse, consume, produce, send};
-use crate::client::{Client, SubType};
-use crate::login::Login;
 
 const LOCAL_URL: &str = "pulsar://127.0.0.1:6650";
 
@@ -46,7 +46,7 @@ enum Verb {
 #[derive(Debug, clap::Args)]
 pub(super) struct Reconnect {
     /// Time for which the command tries to reconnect when a topic moves or its broker is unavailable (ms, s, m, h)
-    #[arg(long, default_value = "60s", value_parser = super::units::duration, value_name = "TIME")]
+    #[arg(long, default_value = "60s", value_parser = magnetar_tools::units::duration, value_name = "TIME")]
     pub(super) reconnect_timeout: Duration,
 }
 

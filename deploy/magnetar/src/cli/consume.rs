@@ -1,15 +1,15 @@
 //! Implements `magnetar client consume`, which prints messages and acknowledges exactly those that it has written.
 //!
-//! All Pulsar protocol traffic goes through [`crate::client`]; this module does not handle frames.
+//! All Pulsar protocol traffic goes through [`magnetar_clients::client`]; this module does not handle frames.
 
 use std::collections::VecDeque;
 
 use anyhow::{Context, bail};
+use magnetar_clients::client::{Client, ClientError, Consumer, Decoded, Received, Retry, Subscribe};
+use magnetar_tools::output;
+use magnetar_tools::signals::StopSignals;
 
 use super::client::{Kind, Position, Reconnect};
-use crate::client::{Client, ClientError, Consumer, Decoded, Received, Retry, Subscribe};
-use crate::output;
-use crate::standalone::StopSignals;
 
 /// Receiver queue size of each partition, in messages.
 const QUEUE: u32 = 1000;

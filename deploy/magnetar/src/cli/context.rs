@@ -1,11 +1,12 @@
 //! Implements `magnetar context`, which saves, lists and selects contexts.
 
 use anyhow::Result;
+use magnetar_tools::admin::Rest;
+use magnetar_tools::contexts::Contexts;
+use magnetar_tools::login::Login;
+use magnetar_tools::output;
 
-use crate::admin::Rest;
-use crate::contexts::Contexts;
-use crate::login::Login;
-use crate::{env_vars, output};
+use crate::env_vars;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use magnetar_common::Environment;
-
-use crate::credentials::{Directory, Folder, Holder, LIFETIME, Secrets};
-use crate::output;
+use magnetar_tools::credentials::{Directory, Folder, Holder, LIFETIME, Secrets};
+use magnetar_tools::output;
 
 /// The longest lifetime that a certificate may have.
 const LIFETIME_MAX: Duration = Duration::from_secs(3_650 * 86_400);
@@ -93,7 +92,7 @@ impl Lifetime {
 }
 
 fn lifetime(text: &str) -> Result<Duration, String> {
-    let lifetime = super::units::positive_duration(text)?;
+    let lifetime = magnetar_tools::units::positive_duration(text)?;
     if lifetime > LIFETIME_MAX { Err("must be at most 3650d".into()) } else { Ok(lifetime) }
 }
 

@@ -4,17 +4,17 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
+use magnetar_tools::admin::Rest;
+use magnetar_tools::credentials::Folder;
+use magnetar_tools::doctor::checklist::{self, Facts, Outcome};
+use magnetar_tools::doctor::{Finding, cluster, etcd_versions, machine};
+use magnetar_tools::login::Login;
+use magnetar_tools::metadata::Settings;
+use magnetar_tools::output;
+use magnetar_tools::settings::{File, expand_home};
 use tokio::task::block_in_place;
 
 use super::admin::AdminUrl;
-use crate::admin::Rest;
-use crate::credentials::Folder;
-use crate::doctor::checklist::{self, Facts, Outcome};
-use crate::doctor::{Finding, cluster, etcd_versions, machine};
-use crate::login::Login;
-use crate::metadata::Settings;
-use crate::output;
-use crate::settings::{File, expand_home};
 
 #[derive(Debug, clap::Args)]
 #[group(id = "doctor-command")]

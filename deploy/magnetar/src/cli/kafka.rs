@@ -1,7 +1,7 @@
 //! Declares the Kafka listener flags that `broker` and `standalone` share.
 
 use anyhow::{Result, ensure};
-use magnetar_broker_core::config::BrokerConfig;
+use magnetar_broker_metadata::config::BrokerConfig;
 use magnetar_broker_server::{KafkaConfig, KafkaPort};
 use magnetar_common::address::HostPort;
 use magnetar_common::topic_name::NamespaceName;

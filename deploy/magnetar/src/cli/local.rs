@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use magnetar_tools::local::{Cluster, Role};
+use magnetar_tools::plan::PlanFlags;
+
 use super::PARTIAL_EXIT_CODE;
-use crate::local::{Cluster, Role};
-use crate::plan::PlanFlags;
 
 /// Flags of `magnetar local`.
 #[derive(Debug, clap::Args)]

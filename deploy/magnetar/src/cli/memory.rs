@@ -1,7 +1,7 @@
 //! Declares the `--memory` flag, which limits the memory of a broker, bookie or standalone, and the flags that
 //! override the sizes of a broker's buffers and largest messages.
 
-use magnetar_broker_core::config::{MESSAGE_MEMORY_DIVISOR, servable_message_bytes};
+use magnetar_broker_metadata::config::{MESSAGE_MEMORY_DIVISOR, servable_message_bytes};
 use magnetar_common::memory;
 use magnetar_common::sizes::MESSAGE_BYTES_MAX;
 
@@ -27,7 +27,7 @@ pub(super) struct Args {
 }
 
 fn size(text: &str) -> Result<u64, String> {
-    Some(super::units::bytes(text)?)
+    Some(magnetar_tools::units::bytes(text)?)
         .filter(|bytes| *bytes >= BYTES_MIN)
         .ok_or_else(|| "must be at least 128MiB".into())
 }
@@ -78,7 +78,7 @@ pub(super) struct Buffers {
 }
 
 fn message_size(text: &str) -> Result<usize, String> {
-    let bytes = usize::try_from(super::units::bytes(text)?).unwrap_or(usize::MAX);
+    let bytes = usize::try_from(magnetar_tools::units::bytes(text)?).unwrap_or(usize::MAX);
     if !(MESSAGE_BYTES_MIN..=MESSAGE_BYTES_MAX).contains(&bytes) {
         return Err("must be from 1MiB to 128MiB".into());
     }
@@ -86,7 +86,7 @@ fn message_size(text: &str) -> Result<usize, String> {
 }
 
 fn buffer_size(text: &str) -> Result<usize, String> {
-    let bytes = super::units::bytes(text)?;
+    let bytes = magnetar_tools::units::bytes(text)?;
     if bytes < BUFFER_BYTES_MIN {
         return Err("must be at least 8MiB".into());
     }

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use crate::metadata::Settings;
-use crate::settings::{self, File};
+use magnetar_tools::metadata::Settings;
+use magnetar_tools::settings::{self, File};
 
 /// Flags of every command that connects to a shared metadata store.
 #[derive(Clone, Debug, clap::Args)]

@@ -1,19 +1,19 @@
-//! Implements `magnetar migrate`. This module declares the flags; [`crate::migration`] does the work.
+//! Implements `magnetar migrate`. This module declares the flags; [`magnetar_clients::migration`] does the work.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use magnetar_clients::migration::queues::{self, Endpoint, Side};
+use magnetar_clients::migration::{self, KafkaSource, PulsarSource, Report, Source};
 use magnetar_common::topic_name::NamespaceName;
+use magnetar_tools::admin::{Output, Rest};
+use magnetar_tools::login::Login;
+use magnetar_tools::output;
+use magnetar_tools::units;
 use serde_json::json;
 
 use super::admin::AdminUrl;
-use super::units;
-use crate::admin::{Output, Rest};
-use crate::login::Login;
-use crate::migration::queues::{self, Endpoint, Side};
-use crate::migration::{self, KafkaSource, PulsarSource, Report, Source};
-use crate::output;
 
 /// Flags of `magnetar migrate`.
 #[derive(Debug, clap::Args)]

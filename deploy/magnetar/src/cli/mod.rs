@@ -17,6 +17,8 @@ mod context;
 mod credentials;
 mod doctor;
 mod help;
+#[cfg(test)]
+mod ignored_settings_tests;
 mod kafka;
 mod lines;
 mod local;
@@ -38,7 +40,6 @@ mod send;
 mod standalone;
 mod telemetry;
 mod token;
-pub(crate) mod units;
 mod usage;
 
 use std::ffi::{OsStr, OsString};
@@ -50,8 +51,7 @@ use clap::error::{ContextKind, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
-
-use crate::{contexts, output, settings};
+use magnetar_tools::{contexts, output, settings};
 
 /// The parsed command line.
 #[derive(Debug, Parser)]
@@ -154,7 +154,7 @@ impl ParseError {
 /// Prints a failure as one line on stderr and returns exit code 1.
 pub(crate) fn fail(error: &anyhow::Error) -> ExitCode {
     let line = failure_in_one_line(error);
-    match crate::login::certificate_advice(&line) {
+    match magnetar_tools::login::certificate_advice(&line) {
         Some(advice) => output::error(&format!("{line}; {advice}")),
         None => output::error(&line),
     }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use magnetar_broker_log::offload::TierSettings;
+use magnetar_tools::units;
 
-use super::units;
 use crate::object_stores::Settings;
 
 #[derive(Debug, clap::Args)]

@@ -1,13 +1,13 @@
 //! Declares the flags of `magnetar perf`, the load generator.
 
-use magnetar_common::Environment;
-
 use std::time::Duration;
 
+use magnetar_clients::client::{Batching, Client};
+use magnetar_clients::perf::{self, ConsumeConfig, Limits, ProduceConfig, Target};
+use magnetar_common::Environment;
+use magnetar_tools::login::Login;
+
 use super::client::{Kind, Position};
-use crate::client::{Batching, Client};
-use crate::login::Login;
-use crate::perf::{self, ConsumeConfig, Limits, ProduceConfig, Target};
 
 /// Flags of `magnetar perf`.
 #[derive(Debug, clap::Args)]
@@ -135,14 +135,14 @@ fn batch_limits(text: &str) -> Result<BatchLimits, String> {
 }
 
 fn seconds(text: &str) -> Result<f64, String> {
-    match super::units::any_duration(text) {
+    match magnetar_tools::units::any_duration(text) {
         Some(time) => number(&time.as_secs_f64().to_string()),
         None => number(text).map_err(|rule| format!("{rule}, or a duration such as 30s")),
     }
 }
 
 fn payload_size(text: &str) -> Result<u32, String> {
-    u32::try_from(super::units::bytes(text)?)
+    u32::try_from(magnetar_tools::units::bytes(text)?)
         .ok()
         .filter(|size| *size >= 8)
         .ok_or_else(|| "must be from 8 bytes to 4GiB".into())

@@ -1,13 +1,16 @@
 //! Implements `magnetar client produce`, which publishes messages and resends those that a move or a restart interrupts.
 //!
-//! All Pulsar protocol traffic goes through [`crate::client`]; this module does not handle frames.
+//! All Pulsar protocol traffic goes through [`magnetar_clients::client`]; this module does not handle frames.
 
 use std::io::Read;
 use std::path::PathBuf;
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
+use magnetar_clients::client::{Batching, Client, ClientError, Message, Producer, Retry};
 use magnetar_common::topic_name::encode;
+use magnetar_tools::admin::{Rest, topic_path};
+use magnetar_tools::output;
 use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::task::block_in_place;
@@ -15,9 +18,6 @@ use tokio::task::block_in_place;
 use super::admin::AdminUrl;
 use super::client::Reconnect;
 use super::lines::Lines;
-use crate::admin::{Rest, topic_path};
-use crate::client::{Batching, Client, ClientError, Message, Producer, Retry};
-use crate::output;
 
 /// Maximum number of messages per producer that `client produce` sends without a receipt.
 const IN_FLIGHT_MAX: usize = 1000;

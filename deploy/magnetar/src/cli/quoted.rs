@@ -8,7 +8,8 @@ use clap::{Command, CommandFactory};
 
 use super::Cli;
 
-const FOLDERS: [&str; 5] = ["bookie", "broker", "common", "deploy/magnetar/src", "deploy/monitoring"];
+const FOLDERS: [&str; 7] =
+    ["bookie", "broker", "common", "deploy/magnetar", "deploy/tools", "deploy/clients", "deploy/monitoring"];
 /// The texts before and after a quoted command. The last two pairs are for the console and the alerts.
 const QUOTES: [(&str, char); 4] =
     [("`magnetar ", '`'), ("'magnetar ", '\''), ("code { \"magnetar ", '"'), (": magnetar ", '"')];

@@ -7,9 +7,9 @@
 use std::path::Path;
 
 use clap::CommandFactory;
+use magnetar_tools::settings::ROLES;
 
 use super::{Cli, help};
-use crate::settings::ROLES;
 
 /// The environment variable that makes the test rewrite the page instead of comparing it.
 const UPDATE_VARIABLE: &str = "MAGNETAR_UPDATE_DOCS";

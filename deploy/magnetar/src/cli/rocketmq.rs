@@ -29,13 +29,13 @@ pub(super) struct Args {
     #[arg(long, value_name = "FILE")]
     rocketmq_keys: Option<PathBuf>,
     /// Time before the first check-back of an undecided half message, and between two of them, in seconds
-    #[arg(long, default_value_t = 30, value_parser = super::units::seconds_in(1..=86_400), value_name = "SECONDS")]
+    #[arg(long, default_value_t = 30, value_parser = magnetar_tools::units::seconds_in(1..=86_400), value_name = "SECONDS")]
     rocketmq_check_interval: u64,
     /// Delays of RocketMQ's delay levels, in seconds; retries begin at the third [default: RocketMQ's 18 levels from 1 s to 2 h]
-    #[arg(long, value_delimiter = ',', value_parser = super::units::seconds_in(1..=31_536_000), value_name = "SECONDS")]
+    #[arg(long, value_delimiter = ',', value_parser = magnetar_tools::units::seconds_in(1..=31_536_000), value_name = "SECONDS")]
     rocketmq_delay_levels: Vec<u64>,
     /// Time for which a broker that shuts down waits for RocketMQ's producers to learn their new routes, in seconds
-    #[arg(long, default_value_t = 32, value_parser = super::units::seconds_in(0..=3_600), value_name = "SECONDS")]
+    #[arg(long, default_value_t = 32, value_parser = magnetar_tools::units::seconds_in(0..=3_600), value_name = "SECONDS")]
     rocketmq_drain_timeout: u64,
 }
 

@@ -22,7 +22,7 @@ pub(super) struct Args {
 }
 
 fn pause(text: &str) -> Result<Duration, String> {
-    super::units::any_duration(text)
+    magnetar_tools::units::any_duration(text)
         .filter(|time| *time <= COALESCING_MAX)
         .ok_or_else(|| "must be a duration from 0us to 5ms, e.g. 500us".into())
 }

@@ -3,18 +3,18 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use magnetar_broker_core::config::TlsPorts;
-use magnetar_broker_core::principals::PrincipalRules;
-use magnetar_broker_core::secret_keys::SecretKeys;
+use magnetar_broker_metadata::config::TlsPorts;
+use magnetar_broker_metadata::principals::PrincipalRules;
+use magnetar_broker_metadata::secret_keys::SecretKeys;
 use magnetar_common::address::HostPort;
 use magnetar_common::identity::keys::{self, Algorithm};
 use magnetar_common::identity::sign_on::SignOnConfig;
 use magnetar_common::identity::{AuthConfig, Roles, TokenConfig};
 use magnetar_common::net::AllowedHosts;
 use magnetar_common::net::tls::{Subject, TlsClientConfig, TlsConfig, TlsIdentity};
+use magnetar_tools::credentials::{Folder, SERVER_ROLE};
 
 use crate::broker::first_user;
-use crate::credentials::{Folder, SERVER_ROLE};
 use crate::security::{Logins, Security};
 
 /// The TLS and authentication flags of a server.
@@ -196,7 +196,7 @@ impl Args {
         self.tls_client_ca.get_or_insert_with(|| folder.clients());
         self.tls_required.get_or_insert(true);
         self.auth_tls = true;
-        self.superusers.extend([SERVER_ROLE, first_user::NAME].map(String::from));
+        self.superusers.extend([SERVER_ROLE, magnetar_tools::credentials::FIRST_USER].map(String::from));
         Ok(())
     }
 
@@ -246,7 +246,7 @@ impl Args {
         }
         let admin_password = logins.auth_admin_password;
         if admin_password.is_some() && folder.is_none() {
-            self.superusers.push(first_user::NAME.into());
+            self.superusers.push(magnetar_tools::credentials::FIRST_USER.into());
         }
         let credentials = self.credentials().map(Path::to_owned);
         let security = self.checked_with_users(admin_password.is_some(), folder)?;

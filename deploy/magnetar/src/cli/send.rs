@@ -7,13 +7,13 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 use magnetar_broker_admin::browse::{Change, Id, Query};
 use magnetar_common::topic_name::encode;
+use magnetar_tools::admin::{Rest, topic_path};
+use magnetar_tools::output;
 use serde_json::json;
 use tempfile::TempPath;
 
 use super::admin::AdminUrl;
 use super::browse;
-use crate::admin::{Rest, topic_path};
-use crate::output;
 
 #[derive(Debug, clap::Args)]
 #[group(id = "send")]

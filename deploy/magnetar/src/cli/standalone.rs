@@ -6,9 +6,10 @@ use std::path::PathBuf;
 use magnetar_broker_server::Broker;
 use magnetar_common::Environment;
 use magnetar_common::address::Host;
+use magnetar_tools::credentials::{self, certificate_name};
+use magnetar_tools::signals::StopSignals;
 
-use crate::credentials::{self, certificate_name};
-use crate::standalone::{Config, Standalone, StopSignals};
+use crate::standalone::{Config, Standalone};
 
 /// Flags of `magnetar standalone`.
 #[derive(Debug, clap::Args)]
@@ -144,7 +145,7 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
     if args.all_protocols && !text.contains('\n') {
         text.push_str(&connection_lines(standalone.broker()));
     }
-    crate::output::ready(&text);
+    magnetar_tools::output::ready(&text);
     standalone.serve(signals).await
 }
 

@@ -12,9 +12,8 @@ use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_common::identity::keys::{self, Algorithm, Generated};
 use magnetar_common::identity::{check_role, tokens};
 use magnetar_common::text;
+use magnetar_tools::output;
 use serde_json::json;
-
-use crate::output;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Verb {
@@ -46,7 +45,7 @@ pub(crate) struct Create {
     #[arg(long, default_value = "ES256", value_parser = keys::algorithm)]
     algorithm: Algorithm,
     /// Lifetime of the token (s, m, h, d) [default: never expires]
-    #[arg(long, value_name = "TIME", value_parser = super::units::positive_duration)]
+    #[arg(long, value_name = "TIME", value_parser = magnetar_tools::units::positive_duration)]
     expires_in: Option<Duration>,
     /// Audience of the token (aud claim) [default: none]
     #[arg(long, value_name = "NAME")]

@@ -148,7 +148,7 @@ pub(super) fn client(
 }
 
 fn read(path: &Path) -> Result<String> {
-    crate::text_file::read(path).with_context(|| format!("cannot read {}", path.display()))
+    magnetar_tools::text_file::read(path).with_context(|| format!("cannot read {}", path.display()))
 }
 
 /// Returns a value from an AWS credentials file, or from a file of environment variables. In a file with several

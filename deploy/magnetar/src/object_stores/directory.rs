@@ -12,10 +12,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use magnetar_broker_log::offload::ObjectError;
 use magnetar_common::metadata::{Expect, MetadataError, SharedMetadata};
+use magnetar_tools::file_modes::close_to_others;
 use rustix::fs::Mode;
 use rustix::process::umask;
-
-use crate::file_modes::close_to_others;
 
 const MARKER: &str = "magnetar-store";
 

@@ -137,8 +137,8 @@ impl Cloud {
             endpoint.iter().all(is_url),
             "the endpoint must be an http:// or https:// URL without a user or a password"
         );
-        let timeout =
-            option("timeout").map_or(Some(TIMEOUT_DEFAULT), |text| crate::cli::units::any_duration(&text));
+        let timeout = option("timeout")
+            .map_or(Some(TIMEOUT_DEFAULT), |text| magnetar_tools::units::any_duration(&text));
         let timeout =
             timeout.filter(|time| !time.is_zero()).context("timeout must be a time such as 30s or 2m")?;
         let mut flag = |name: &str| {

@@ -7,7 +7,6 @@
 mod bookies;
 mod copied;
 mod data_dir;
-mod signals;
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -17,8 +16,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use magnetar_bookie::{Bookie, FatalError};
-use magnetar_broker_core::config::{BrokerConfig, TlsPorts};
-use magnetar_broker_core::namespace::cluster_name;
+use magnetar_broker_metadata::config::{BrokerConfig, TlsPorts};
+use magnetar_broker_metadata::namespace::cluster_name;
 use magnetar_broker_server::{Broker, Protocols, Stores};
 use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_common::identity::AuthConfig;
@@ -26,11 +25,11 @@ use magnetar_common::metadata::{EmbeddedStore, SharedMetadata};
 use magnetar_common::net::{AllowedHosts, PrivateNetwork};
 use magnetar_common::{Environment, migration};
 use magnetar_ledger::replication::Settings;
+use magnetar_tools::signals::StopSignals;
 use tokio::task::JoinSet;
 
 use self::copied::RunningMarker;
 use self::data_dir::DataDir;
-pub(crate) use self::signals::StopSignals;
 use crate::bookie::recovery::Recovery;
 use crate::security::Logins;
 

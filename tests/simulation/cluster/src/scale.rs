@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use magnetar_broker_core::config::BrokerConfig;
+use magnetar_broker_metadata::config::BrokerConfig;
 use serde_json::{Value, json};
 
 use crate::clients::Context;

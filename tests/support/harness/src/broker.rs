@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use magnetar_bookie::simulated::ThreadlessBookie;
-use magnetar_broker_core::config::BrokerConfig;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::config::BrokerConfig;
 use magnetar_broker_server::{
     AmqpPorts, Broker, KafkaConfig, KafkaPort, OpenWirePorts, Protocols, RocketMqSettings, Stores,
 };

@@ -14,7 +14,6 @@ from monitoring.prometheus import (
     amqp_channel,
     kafka_settings,
 )
-from releases.test_upgrade import released_binary
 from stage import BINARY, IS_FULL, SOON, Stage, metric, wait_for
 
 PATHS = ("/metrics/summary", "/metrics/")
@@ -114,17 +113,6 @@ class Metrics(unittest.TestCase):
             brokers[0].terminate()
             brokers[0].wait()
             expect(brokers[1:], "kafka_consumergroup_lag", labels, lags)
-
-    @unittest.skipUnless(IS_FULL, "only `tests/run full` builds the previous release")
-    def test_an_owner_has_the_lag_of_groups_that_an_older_broker_coordinates(self):
-        (old, new), lags = self.cluster(released_binary("6abd530"), BINARY)
-        owned = {partition for topic, partition, _ in series([new], "/metrics/", "kafka_topic_partition_current_offset", "topic", "partition") if topic == "t"}
-        expect([new], "kafka_consumergroup_lag", ("consumergroup", "partition"), [lag for lag in lags if lag[1] in owned])
-        self.assertIn(("kafka_lags", 0), series([new], "/metrics/summary", "magnetar_metrics_omitted", "kind"))
-        self.assertRegex(self.on.run("admin top"), r"object stores of broker \S+ is unknown")
-        # The older broker still understands the reports.
-        others = sum(lag for _, partition, lag in lags if partition not in owned)
-        wait_for(lambda: metric(page(old, "/metrics/"), "pulsar_broker_msg_backlog") == others)
 
     def test_an_unloaded_topic_keeps_its_metrics_while_etcd_is_down(self):
         on = self.on

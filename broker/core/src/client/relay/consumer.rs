@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use magnetar_broker_cluster::lookup::Owner;
+use magnetar_broker_metadata::namespace::LoadError;
 use magnetar_broker_topic::{
     Acked, Acks, Attached, InitialPosition, SubscriptionType, TopicError, TopicEvent,
 };
@@ -16,8 +18,6 @@ use tokio::sync::mpsc;
 use super::connection::Member;
 use super::{Traffic, connection_to};
 use crate::client::{ClientError, ConsumerOptions};
-use crate::lookup::Owner;
-use crate::namespace::LoadError;
 use crate::service::BrokerService;
 
 /// Maximum size of the entries that have arrived but were not yet returned to the caller. Permits keep a

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use magnetar_broker_cluster::calls::http::PeerClient;
 use magnetar_broker_topic::{Attached, TopicError, TopicEvent};
 use magnetar_common::budget::{ByteBudget, Ticket};
 use magnetar_common::random::SharedRandom;
@@ -16,7 +17,6 @@ use magnetar_proto_pulsar::frame::FRAME_PADDING;
 
 use super::connection::{Connection, Member};
 use super::{Lane, Relay, Traffic};
-use crate::calls::http::PeerClient;
 use crate::client::ClientError;
 
 const QUIC_SCHEME: &str = "pulsar+quic://";

@@ -18,6 +18,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use magnetar_broker_cluster::calls::http::{PeerClient, TLS_MISMATCH};
+use magnetar_broker_cluster::lookup::Owner;
 use magnetar_broker_topic::{ConnectionId, TopicError};
 use magnetar_common::topic_name::TopicName;
 use parking_lot::Mutex;
@@ -27,8 +29,6 @@ pub(super) use self::consumer::RemoteConsumer;
 pub use self::foreign::{ForeignCluster, ForeignProducer};
 pub(super) use self::producer::RemoteProducer;
 use super::ClientError;
-use crate::calls::http::{PeerClient, TLS_MISMATCH};
-use crate::lookup::Owner;
 use crate::service::BrokerService;
 
 /// Maximum number of per-tenant connections to one broker. Further tenants share a connection.

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use magnetar_broker_cluster::calls::{Answer, routes};
+use magnetar_broker_cluster::lookup::Owner;
 use magnetar_broker_message::Format;
+use magnetar_broker_metadata::namespace::LoadError;
 use magnetar_broker_topic::meters::{Meters, Oversized};
 use magnetar_broker_topic::{Attached, TopicError};
 use magnetar_common::budget::{ByteBudget, Ticket};
@@ -14,11 +17,8 @@ use magnetar_proto_pulsar::{Command, api};
 
 use super::connection::{Listener, Member};
 use super::{Traffic, connection_to};
-use crate::calls::{Answer, routes};
 use crate::client::attachment::Incarnation;
 use crate::client::{ClientError, EntrySchema, METADATA_ALLOWANCE_BYTES, ProducerOptions};
-use crate::lookup::Owner;
-use crate::namespace::LoadError;
 use crate::service::BrokerService;
 
 pub(in crate::client) struct RemoteProducer {

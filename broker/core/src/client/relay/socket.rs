@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use magnetar_broker_cluster::calls::http::PeerClient;
 use magnetar_broker_topic::TopicError;
 use magnetar_common::net::{ReadHalf, WriteHalf, vectored};
 use magnetar_proto_pulsar::frame::{Decoder, Frame};
@@ -16,7 +17,6 @@ use tokio::io::AsyncReadExt;
 use super::connection::Connection;
 use super::output::Output;
 use super::wire;
-use crate::calls::http::PeerClient;
 use crate::client::ClientError;
 
 /// The client version that the owner shows in the statistics of relayed producers and consumers.

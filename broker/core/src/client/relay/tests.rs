@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use magnetar_broker_cluster::calls::http::PeerClient;
 use magnetar_broker_topic::{Attached, TopicEvent};
 use magnetar_common::Environment;
 use magnetar_common::clock::ManualClock;
@@ -16,7 +17,6 @@ use tokio::sync::mpsc;
 
 use super::connection::Connection;
 use super::{Lane, Relay, TENANT_CONNECTIONS_MAX, Traffic};
-use crate::calls::http::PeerClient;
 
 struct Fixture {
     relay: Relay,

@@ -8,6 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_cluster::calls::{Endpoint, Gathered, Route, routes};
+use magnetar_broker_metadata::access::{Caller, home_of, user_of};
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_topic::ConnectionId;
 use magnetar_common::net::{Link, Stream};
 use magnetar_common::topic_name::NamespaceName;
@@ -18,10 +21,7 @@ use serde::{Deserialize, Serialize};
 pub use self::traffic::Metered;
 use self::traffic::Traffic;
 use super::BrokerService;
-use crate::access::{Caller, home_of, user_of};
-use crate::calls::{Endpoint, Gathered, Route, routes};
 use crate::jobs::Job;
-use crate::namespace::StoreError;
 use crate::session::Session;
 
 /// The path at which a broker lists its own connections for the other brokers. A connection's id follows to close it.

@@ -1,5 +1,11 @@
 use std::sync::atomic::Ordering;
 
+use magnetar_broker_cluster::loading::Loader;
+use magnetar_broker_cluster::lookup::Owner;
+use magnetar_broker_metadata::config::BrokerConfig;
+use magnetar_broker_metadata::namespace::{ClusterData, NamespaceStore, Policies, bootstrap};
+use magnetar_broker_metadata::outages::unreadable::Unreadable;
+use magnetar_broker_metadata::policies::PolicyCache;
 use magnetar_broker_topic::policies::GRANTS;
 use magnetar_broker_topic::testing::World;
 use magnetar_common::identity::{AuthConfig, Authenticator};
@@ -8,12 +14,6 @@ use magnetar_common::shutdown::Signal;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::config::BrokerConfig;
-use crate::loading::Loader;
-use crate::lookup::Owner;
-use crate::namespace::{ClusterData, NamespaceStore, Policies, bootstrap};
-use crate::outages::unreadable::Unreadable;
-use crate::policies::PolicyCache;
 use crate::service::BrokerService;
 
 async fn grant(service: &BrokerService, roles: Value) {

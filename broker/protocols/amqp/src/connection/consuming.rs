@@ -3,10 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_core::access::rules::Operation;
-use magnetar_broker_core::access::{Permission, Scope, Subscriptions};
 use magnetar_broker_core::session::Permit;
 use magnetar_broker_message::selector::{Dialect, Selector};
+use magnetar_broker_metadata::access::rules::Operation;
+use magnetar_broker_metadata::access::{Permission, Scope, Subscriptions};
+use magnetar_broker_queue::Links;
+use magnetar_broker_queue::{
+    self as layer, ConsumerSpec, Delivery, LinkId, Reply, Request, Settlement, StreamOffset,
+};
 use magnetar_broker_topic::accounts::Purpose;
 use magnetar_proto_amqp::basic::{self, AMQPMethod};
 use magnetar_proto_amqp::frame::{self, Deliver};
@@ -21,10 +25,6 @@ use crate::message::Message;
 use crate::names;
 use crate::replies::{DirectReply, PSEUDO_QUEUE};
 use crate::topology::{QueueKind, interval_seconds};
-use magnetar_broker_queue::Links;
-use magnetar_broker_queue::{
-    self as layer, ConsumerSpec, Delivery, LinkId, Reply, Request, Settlement, StreamOffset,
-};
 
 /// A consumer's credit is at most this many messages, and about this many bytes.
 const CREDIT_MAX: u64 = 512;

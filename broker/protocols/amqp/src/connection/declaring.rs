@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use magnetar_broker_core::access::rules::Operation;
-use magnetar_broker_core::access::{Permission, Scope};
+use magnetar_broker_metadata::access::rules::Operation;
+use magnetar_broker_metadata::access::{Permission, Scope};
+use magnetar_broker_queue::{Counts, Request};
 use magnetar_proto_amqp::{Method, exchange, queue, table};
 
 use super::channel::unexpected_method;
@@ -13,7 +14,6 @@ use crate::exception::{Code, Exception};
 use crate::host::{if_found, may_consume};
 use crate::topology::{Destination, ExchangeRecord, Queue, QueueRecord};
 use crate::{names, replies};
-use magnetar_broker_queue::{Counts, Request};
 
 /// Maximum number of attempts to declare a queue that others delete at the same time.
 const DECLARATIONS_MAX: usize = 5;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Buf;
-use magnetar_broker_core::access::{Denied, Login, Permission};
 use magnetar_broker_core::session::{Permit, Session};
+use magnetar_broker_metadata::access::{Denied, Login, Permission};
 use magnetar_common::identity::{Credentials, Rejected};
 use magnetar_common::net::Link;
 use magnetar_proto_amqp::connection::{AMQPMethod, Start, StartOk, Tune};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_core::jobs::Job;
-use magnetar_broker_core::records::Stored;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::records::Stored;
 use magnetar_common::topic_name::NamespaceName;
 
 use crate::exception::{Code, Exception};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use magnetar_broker_core::access::rules::Operation;
-use magnetar_broker_core::access::{Object, Otherwise, Permission};
+use magnetar_broker_metadata::access::rules::Operation;
+use magnetar_broker_metadata::access::{Object, Otherwise, Permission};
 
 use super::{Host, check_not_default, if_found};
 use crate::exception::{Code, Exception};

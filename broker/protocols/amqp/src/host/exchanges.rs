@@ -1,7 +1,7 @@
 //! Declares and deletes exchanges.
 
-use magnetar_broker_core::access::rules::Operation;
-use magnetar_broker_core::access::{Otherwise, Permission, Subscriptions};
+use magnetar_broker_metadata::access::rules::Operation;
+use magnetar_broker_metadata::access::{Otherwise, Permission, Subscriptions};
 
 use super::{Host, check_equivalent, check_not_default, check_not_reserved, if_found};
 use crate::exception::{Code, Exception};

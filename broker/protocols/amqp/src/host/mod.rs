@@ -15,15 +15,13 @@ mod store;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_core::access::{Caller, Permission, Scope, audit};
-use magnetar_broker_core::namespace::{SYSTEM_TENANT, StoreError};
+use magnetar_broker_metadata::access::{Caller, Permission, Scope, audit};
+use magnetar_broker_metadata::namespace::{SYSTEM_TENANT, StoreError};
 use magnetar_common::topic_name::NamespaceName;
 use serde_json::Value;
 
 pub(crate) use self::binding_store::SweepBindings;
-
 pub(crate) use self::permissions::{Publisher, may_consume, may_produce};
-
 use crate::Amqp;
 use crate::exception::{Code, Exception};
 use crate::names;

@@ -3,8 +3,8 @@
 //! Rules and RabbitMQ's permissions decide by the names that RabbitMQ checks. Pulsar's grants know no exchanges, so each
 //! operation also names the grant that allows it.
 
-use magnetar_broker_core::access::rules::Operation;
-use magnetar_broker_core::access::{Object, Otherwise, Permission, Scope};
+use magnetar_broker_metadata::access::rules::Operation;
+use magnetar_broker_metadata::access::{Object, Otherwise, Permission, Scope};
 use magnetar_broker_queue::permission_to;
 use magnetar_common::topic_name::TopicName;
 

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
-use magnetar_broker_core::access::rules::Operation;
-use magnetar_broker_core::access::{Object, Permission};
-use magnetar_broker_core::namespace::internal_topics::is_internal;
+use magnetar_broker_metadata::access::rules::Operation;
+use magnetar_broker_metadata::access::{Object, Permission};
+use magnetar_broker_metadata::namespace::internal_topics::is_internal;
 use magnetar_broker_queue::{JMS_DEAD_LETTER_QUEUE, Request, lend_retention};
 use magnetar_common::topic_name::NamespaceName;
 
@@ -14,7 +14,6 @@ use super::permissions::may_consume;
 use super::{Host, check_equivalent, check_not_reserved, locked};
 use crate::Amqp;
 use crate::exception::{Code, Exception};
-
 use crate::topology::{Home, Queue, QueueKind, QueueRecord, arguments};
 
 impl Amqp {

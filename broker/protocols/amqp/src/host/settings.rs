@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use magnetar_broker_core::access::Permission;
-use magnetar_broker_core::records::{Record, key_of};
+use magnetar_broker_metadata::access::Permission;
+use magnetar_broker_metadata::records::{Record, key_of};
 
 use super::Host;
 use crate::exception::{Code, Exception};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use magnetar_broker_core::records::Record;
+use magnetar_broker_metadata::records::Record;
 use magnetar_common::metadata::LeaseId;
 use magnetar_common::topic_name::NamespaceName;
 

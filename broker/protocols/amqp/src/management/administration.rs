@@ -1,8 +1,8 @@
 //! Routes the requests that need an administrator of the tenant, and writes their changes to the audit log.
 
-use magnetar_broker_core::access::users::UserError;
-use magnetar_broker_core::access::{Permission, audit};
-use magnetar_broker_core::namespace::{SYSTEM_TENANT, StoreError, Target, recording};
+use magnetar_broker_metadata::access::users::UserError;
+use magnetar_broker_metadata::access::{Permission, audit};
+use magnetar_broker_metadata::namespace::{SYSTEM_TENANT, StoreError, Target, recording};
 
 use super::users::DescribedUser;
 use super::{Answer, Answered, Call, unknown_route};

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use magnetar_broker_core::access::Permission;
+use magnetar_broker_metadata::access::Permission;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;

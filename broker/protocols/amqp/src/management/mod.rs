@@ -23,7 +23,7 @@ use axum::Json;
 use axum::http::{HeaderValue, Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use magnetar_broker_core::access::{Caller, Permission, Scope};
+use magnetar_broker_metadata::access::{Caller, Permission, Scope};
 use magnetar_common::net::Link;
 use magnetar_common::topic_name::{NamespaceName, decode};
 use serde::de::DeserializeOwned;

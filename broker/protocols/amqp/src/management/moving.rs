@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_core::access::{Permission, Scope};
+use magnetar_broker_metadata::access::{Permission, Scope};
+use magnetar_broker_queue::{LinkEvent, Links, REQUEST_TIMEOUT};
+use magnetar_broker_queue::{LinkId, Outcome, Reply, Request, Settlement};
 use magnetar_proto_amqp::properties::Properties;
 use magnetar_proto_amqp::{Table, table};
 use serde::Deserialize;
@@ -16,8 +18,6 @@ use crate::host::{Host, may_consume};
 use crate::message::Message;
 use crate::names;
 use crate::topology::{Destination, Overflow, Queue};
-use magnetar_broker_queue::{LinkEvent, Links, REQUEST_TIMEOUT};
-use magnetar_broker_queue::{LinkId, Outcome, Reply, Request, Settlement};
 
 /// Time after which a move takes no further messages, so that it responds before a client gives up.
 const MOVE_TIME: Duration = Duration::from_secs(20);

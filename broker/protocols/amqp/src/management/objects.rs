@@ -1,7 +1,8 @@
 //! Reads the descriptions of exchanges, queues and bindings, and creates and deletes objects from them.
 
-use magnetar_broker_core::access::Permission;
-use magnetar_broker_core::namespace::{Policies, StoreError};
+use magnetar_broker_metadata::access::Permission;
+use magnetar_broker_metadata::namespace::{Policies, StoreError};
+use magnetar_broker_queue::Request;
 use magnetar_common::bundles::Bundles;
 use serde::Deserialize;
 use serde_json::Value;
@@ -11,7 +12,6 @@ use crate::exception::{Code, Exception};
 use crate::host::{Host, may_consume};
 use crate::names;
 use crate::topology::{Arguments, Destination, ExchangeRecord, QueueRecord, Tool};
-use magnetar_broker_queue::Request;
 
 /// The description of an exchange, a queue or a binding, in a request or in a file of definitions.
 #[derive(Clone, Default, Deserialize)]

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use magnetar_broker_core::access::rules::PatternGrant;
-use magnetar_broker_core::access::user_of;
-use magnetar_broker_core::access::users::{ADMINISTRATOR, ImportedHash, User, check_name};
-use magnetar_broker_core::namespace::StoreError;
-use magnetar_broker_core::records::key_of;
+use magnetar_broker_metadata::access::rules::PatternGrant;
+use magnetar_broker_metadata::access::user_of;
+use magnetar_broker_metadata::access::users::{ADMINISTRATOR, ImportedHash, User, check_name};
+use magnetar_broker_metadata::namespace::StoreError;
+use magnetar_broker_metadata::records::key_of;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -7,8 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::{Arc, LazyLock};
 
-use magnetar_broker_core::records::{Record, RecordType, Update, key_of};
-
+use magnetar_broker_metadata::records::{Record, RecordType, Update, key_of};
 use magnetar_common::topic_name::NamespaceName;
 use parking_lot::RwLock;
 

@@ -1,6 +1,6 @@
 //! Defines the stored limits of a virtual host. No IO.
 
-use magnetar_broker_core::records::{Record, key_of};
+use magnetar_broker_metadata::records::{Record, key_of};
 use magnetar_broker_topic::accounts::Limit;
 use magnetar_common::topic_name::NamespaceName;
 use serde::{Deserialize, Serialize};

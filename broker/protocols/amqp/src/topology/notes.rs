@@ -1,6 +1,6 @@
 //! Defines the stored description and tags of a virtual host, which have no effect. No IO.
 
-use magnetar_broker_core::records::{Record, key_of};
+use magnetar_broker_metadata::records::{Record, key_of};
 use magnetar_broker_topic::accounts::Limit;
 use magnetar_common::topic_name::NamespaceName;
 use serde::{Deserialize, Serialize};

@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use magnetar_broker_core::access::rules::Pattern;
-use magnetar_broker_core::records::{Record, json_memory_bytes};
+use magnetar_broker_metadata::access::rules::Pattern;
+use magnetar_broker_metadata::records::{Record, json_memory_bytes};
 use magnetar_broker_topic::accounts::Limit;
 use serde::{Deserialize, Serialize};
 

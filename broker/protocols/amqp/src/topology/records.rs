@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
-use magnetar_broker_core::records::{
+use magnetar_broker_metadata::records::{
     Record, TOPIC_KIND, json_memory_bytes, key_of, part_key_of, topic_routing_key,
 };
 use magnetar_broker_queue::{self as layer, Home, JMS_DEAD_LETTER_QUEUE, QueueKind, Role, Settings};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use magnetar_broker_core::records::{ROUTING, Record, topic_routing_key};
+use magnetar_broker_metadata::records::{ROUTING, Record, topic_routing_key};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto_amqp::Table;
 use magnetar_proto_amqp::properties::Properties;

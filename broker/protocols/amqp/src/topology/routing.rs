@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use magnetar_broker_core::namespace::StoreError;
-use magnetar_broker_core::records::Record;
+use magnetar_broker_metadata::namespace::StoreError;
+use magnetar_broker_metadata::records::Record;
 use magnetar_common::topic_name::NamespaceName;
 use magnetar_proto_amqp::properties::Properties;
 use magnetar_proto_amqp::{Table, Value, table};

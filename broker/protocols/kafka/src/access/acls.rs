@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::stream::{self, StreamExt};
-use magnetar_broker_core::access::rules::Rule;
+use magnetar_broker_metadata::access::rules::Rule;
 use magnetar_broker_topic::accounts::Purpose;
 use magnetar_proto_kafka::messages::create_acls_request::{AclCreation, CreateAclsRequestData};
 use magnetar_proto_kafka::messages::create_acls_response::{AclCreationResult, CreateAclsResponseData};

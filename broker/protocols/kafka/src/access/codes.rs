@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use magnetar_broker_core::access::rules::{Effect, Match, Operation, Resource, Rule, WILDCARD};
+use magnetar_broker_metadata::access::rules::{Effect, Match, Operation, Resource, Rule, WILDCARD};
 use magnetar_proto_kafka::{Code, Text};
 
 use crate::error::KafkaError;

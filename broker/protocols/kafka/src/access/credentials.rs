@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use magnetar_broker_core::access::Permission;
-use magnetar_broker_core::access::scram::{Hash, ITERATIONS, Verifier};
-use magnetar_broker_core::access::users::{Secrets, User};
-use magnetar_broker_core::namespace::StoreError;
+use magnetar_broker_metadata::access::Permission;
+use magnetar_broker_metadata::access::scram::{Hash, ITERATIONS, Verifier};
+use magnetar_broker_metadata::access::users::{Secrets, User};
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_proto_kafka::messages::alter_user_scram_credentials_request::{
     AlterUserScramCredentialsRequestData, ScramCredentialUpsertion,
 };
@@ -35,7 +35,7 @@ fn no_credential() -> KafkaError {
 /// Returns the new verifier of each mechanism that a user's changes name.
 fn verifiers(name: &str, changes: &[Change]) -> Result<BTreeMap<Hash, Option<Verifier>>, KafkaError> {
     let unacceptable = |reason: String| KafkaError::new(Code::UnacceptableCredential, reason);
-    magnetar_broker_core::access::users::check_name(name).map_err(unacceptable)?;
+    magnetar_broker_metadata::access::users::check_name(name).map_err(unacceptable)?;
     let mut verifiers = BTreeMap::new();
     for (mechanism, upsertion) in changes {
         let Some(&(_, hash)) = MECHANISMS.iter().find(|(code, _)| code == mechanism) else {

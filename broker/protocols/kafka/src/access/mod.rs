@@ -7,9 +7,9 @@ mod acls;
 mod codes;
 mod credentials;
 
-use magnetar_broker_core::access::Object;
-use magnetar_broker_core::access::users::UserError;
-use magnetar_broker_core::namespace::StoreError;
+use magnetar_broker_metadata::access::Object;
+use magnetar_broker_metadata::access::users::UserError;
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_proto_kafka::Code;
 
 use crate::context::{Context, Operation};

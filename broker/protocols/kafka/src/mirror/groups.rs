@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use magnetar_broker_core::calls::{CallError, routes};
+use magnetar_broker_cluster::calls::{CallError, routes};
 use magnetar_common::topic_name::NamespaceName;
 use magnetar_proto_kafka::client::ListGroupsRequestData;
 use magnetar_proto_kafka::messages::offset_fetch_request::OffsetFetchRequestData;

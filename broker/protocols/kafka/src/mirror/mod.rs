@@ -27,7 +27,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_core::records::MIRRORS;
+use magnetar_broker_metadata::records::MIRRORS;
 use magnetar_common::budget::ByteBudget;
 use magnetar_common::memory::fitting;
 use magnetar_common::shutdown::Signal;

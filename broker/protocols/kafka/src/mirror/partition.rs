@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_core::loading::Purpose;
+use magnetar_broker_cluster::loading::Purpose;
 use magnetar_broker_topic::{Converter, Copies, IndexReader, Read, TopicError};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_kafka::batch::Header;

@@ -3,8 +3,8 @@
 //! The password is used as it is. Kafka does not normalize it either, although the RFC asks for that.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-pub(super) use magnetar_broker_core::access::scram::Hash;
-use magnetar_broker_core::access::scram::masked;
+pub(super) use magnetar_broker_metadata::access::scram::Hash;
+use magnetar_broker_metadata::access::scram::masked;
 
 /// The iteration counts that are accepted. A low count would make the password easy to guess from the proof, and a high
 /// one would let the server keep a thread busy. Kafka permits 4,096 to 16,384.

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use magnetar_broker_core::calls::routes;
-use magnetar_broker_core::lookup::Owner;
+use magnetar_broker_cluster::calls::routes;
+use magnetar_broker_cluster::lookup::Owner;
 use magnetar_common::topic_name::NamespaceName;
 use serde::{Deserialize, Serialize};
 

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use magnetar_broker_core::records::{Record, RecordType, Update, key_of};
+use magnetar_broker_metadata::records::{Record, RecordType, Update, key_of};
 use magnetar_broker_topic::accounts::Limit;
 use magnetar_common::topic_name::{NamespaceName, encode};
 use parking_lot::Mutex;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use magnetar_broker_core::namespace::StoreError;
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_proto_kafka::messages::alter_client_quotas_request::{
     self as altering, AlterClientQuotasRequestData,
 };

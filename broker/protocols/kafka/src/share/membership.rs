@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use magnetar_broker_core::access::{Object, Permission, Scope, Subscriptions};
+use magnetar_broker_metadata::access::{Object, Permission, Scope, Subscriptions};
 use magnetar_broker_topic::is_internal_cursor;
 use magnetar_broker_topic::replication::is_replicator;
 use magnetar_common::topic_name::TopicName;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_core::access::{Object, Otherwise, Permission, Scope, Subscriptions};
-use magnetar_broker_core::records::{Record, RecordType, key_of};
+use magnetar_broker_metadata::access::{Object, Otherwise, Permission, Scope, Subscriptions};
+use magnetar_broker_metadata::records::{Record, RecordType, key_of};
 use magnetar_broker_topic::accounts::Limit;
 use magnetar_broker_topic::check_subscription_name;
 use magnetar_proto_kafka::messages::describe_configs_response::DescribeConfigsResourceResult;

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_core::namespace::StoreError;
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_topic::policies::RequestedReplicas;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::checksum::{crc32, crc32c, murmur3_32};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use magnetar_broker_cluster::lookup::Owner;
 use magnetar_broker_core::coordinator::StateTopic;
-use magnetar_broker_core::lookup::Owner;
-use magnetar_broker_core::namespace::StoreError;
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 use magnetar_proto_kafka::Code;
 

@@ -10,12 +10,11 @@ mod usage;
 
 use std::sync::Arc;
 
-use magnetar_broker_core::keyed_locks::KeyedLocks;
-use magnetar_broker_core::service::BrokerService;
-use magnetar_common::topic_name::NamespaceName;
-
 pub(crate) use catalog::TopicDescription;
 pub(crate) use coordination::{groups_namespace, shard_topic};
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_metadata::keyed_locks::KeyedLocks;
+use magnetar_common::topic_name::NamespaceName;
 
 use crate::groups::Coordinators;
 

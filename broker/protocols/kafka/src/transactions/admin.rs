@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use magnetar_broker_core::access::Object;
 use magnetar_broker_core::transactions::{
     self, COORDINATORS, Local, ProducerDescription, Request, STATE_TOPIC,
 };
+use magnetar_broker_metadata::access::Object;
 use magnetar_broker_topic::transactions::{OpenTransaction, Outcome, Participant};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_kafka::messages::describe_producers_request::DescribeProducersRequestData;

@@ -7,8 +7,8 @@ mod admin;
 mod offsets;
 mod producing;
 
-use magnetar_broker_core::access::Object;
 use magnetar_broker_core::transactions::{Local, STATE_TOPIC};
+use magnetar_broker_metadata::access::Object;
 use magnetar_broker_topic::transactions::TransactionError;
 use magnetar_proto_kafka::Code;
 

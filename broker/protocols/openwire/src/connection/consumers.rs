@@ -5,10 +5,10 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_core::access::rules::Operation;
-use magnetar_broker_core::access::{Permission, Scope, Subscriptions};
 use magnetar_broker_core::session::Permit;
 use magnetar_broker_message::selector::{Dialect, Selector};
+use magnetar_broker_metadata::access::rules::Operation;
+use magnetar_broker_metadata::access::{Permission, Scope, Subscriptions};
 use magnetar_broker_queue::{
     ConsumerSpec, ErrorCode, Queue, QueueKind, Request, Role, Settlement, Subscriber, permission_to,
 };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_core::access::Caller;
+use magnetar_broker_metadata::access::Caller;
 use magnetar_broker_queue::{Declaration, ErrorCode, Queue, Request};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_openwire::commands::DestinationInfo;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use magnetar_broker_core::records::{Record, key_of};
+use magnetar_broker_metadata::records::{Record, key_of};
 use magnetar_broker_queue::{ErrorCode, Queue, Request, Role, Subscriber};
 use magnetar_broker_topic::accounts::Limit;
 use magnetar_common::topic_name::TopicName;

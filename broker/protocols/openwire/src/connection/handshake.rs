@@ -3,9 +3,9 @@
 use std::io;
 use std::time::Duration;
 
-use magnetar_broker_core::access::{Login, Permission, home_of};
 use magnetar_broker_core::service::Closer;
 use magnetar_broker_core::session::{Permit, Session};
+use magnetar_broker_metadata::access::{Login, Permission, home_of};
 use magnetar_common::identity::{Credentials, Rejected};
 use magnetar_common::net::Link;
 use magnetar_common::topic_name::NamespaceName;

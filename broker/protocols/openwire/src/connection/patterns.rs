@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use magnetar_broker_core::namespace::{TopicFeed, topic_list};
+use magnetar_broker_metadata::namespace::{TopicFeed, topic_list};
 use magnetar_broker_queue::{Queue, Role, Subscriber, queue_of};
 use magnetar_proto_openwire::ids::{Destination, DestinationKind};
 

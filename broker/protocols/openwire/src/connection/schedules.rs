@@ -1,6 +1,6 @@
 //! Lists, cancels and resumes scheduled messages, as a message to the scheduler's topic asks.
 
-use magnetar_broker_core::access::{Denied, Permission, StoredCaller, audit};
+use magnetar_broker_metadata::access::{Denied, Permission, StoredCaller, audit};
 use magnetar_broker_queue::Request;
 use magnetar_broker_queue::schedules::{self, ScheduleAction, ScheduleOrder, Target};
 use magnetar_proto_openwire::Map;

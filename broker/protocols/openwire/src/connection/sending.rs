@@ -5,9 +5,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use magnetar_broker_core::access::{Permission, Scope};
 use magnetar_broker_core::client::check_entry_size;
 use magnetar_broker_core::session::{Payer, Permit, Received, UNCHARGED_BYTES};
+use magnetar_broker_metadata::access::{Permission, Scope};
 use magnetar_broker_queue::schedules::{self, Scheduling};
 use magnetar_broker_queue::{Outcome, Queue, Role};
 use magnetar_broker_topic::accounts::{Account, Charge, Purpose};

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use magnetar_broker_core::namespace::internal_topics::is_internal;
+use magnetar_broker_metadata::namespace::internal_topics::is_internal;
 use magnetar_broker_queue::{Commit, Queue, REQUEST_TIMEOUT, Request, Settlement};
 use magnetar_broker_topic::transactions::Claim;
 use magnetar_proto_openwire::commands::{Head, TransactionInfo};

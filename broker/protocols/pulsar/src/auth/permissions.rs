@@ -1,9 +1,9 @@
 //! Defines the permissions that each request needs, and the response that rejects it. A new request type does
 //! not compile until its permissions are listed.
 
-use magnetar_broker_core::access::rules::Operation;
-use magnetar_broker_core::access::{Object, Permission, Scope, Subscriptions};
 use magnetar_broker_core::transactions::is_state_topic;
+use magnetar_broker_metadata::access::rules::Operation;
+use magnetar_broker_metadata::access::{Object, Permission, Scope, Subscriptions};
 use magnetar_broker_topic::replication::is_replicator;
 use magnetar_proto_pulsar::{Command, api};
 

@@ -3,9 +3,9 @@
 use std::future::Future;
 use std::sync::Arc;
 
-use magnetar_broker_core::access::Caller;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::session::{Permit, Received};
+use magnetar_broker_metadata::access::Caller;
 use magnetar_broker_topic::{Handle, Holder, TopicError};
 use magnetar_proto_pulsar::{Command, api};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};

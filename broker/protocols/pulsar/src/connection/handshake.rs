@@ -1,8 +1,8 @@
 //! Handles the CONNECT handshake: extracts the client's details and credentials, and builds the CONNECTED
 //! response.
 
-use magnetar_broker_core::access::Login;
-use magnetar_broker_core::config::BrokerConfig;
+use magnetar_broker_metadata::access::Login;
+use magnetar_broker_metadata::config::BrokerConfig;
 use magnetar_common::identity::Credentials;
 use magnetar_common::net::Link;
 use magnetar_proto_pulsar::api;

@@ -1,9 +1,9 @@
 //! Handles topic lookups, partition metadata requests, and listings of a namespace's topics.
 
 use bytes::Bytes;
-use magnetar_broker_core::lookup::{Located, LookupOptions};
-use magnetar_broker_core::namespace::topic_list;
+use magnetar_broker_cluster::lookup::{Located, LookupOptions};
 use magnetar_broker_core::transactions::{COORDINATORS, STATE_TOPIC, check_cluster, is_state_topic};
+use magnetar_broker_metadata::namespace::topic_list;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto_pulsar::api;
 use magnetar_proto_pulsar::api::command_get_topics_of_namespace::Mode;

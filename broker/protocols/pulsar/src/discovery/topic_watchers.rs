@@ -1,7 +1,7 @@
 //! Implements topic list watchers (PIP-145), which notify a client of new and deleted topics that match a
 //! pattern, so that it need not poll.
 
-use magnetar_broker_core::namespace::{TopicFeed, TopicWatch, topic_list};
+use magnetar_broker_metadata::namespace::{TopicFeed, TopicWatch, topic_list};
 use magnetar_broker_topic::accounts::{Charge, Purpose};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto_pulsar::api;

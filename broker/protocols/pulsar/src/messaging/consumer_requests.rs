@@ -3,7 +3,7 @@
 
 use std::future::Future;
 
-use magnetar_broker_core::access::audit;
+use magnetar_broker_metadata::access::audit;
 use magnetar_broker_topic::{ConsumerKey, ConsumerStats, Handle, LastMessageId, SeekTarget, TopicError};
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use magnetar_proto_pulsar::api::{self, ServerError};

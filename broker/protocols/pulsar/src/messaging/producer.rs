@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use magnetar_broker_core::client::{Admitted, ClientError};
-use magnetar_broker_core::schemas::version_bytes;
 use magnetar_broker_message::Format;
 use magnetar_broker_message::schemas::Rule;
+use magnetar_broker_metadata::schemas::version_bytes;
 use magnetar_broker_topic::{AddProducer, Handle, ProducerKey, ProducerReady, Publish, Welcome};
 use magnetar_common::budget::Ticket;
 use magnetar_common::topic_name::TopicName;

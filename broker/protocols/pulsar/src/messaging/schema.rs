@@ -1,7 +1,7 @@
 //! Handles the commands GET_SCHEMA and GET_OR_CREATE_SCHEMA.
 
 use bytes::Bytes;
-use magnetar_broker_core::schemas::version_bytes;
+use magnetar_broker_metadata::schemas::version_bytes;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_pulsar::api::{self, ServerError};
 

@@ -1,7 +1,7 @@
 //! Converts segment layouts and assignments to the protocol messages of Pulsar 5.
 
-use magnetar_broker_core::lookup::Owner;
-use magnetar_broker_core::scalable::{Assignment, Layout, Segment};
+use magnetar_broker_cluster::lookup::Owner;
+use magnetar_broker_metadata::scalable::{Assignment, Layout, Segment};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_pulsar::api;
 

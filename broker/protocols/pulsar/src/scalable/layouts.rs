@@ -3,7 +3,7 @@
 //!
 //! Every producer and consumer of the Pulsar 5 client opens such a session first, even for a regular topic.
 
-use magnetar_broker_core::lookup::Owner;
+use magnetar_broker_cluster::lookup::Owner;
 use magnetar_broker_scalable::LayoutFeed;
 use magnetar_proto_pulsar::api;
 

@@ -3,7 +3,7 @@
 //!
 //! A member receives its segment assignment here, and consumes each segment with an ordinary SUBSCRIBE.
 
-use magnetar_broker_core::scalable::Reading;
+use magnetar_broker_metadata::scalable::Reading;
 use magnetar_broker_scalable::{LayoutFeed, MemberUpdate, Membership};
 use magnetar_common::topic_name::Form;
 use magnetar_proto_pulsar::api;

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use magnetar_broker_core::namespace::LoadError;
+use magnetar_broker_metadata::namespace::LoadError;
 use magnetar_broker_scalable::Scalable;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto_pulsar::api;

@@ -1,6 +1,6 @@
 //! Handles the special cases of producers and consumers on a segment of a scalable topic.
 
-use magnetar_broker_core::namespace::LoadError;
+use magnetar_broker_metadata::namespace::LoadError;
 use magnetar_broker_scalable as controller;
 use magnetar_broker_scalable::{Request, Start};
 use magnetar_broker_topic::{Handle, TopicError};

@@ -1,6 +1,6 @@
 //! Tests the responses to requests that need no loaded topic.
 
-use magnetar_broker_core::namespace::PartitionedTopicMetadata;
+use magnetar_broker_metadata::namespace::PartitionedTopicMetadata;
 use magnetar_proto_pulsar::Command;
 use magnetar_proto_pulsar::api::{self, ServerError};
 

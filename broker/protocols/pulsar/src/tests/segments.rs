@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use magnetar_broker_core::namespace::PartitionedTopicMetadata;
-use magnetar_broker_core::scalable::Step;
+use magnetar_broker_metadata::namespace::PartitionedTopicMetadata;
+use magnetar_broker_metadata::scalable::Step;
 use magnetar_broker_scalable as controller;
 use magnetar_common::metadata::Expect;
 use magnetar_proto_pulsar::Command;

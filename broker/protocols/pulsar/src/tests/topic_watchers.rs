@@ -91,7 +91,7 @@ async fn every_partition_of_a_new_or_grown_topic_is_reported() {
     assert!(found(&mut peer, watch(1, "public/default/p")).await.0.is_empty());
     let topic = "p".parse().expect("a topic name");
     let record =
-        magnetar_broker_core::namespace::PartitionedTopicMetadata { partitions: 1, ..Default::default() };
+        magnetar_broker_metadata::namespace::PartitionedTopicMetadata { partitions: 1, ..Default::default() };
     fixture.service.store.create_partitioned(&topic, &record, 9).await.expect("created");
     assert_eq!(update(&mut peer).await.new_topics, named("p-partition-0"));
     fixture.service.store.grow_partitions(&topic, 2, 9).await.expect("grown");

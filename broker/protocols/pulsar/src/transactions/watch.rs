@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use magnetar_broker_core::lookup::Owner;
+use magnetar_broker_cluster::lookup::Owner;
 use magnetar_broker_core::transactions::{COORDINATORS, assignments};
 use magnetar_proto_pulsar::api::{
     CommandWatchTcAssignmentsUpdate as Update, ServerError, TcAssignment, TcAssignmentsSnapshot,

@@ -19,7 +19,7 @@ pub(crate) fn for_lookup(code: ServerError) -> ServerError {
 
 #[cfg(test)]
 mod tests {
-    use magnetar_broker_core::namespace::LoadError;
+    use magnetar_broker_metadata::namespace::LoadError;
     use magnetar_broker_topic::TopicError;
 
     use super::*;

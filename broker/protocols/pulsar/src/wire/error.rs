@@ -1,16 +1,17 @@
 //! Defines the error that a request is rejected with, and maps the broker's error types to it.
 
-use crate::ToServerError;
-use magnetar_broker_core::access::Denied;
-use magnetar_broker_core::calls::CallError;
+use magnetar_broker_cluster::calls::CallError;
 use magnetar_broker_core::client::ClientError;
-use magnetar_broker_core::listings::ListError;
-use magnetar_broker_core::namespace::{LoadError, StoreError};
+use magnetar_broker_metadata::access::Denied;
+use magnetar_broker_metadata::listings::ListError;
+use magnetar_broker_metadata::namespace::{LoadError, StoreError};
 use magnetar_broker_topic::TopicError;
 use magnetar_common::identity::Rejected;
 use magnetar_common::topic_name::InvalidName;
 use magnetar_proto_pulsar::Command;
 use magnetar_proto_pulsar::api::{self, ServerError};
+
+use crate::ToServerError;
 
 /// An error as a Pulsar client receives it: an error code and a message.
 #[derive(Clone, Debug, PartialEq)]

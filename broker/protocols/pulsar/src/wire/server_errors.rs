@@ -1,6 +1,6 @@
 //! Maps the errors of topics and namespaces to Pulsar's error codes.
 
-use magnetar_broker_core::namespace::{LoadError, StoreError};
+use magnetar_broker_metadata::namespace::{LoadError, StoreError};
 use magnetar_broker_topic::TopicError;
 use magnetar_proto_pulsar::api::ServerError;
 

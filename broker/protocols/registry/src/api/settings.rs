@@ -1,7 +1,7 @@
 //! Serves the compatibility level and the mode of a subject, or of the whole registry.
 
-use magnetar_broker_core::access::Permission;
-use magnetar_broker_core::access::rules::Operation;
+use magnetar_broker_metadata::access::Permission;
+use magnetar_broker_metadata::access::rules::Operation;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 

@@ -1,6 +1,6 @@
 //! Serves the requests about subjects, versions and schemas.
 
-use magnetar_broker_core::access::rules::Operation;
+use magnetar_broker_metadata::access::rules::Operation;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

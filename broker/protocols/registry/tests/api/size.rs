@@ -1,7 +1,7 @@
 //! Tests a registry with many subjects and many clients.
 
 use axum::http::Request;
-use magnetar_broker_core::access::Caller;
+use magnetar_broker_metadata::access::Caller;
 use serde_json::json;
 
 use crate::client::{Registry, primitive};

@@ -17,12 +17,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryFutureExt;
-use magnetar_broker_core::keyed_locks::KeyedLocks;
-use magnetar_broker_core::loading::Purpose;
-use magnetar_broker_core::namespace::LoadError;
-use magnetar_broker_core::namespace::internal_topics::PARKED_TOPIC;
+use magnetar_broker_cluster::loading::Purpose;
 use magnetar_broker_core::scheduler::{self, Arrivals, Log, Release, Schedule};
 use magnetar_broker_core::service::DEAD_LETTER_SUBSCRIPTION;
+use magnetar_broker_metadata::keyed_locks::KeyedLocks;
+use magnetar_broker_metadata::namespace::LoadError;
+use magnetar_broker_metadata::namespace::internal_topics::PARKED_TOPIC;
 use magnetar_broker_topic::accounts::Account;
 use magnetar_broker_topic::{Acks, Converter, Handle, StartPosition, TopicError, is_internal_cursor};
 use magnetar_common::topic_name::TopicName;

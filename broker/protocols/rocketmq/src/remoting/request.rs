@@ -3,9 +3,9 @@
 use std::str::FromStr;
 use std::sync::Arc;
 
-use magnetar_broker_core::access::audit;
-use magnetar_broker_core::namespace::recording;
 use magnetar_broker_core::session::Payer;
+use magnetar_broker_metadata::access::audit;
+use magnetar_broker_metadata::namespace::recording;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_rocketmq::codes::{request as code, response};
 use magnetar_proto_rocketmq::frame::Command;

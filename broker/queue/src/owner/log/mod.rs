@@ -7,10 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_core::client::ClientError;
-use magnetar_broker_core::namespace::{LoadError, StoreError};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_message::Expansion;
-
+use magnetar_broker_metadata::namespace::{LoadError, StoreError};
 use magnetar_broker_topic::policies::LENT_RETENTION;
 use magnetar_broker_topic::retention::{ReaderChange, ReaderKind};
 use magnetar_broker_topic::{Converter, Handle, MemoryLog, TopicError};

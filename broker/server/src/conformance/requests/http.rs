@@ -21,7 +21,7 @@ const WEBSOCKET_PREFIX: &str = "/ws/";
 /// some, and serves as a check of that output.
 async fn patterns(site: &TestBroker) -> BTreeSet<String> {
     let rest = magnetar_broker_admin::router(Arc::clone(site.broker.service()));
-    let printed = format!("{rest:?} {:?}", magnetar_broker_admin::console::beside(Router::new()));
+    let printed = format!("{rest:?} {:?}", magnetar_broker_console::beside(Router::new()));
     let is_pattern = |part: &&str| part.starts_with('/') && !part.contains("__private__");
     let patterns = BTreeSet::from_iter(printed.split('"').filter(is_pattern).map(str::to_owned));
     let description = site.admin("GET", "openapi.json", Value::Null).await;

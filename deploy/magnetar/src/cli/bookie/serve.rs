@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use magnetar_ledger::replication::Settings;
 use magnetar_proto_bookkeeper::BookieId;
+use magnetar_tools::output;
+use magnetar_tools::signals::StopSignals;
+use magnetar_tools::units;
 
 use super::tuning;
 use crate::bookie::{Config, Role};
-use crate::cli::units;
 use crate::cli::{memory, metadata, security};
-use crate::output;
-use crate::standalone::StopSignals;
 
 /// Flags of `magnetar bookie`.
 #[derive(Debug, clap::Args)]
@@ -109,8 +109,8 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     args.log.start();
     let mut signals = StopSignals::install()?;
     args.memory.apply();
-    let metadata =
-        crate::metadata::Settings::from(args.metadata).with_credentials(args.security.folder()?.as_ref());
+    let metadata = magnetar_tools::metadata::Settings::from(args.metadata)
+        .with_credentials(args.security.folder()?.as_ref());
     let security = args.security.checked()?;
     let config = Config {
         security,

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use magnetar_bookie::{Config, JournalDevice};
 use magnetar_common::memory;
-
-use crate::cli::units;
+use magnetar_tools::units;
 
 /// The size of each cache with 2 GiB of memory.
 const CACHE_BYTES: usize = 64 << 20;

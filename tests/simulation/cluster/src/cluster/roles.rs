@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use magnetar_bookie::JournalDevice;
 use magnetar_bookie::simulated::ThreadlessBookie;
-use magnetar_broker_core::config::{BrokerConfig, Membership};
+use magnetar_broker_metadata::config::{BrokerConfig, Membership};
 use magnetar_broker_server::{AmqpPorts, Broker, Protocols, RocketMqSettings, RocketMqTiming, Stores};
 use magnetar_broker_server::{KafkaConfig, KafkaPort, OpenWirePorts};
 use magnetar_common::Environment;

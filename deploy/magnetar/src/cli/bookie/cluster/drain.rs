@@ -5,11 +5,11 @@ use std::process::ExitCode;
 use magnetar_ledger::replication::drain;
 use magnetar_ledger::replication::names;
 use magnetar_proto_bookkeeper::BookieId;
+use magnetar_tools::bookies::drain_plan::Facts;
+use magnetar_tools::bookies::drain_progress;
+use magnetar_tools::plan::PlanFlags;
 
 use super::{connect, print_line};
-use crate::bookie::drain_plan::Facts;
-use crate::bookie::drain_progress;
-use crate::plan::PlanFlags;
 
 /// Flags of `magnetar bookie drain`.
 #[derive(Debug, clap::Args)]

@@ -6,9 +6,9 @@ use magnetar_broker_core::losses::{self, Scope};
 use magnetar_ledger::Client;
 use magnetar_ledger::replication::drain::{self, ForgetError};
 use magnetar_proto_bookkeeper::BookieId;
+use magnetar_tools::admin::replicas;
 
 use super::{BookieTls, check_tls, connect, print_line};
-use crate::admin::replicas;
 
 /// Flags of `magnetar bookie forget`.
 #[derive(Debug, clap::Args)]

@@ -20,9 +20,9 @@ use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::tls::{TlsClientConfig, TlsIdentity};
 use magnetar_common::{Environment, layout};
 use magnetar_ledger::{Client, ClientConfig};
+use magnetar_tools::credentials::Folder;
 
 use crate::cli::metadata;
-use crate::credentials::Folder;
 
 /// The flags of a tool that connects to the metadata store.
 #[derive(Clone, Debug, clap::Args)]
@@ -94,8 +94,8 @@ async fn check_tls(client: &Client) -> anyhow::Result<()> {
 async fn connect(args: Store) -> anyhow::Result<(SharedMetadata, Environment)> {
     let env = Environment::system();
     let folder = args.folder()?;
-    let settings = crate::metadata::Settings::from(args.metadata).with_credentials(folder.as_ref());
-    let store = crate::metadata::connect(&settings, "bookie tool", &env).await?;
+    let settings = magnetar_tools::metadata::Settings::from(args.metadata).with_credentials(folder.as_ref());
+    let store = magnetar_tools::metadata::connect(&settings, "bookie tool", &env).await?;
     anyhow::ensure!(
         store.get(layout::INSTANCE_ID).await?.is_some(),
         "the metadata store {} holds no cluster; set --metadata to the store that the bookies use",
@@ -107,5 +107,5 @@ async fn connect(args: Store) -> anyhow::Result<(SharedMetadata, Environment)> {
 /// Prints a line. A write error, such as a closed pipe, is ignored so that the tool still returns its own
 /// exit code.
 fn print_line(line: &str) {
-    let _ = crate::output::print(line);
+    let _ = magnetar_tools::output::print(line);
 }

@@ -5,9 +5,9 @@ use std::process::ExitCode;
 use magnetar_ledger::replication::drain::{self, ForgetError};
 use magnetar_ledger::replication::readmission::{self, LedgersAtRisk};
 use magnetar_proto_bookkeeper::BookieId;
+use magnetar_tools::plan::{Plan, PlanFlags};
 
 use super::{connect, print_line};
-use crate::plan::{Plan, PlanFlags};
 
 /// Maximum number of ledger ids listed in the warning about possible data loss.
 const EXAMPLES: usize = 10;
@@ -68,8 +68,9 @@ fn warning(at_stake: &LedgersAtRisk) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use magnetar_proto_base::ids::LedgerId;
+
+    use super::*;
 
     #[test]
     fn the_data_loss_warning_lists_a_few_ledgers() {

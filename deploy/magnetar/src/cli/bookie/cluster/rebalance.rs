@@ -7,10 +7,10 @@ use anyhow::{Context, ensure};
 use magnetar_common::Environment;
 use magnetar_common::text::{age, size};
 use magnetar_ledger::replication::rebalance::{self, Progress, Settings, Usage};
+use magnetar_tools::plan::{Plan, PlanFlags};
+use magnetar_tools::units;
 
 use super::{BookieTls, check_tls, print_line};
-use crate::cli::units;
-use crate::plan::{Plan, PlanFlags};
 
 /// Minimum interval between two lines of progress.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);

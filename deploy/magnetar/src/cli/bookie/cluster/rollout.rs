@@ -5,12 +5,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use magnetar_common::Environment;
+use magnetar_tools::bookies::rollout::{Component, Rollout};
+use magnetar_tools::kubernetes::{self, Api};
+use magnetar_tools::signals::StopSignals;
+use magnetar_tools::units;
 
 use super::safe_to_stop;
-use crate::bookie::rollout::{Component, Rollout};
-use crate::cli::{telemetry, units};
-use crate::kubernetes::{self, Api};
-use crate::standalone::StopSignals;
+use crate::cli::telemetry;
 
 /// Flags of `magnetar bookie rollout`.
 #[derive(Debug, clap::Args)]

@@ -2,8 +2,9 @@
 
 use std::process::ExitCode;
 
+use magnetar_tools::bookies::safe_to_stop;
+
 use super::{BookieTls, print_line};
-use crate::bookie::safe_to_stop;
 
 /// Flags of `magnetar bookie safe-to-stop`.
 #[derive(Clone, Debug, clap::Args)]

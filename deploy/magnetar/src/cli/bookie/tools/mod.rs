@@ -13,9 +13,8 @@ use std::sync::Arc;
 
 use magnetar_bookie::offline::{self, Dirs, OfflineError};
 use magnetar_common::storage::{RealStorage, Storage};
+use magnetar_tools::output;
 use serde::Serialize;
-
-use crate::output;
 
 /// Exit code of a tool that could not complete its work.
 const FAILED: u8 = 2;

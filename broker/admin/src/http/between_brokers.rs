@@ -1,0 +1,108 @@
+//! Serves the [`Endpoint`]s, which only other brokers call.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::http::Method;
+use magnetar_broker_backup as backup;
+use magnetar_broker_cluster::calls::Endpoint;
+use magnetar_broker_cluster::calls::Route;
+use magnetar_broker_core::protocol::{GROUP_USAGE, Groups, PURGE_GROUPS};
+use magnetar_broker_core::readers::groups;
+use magnetar_broker_core::service::{BrokerService, clients, group_lag, indexing};
+use magnetar_broker_core::storage_quotas;
+use magnetar_broker_core::transactions;
+use magnetar_broker_metadata::access::Refusal;
+use magnetar_broker_scalable as controller;
+use magnetar_broker_topic::ConsumerUsage;
+use magnetar_common::topic_name::TopicName;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::http::error::{AdminError, AdminResult};
+use crate::http::extract::Body;
+use crate::http::routes::for_brokers;
+use crate::http::targets;
+use crate::readers::kafka_groups;
+use crate::survey::object_stores;
+use crate::{Routes, Service, readers};
+
+/// The route at which a broker lists its own refusals.
+pub(crate) const REFUSALS: Endpoint<(), Vec<Refusal>> = Endpoint::new(Route::Refusals);
+
+type Broker = Arc<BrokerService>;
+
+pub(crate) fn routes() -> Routes {
+    Routes::new()
+        .serve(REFUSALS, async |service: Broker, ()| Ok(service.access.refusals()))
+        .serve(
+            backup::STEP,
+            async |service: Broker, request| Ok(backup::serve_peer(&service, request).await?),
+        )
+        .serve(clients::CONNECTIONS, async |service: Broker, ()| Ok(service.own_connections()))
+        .serve(controller::ORDER, async |service: Broker, (segment, order)| {
+            Ok(controller::carry_out(&service, &segment.parse()?, &order).await?)
+        })
+        .serve(controller::REQUEST, async |service: Broker, (topic, request)| {
+            Ok(controller::serve(&service, &topic.parse::<TopicName>()?.scalable(), request).await?)
+        })
+        .serve(group_lag::REPORT, async |service: Broker, report| {
+            group_lag::receive(&service, report);
+            Ok(())
+        })
+        .serve(
+            groups::GROUPS,
+            async |service: Broker, question| Ok(groups::answer(&service, question).await?),
+        )
+        .serve(storage_quotas::REPORT, async |service: Broker, report| {
+            Ok(storage_quotas::answer(&service, report)?)
+        })
+        .serve(indexing::INDEX, async |service: Broker, partition| {
+            Ok(indexing::index_here(&targets::load(&service, &partition.parse()?).await?).await?)
+        })
+        .serve(PURGE_GROUPS, async |service: Broker, purge| {
+            Ok(kafka(&service)?.serve_purge(&service, purge).await?)
+        })
+        .serve(GROUP_USAGE, usage)
+        .serve(object_stores::FAILING, async |service: Broker, ()| Ok(object_stores::failing(&service)))
+        .serve(readers::WORK, readers::serve)
+        .serve(transactions::PEER, async |service: Broker, request| {
+            Ok(transactions::serve_peer(&service, request).await)
+        })
+}
+
+fn kafka(service: &BrokerService) -> AdminResult<&dyn Groups> {
+    service
+        .groups_of(kafka_groups::PROTOCOL)
+        .ok_or_else(|| AdminError::not_found("the Kafka protocol handler"))
+}
+
+async fn usage(service: Broker, topics: Vec<String>) -> AdminResult<BTreeMap<String, ConsumerUsage>> {
+    Ok(kafka(&service)?.serve_usage(&service, topics).await?)
+}
+
+impl Routes {
+    fn serve<Q, R, F>(
+        self,
+        endpoint: Endpoint<Q, R>,
+        work: impl Fn(Broker, Q) -> F + Copy + Send + Sync + 'static,
+    ) -> Self
+    where
+        Q: DeserializeOwned + Send + 'static,
+        R: Serialize + 'static,
+        F: Future<Output = AdminResult<R>> + Send + 'static,
+    {
+        let method = endpoint.route.method();
+        let has_body = method != Method::GET;
+        let handler = move |service: Service, body: Body| async move {
+            let request = if has_body {
+                body.json()?
+            } else {
+                serde_json::from_str("null").map_err(AdminError::internal)?
+            };
+            work(service.0, request).await.map(Json)
+        };
+        self.route(endpoint.route.path(), for_brokers(method, handler))
+    }
+}

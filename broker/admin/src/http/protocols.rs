@@ -1,0 +1,71 @@
+//! Passes requests to the protocols that have services on the HTTP ports: tunnels between brokers, and APIs of their own.
+
+use axum::body::to_bytes;
+use axum::extract::Request;
+use axum::http::{Method, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use futures::FutureExt;
+use hyper::upgrade::OnUpgrade;
+use magnetar_broker_cluster::calls::routes::TUNNEL_PATH;
+use magnetar_broker_cluster::calls::upgrade;
+use magnetar_broker_metadata::access::Caller;
+use magnetar_common::net::Link;
+use magnetar_common::net::http::Takeover;
+
+use crate::http::error::{AdminError, AdminResult};
+use crate::http::routes::{Routes, for_brokers};
+use crate::{BODY_BYTES_MAX, Service};
+
+pub(crate) fn routes() -> Routes {
+    Routes::new().route(TUNNEL_PATH, for_brokers(Method::POST, open_tunnel))
+}
+
+async fn open_tunnel(service: Service, request: Request) -> AdminResult<Response> {
+    let (mut head, _) = request.into_parts();
+    let (Some(name), Some(connection), Some(takeover)) = (
+        head.headers.remove(header::UPGRADE),
+        head.extensions.remove::<OnUpgrade>(),
+        head.extensions.remove::<Takeover>(),
+    ) else {
+        return Err(AdminError::bad_request("this path is for brokers, and needs an Upgrade header"));
+    };
+    let protocol =
+        service.protocols.iter().find(|protocol| name == protocol.name() && protocol.http().is_some());
+    let protocol =
+        protocol.cloned().ok_or_else(|| AdminError::precondition("the protocol is off at this broker"))?;
+    let peer = head.extensions.remove::<Link>().unwrap_or_default().peer;
+    let serve = async move {
+        if let (Ok(connection), Some(http)) = (connection.await, protocol.http()) {
+            http.serve_tunnel(&service, upgrade::stream(connection, peer)).await;
+        }
+    };
+    takeover.set(serve.boxed());
+    Ok((StatusCode::SWITCHING_PROTOCOLS, [(header::CONNECTION, "upgrade")], [(header::UPGRADE, name)])
+        .into_response())
+}
+
+/// Serves a path for which the admin API has no route.
+pub(crate) async fn fallback(service: Service, request: Request) -> AdminResult<Response> {
+    let mut apis = service.protocols.iter().filter_map(|protocol| protocol.http()?.api());
+    let path = request.uri().path();
+    let api = apis.find(|api| api.prefixes().iter().any(|prefix| path.starts_with(prefix)));
+    if api.is_none() && !path.starts_with(magnetar_broker_registry::PREFIX) {
+        return Err(AdminError::not_found("this admin API path").with_hint(
+            "admin API paths begin with /admin/v2/, the console is at /console/, and a schema registry at \
+             /schema-registry/TENANT/NAMESPACE",
+        ));
+    }
+    let (head, body) = request.into_parts();
+    let caller = head.extensions.get::<Caller>().cloned().expect("the guard has authenticated the request");
+    let body = to_bytes(body, BODY_BYTES_MAX).await.map_err(|_| {
+        AdminError::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            format!("the body is larger than {BODY_BYTES_MAX} bytes"),
+        )
+    })?;
+    let request = Request::from_parts(head, body);
+    Ok(match api {
+        Some(api) => api.serve(&service, caller, request).await,
+        None => magnetar_broker_registry::serve(&service, &caller, request).await,
+    })
+}

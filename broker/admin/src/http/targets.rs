@@ -1,0 +1,103 @@
+//! Resolves the topics that a request applies to, such as the partitions of a partitioned topic, and calls
+//! their owners.
+
+use futures::stream::{self, StreamExt};
+use magnetar_broker_cluster::balance::BrokerRecord;
+use magnetar_broker_cluster::calls::routes::THIS_BROKER;
+use magnetar_broker_core::service::BrokerService;
+pub(crate) use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
+use magnetar_broker_metadata::namespace::Policies;
+use magnetar_broker_topic::Handle;
+use magnetar_common::bundles::Bundles;
+use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
+
+use crate::http::error::{AdminError, AdminResult};
+use crate::http::extract::Params;
+
+/// Returns a topic's handle, loading the topic if necessary. Never creates the topic.
+pub(crate) async fn load(service: &BrokerService, topic: &TopicName) -> AdminResult<Handle> {
+    Ok(service.topics.get_or_load(topic, false).await?)
+}
+
+/// Returns the partitions of a partitioned topic, or the topic itself if it is not partitioned.
+pub(crate) async fn expand(service: &BrokerService, topic: &TopicName) -> AdminResult<Vec<TopicName>> {
+    match service.store.partitions(topic).await? {
+        Some(record) => Ok((0..record.partitions).map(|partition| topic.with_partition(partition)).collect()),
+        None => Ok(vec![topic.clone()]),
+    }
+}
+
+/// Returns the partitions that a topic has gained since it had `count`. The creation of a subscription ends with
+/// these, because their growth may have finished before partition 0 had the subscription to copy.
+pub(crate) async fn added_since(
+    service: &BrokerService,
+    topic: &TopicName,
+    count: usize,
+) -> AdminResult<Vec<TopicName>> {
+    Ok(expand(service, topic).await?.into_iter().skip(count).collect())
+}
+
+/// Returns the topic itself or its partitions, omitting partitions that were never used. Those are empty, and
+/// loading one would create it.
+pub(crate) async fn used(service: &BrokerService, topic: &TopicName) -> AdminResult<Vec<TopicName>> {
+    let mut used = Vec::new();
+    for name in expand(service, topic).await? {
+        if name == *topic || is_used(service, &name).await? {
+            used.push(name);
+        }
+    }
+    Ok(used)
+}
+
+/// Returns whether a partition may hold data. Always true for a non-persistent partition, which has no
+/// metadata record to check.
+pub(crate) async fn is_used(service: &BrokerService, partition: &TopicName) -> AdminResult<bool> {
+    Ok(partition.domain() == Domain::NonPersistent || service.store.topic_exists(partition).await?)
+}
+
+/// Returns a namespace's policies, or 404.
+pub(crate) async fn policies(service: &BrokerService, namespace: &NamespaceName) -> AdminResult<Policies> {
+    let found = service.store.namespace(namespace).await?;
+    found.ok_or_else(|| AdminError::not_found(format!("namespace {namespace}")))
+}
+
+/// Returns a namespace's bundle boundaries, or 404.
+pub(crate) async fn bundles(service: &BrokerService, namespace: &NamespaceName) -> AdminResult<Bundles> {
+    let policies = policies(service, namespace).await?;
+    match &service.cluster {
+        Some(cluster) => Ok(cluster.boundaries().get(namespace).await?.bundles),
+        None => Ok(policies.bundles),
+    }
+}
+
+/// Returns the topics of a namespace that exist in storage. Partitions that were never used are omitted,
+/// because operating on one would create it.
+pub(crate) async fn stored(
+    service: &BrokerService,
+    namespace: &NamespaceName,
+) -> AdminResult<Vec<TopicName>> {
+    let mut stored = Vec::new();
+    for topic in service.store.topics(namespace).await? {
+        if service.store.topic_exists(&topic).await? {
+            stored.push(topic);
+        }
+    }
+    Ok(stored)
+}
+
+/// Unloads the topics concurrently, and returns the first error after all have been attempted. Their clients
+/// reconnect.
+pub(crate) async fn unload(service: &BrokerService, topics: Vec<TopicName>) -> AdminResult<()> {
+    let close = |topic: TopicName| async move { service.topics.unload(&topic).await };
+    let mut outcomes = stream::iter(topics).map(close).buffer_unordered(TOPICS_AT_A_TIME);
+    let mut failure = None;
+    while let Some(outcome) = outcomes.next().await {
+        failure = failure.or(outcome.err());
+    }
+    failure.map_or(Ok(()), |error| Err(error.into()))
+}
+
+/// Returns the brokers that contribute to a list or a sum. A request from another broker asks for this one's part alone.
+pub(crate) fn other_brokers(service: &BrokerService, params: &Params) -> Vec<BrokerRecord> {
+    if params.flag(THIS_BROKER) { Vec::new() } else { service.calls.other_brokers() }
+}

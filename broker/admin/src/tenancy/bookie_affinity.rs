@@ -1,0 +1,59 @@
+//! Serves `/namespaces/…/persistence/bookieAffinity`, which restricts a namespace's ledgers to groups of
+//! bookies.
+
+use axum::Json;
+use axum::response::NoContent;
+use magnetar_broker_metadata::namespace::BookieAffinityGroup;
+
+use crate::http::error::{AdminError, AdminResult};
+use crate::http::extract::{JsonBody, Namespace};
+use crate::http::responses::OrNoContent;
+use crate::http::routes::Requirement::Superuser;
+use crate::http::routes::get;
+use crate::http::targets;
+use crate::{Routes, Service};
+
+pub(crate) fn routes() -> Routes {
+    let path = "/namespaces/{tenant}/{namespace}/persistence/bookieAffinity";
+    Routes::new().route(
+        path,
+        get(Superuser, read)
+            .post(Superuser, write)
+            .warning(
+                "New ledgers use only these groups, so producers stop if they have too few writable bookies.",
+            )
+            .delete(Superuser, remove),
+    )
+}
+
+async fn read(
+    service: Service,
+    Namespace(name): Namespace,
+) -> AdminResult<OrNoContent<Json<BookieAffinityGroup>>> {
+    targets::policies(&service, &name).await?;
+    Ok(OrNoContent(service.store.bookie_affinity(&name).await?.map(Json)))
+}
+
+/// Sets a namespace's bookie affinity group. The group applies only to new ledgers; existing data is not
+/// moved.
+async fn write(
+    service: Service,
+    Namespace(name): Namespace,
+    body: JsonBody<BookieAffinityGroup>,
+) -> AdminResult<NoContent> {
+    targets::policies(&service, &name).await?;
+    let group = body.json()?;
+    if group.primary.as_ref().is_none_or(|primary| primary.trim().is_empty()) {
+        let text =
+            "bookkeeperAffinityGroupPrimary is required; set it to a bookie group from /bookies/racks-info";
+        return Err(AdminError::precondition(text));
+    }
+    service.store.set_bookie_affinity(&name, Some(&group)).await?;
+    Ok(NoContent)
+}
+
+async fn remove(service: Service, Namespace(name): Namespace) -> AdminResult<NoContent> {
+    targets::policies(&service, &name).await?;
+    service.store.set_bookie_affinity(&name, None).await?;
+    Ok(NoContent)
+}

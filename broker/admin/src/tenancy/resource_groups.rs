@@ -1,0 +1,158 @@
+//! Serves `/resourcegroups`, which manages rate limits that several namespaces share, and the namespaces'
+//! membership.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::response::NoContent;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::storage_quotas::QUOTA_FIELD;
+use magnetar_broker_metadata::namespace::SYSTEM_TENANT;
+use magnetar_broker_topic::policies::RESOURCE_GROUP;
+use magnetar_common::layout;
+use magnetar_common::text::did_you_mean;
+use magnetar_common::topic_name::check_part;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::http::error::{AdminError, AdminResult};
+use crate::http::extract::{InPath, JsonBody, Last, Namespace};
+use crate::http::responses::{JsonOf, OrNoContent};
+use crate::http::routes::Requirement::{Superuser, TenantAdmin};
+use crate::http::routes::{get, post};
+use crate::plan;
+use crate::tenancy::policies::{change, property_of};
+use crate::{Routes, Service};
+
+/// A resource group in Pulsar's JSON format. A rate of −1 means no limit.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+struct ResourceGroup {
+    publish_rate_in_msgs: Option<i64>,
+    publish_rate_in_bytes: Option<i64>,
+    dispatch_rate_in_msgs: Option<i64>,
+    dispatch_rate_in_bytes: Option<i64>,
+    #[serde(flatten)]
+    others: BTreeMap<String, Value>,
+}
+
+pub(crate) fn routes() -> Routes {
+    Routes::new()
+        .route("/resourcegroups", get(Superuser, list))
+        .route(
+            "/resourcegroups/{group}",
+            get(Superuser, read)
+                .put(Superuser, write)
+                .planned(plan::writes::set_limits)
+                .post(Superuser, write)
+                .planned(plan::writes::set_limits)
+                .delete(Superuser, remove),
+        )
+        .route(
+            "/namespaces/{tenant}/{namespace}/resourcegroup",
+            get(TenantAdmin, read_membership).delete(Superuser, leave),
+        )
+        .route("/namespaces/{tenant}/{namespace}/resourcegroup/{group}", post(Superuser, join))
+}
+
+fn description(name: &str) -> String {
+    format!("resource group {name}")
+}
+
+async fn list(service: Service) -> AdminResult<Json<Vec<String>>> {
+    Ok(Json(service.store.settings(layout::RESOURCE_GROUPS).await?))
+}
+
+async fn find(service: &BrokerService, name: &str) -> AdminResult<ResourceGroup> {
+    let found = service.store.setting(&layout::resource_group(name)).await?;
+    found.ok_or_else(|| AdminError::not_found(description(name)))
+}
+
+async fn read(service: Service, InPath(name): InPath<String>) -> AdminResult<Json<ResourceGroup>> {
+    Ok(Json(find(&service, &name).await?))
+}
+
+/// Returns 404 for the limits of a tenant or cluster that does not exist, because they would appear to be set
+/// but limit nothing.
+async fn check_owner(service: &BrokerService, group: &str) -> AdminResult<()> {
+    let (kind, name, known) = match group.split_once(':') {
+        Some((kind @ "tenant", name)) => (kind, name, service.store.tenants().await?),
+        Some((kind @ "cluster", name)) => (kind, name, service.store.clusters().await?),
+        _ => return Ok(()),
+    };
+    if known.iter().any(|known| known == name) {
+        return Ok(());
+    }
+    let hint = did_you_mean(name, known.iter().map(String::as_str))
+        .unwrap_or_else(|| format!("create the {kind} before you set its limits"));
+    Err(AdminError::not_found(format!("{kind} {name}")).with_hint(hint))
+}
+
+/// Refuses a storage quota that would appear to be set but limit nothing.
+fn check_storage_quota(group: &str, quota: &Value) -> AdminResult<()> {
+    let Some(bytes) = quota.as_i64() else {
+        return Err(AdminError::precondition(format!("{QUOTA_FIELD} must be a whole number of bytes")));
+    };
+    if bytes <= 0 {
+        return Ok(());
+    }
+    match group.split_once(':') {
+        Some(("tenant", SYSTEM_TENANT)) => {
+            Err(AdminError::precondition("the system's tenant cannot have a storage quota"))
+        }
+        Some(("tenant" | "cluster", _)) => Ok(()),
+        _ => Err(AdminError::precondition("only a tenant or a namespace can have a storage quota")),
+    }
+}
+
+/// Creates or updates a resource group. A rate that the body omits keeps its stored value, or is unlimited in
+/// a new group.
+async fn write(
+    service: Service,
+    InPath(name): InPath<String>,
+    body: JsonBody<ResourceGroup>,
+) -> AdminResult<NoContent> {
+    check_part(&name, "resource group")?;
+    check_owner(&service, &name).await?;
+    let wanted = body.json()?;
+    if let Some(quota) = wanted.others.get(QUOTA_FIELD) {
+        check_storage_quota(&name, quota)?;
+    }
+    let change = |group: &mut ResourceGroup| {
+        let rate = |wanted: Option<i64>, known: Option<i64>| wanted.or(known).or(Some(-1));
+        group.publish_rate_in_msgs = rate(wanted.publish_rate_in_msgs, group.publish_rate_in_msgs);
+        group.publish_rate_in_bytes = rate(wanted.publish_rate_in_bytes, group.publish_rate_in_bytes);
+        group.dispatch_rate_in_msgs = rate(wanted.dispatch_rate_in_msgs, group.dispatch_rate_in_msgs);
+        group.dispatch_rate_in_bytes = rate(wanted.dispatch_rate_in_bytes, group.dispatch_rate_in_bytes);
+        group.others.extend(wanted.others.clone());
+        Ok(())
+    };
+    service.store.change_setting(&layout::resource_group(&name), &description(&name), change).await?;
+    Ok(NoContent)
+}
+
+async fn remove(service: Service, InPath(name): InPath<String>) -> AdminResult<NoContent> {
+    service.store.delete_resource_group(&name).await?;
+    Ok(NoContent)
+}
+
+async fn read_membership(
+    service: Service,
+    Namespace(name): Namespace,
+) -> AdminResult<OrNoContent<JsonOf<String>>> {
+    Ok(OrNoContent(property_of(&service, &name, RESOURCE_GROUP).await?.map(JsonOf::new)))
+}
+
+async fn join(
+    service: Service,
+    Namespace(name): Namespace,
+    Last(group): Last<String>,
+) -> AdminResult<NoContent> {
+    service.store.join_resource_group(&name, &group).await?;
+    Ok(NoContent)
+}
+
+async fn leave(service: Service, Namespace(name): Namespace) -> AdminResult<NoContent> {
+    change(&service, &name, |record| drop(record.remove(RESOURCE_GROUP))).await
+}

@@ -1,0 +1,79 @@
+//! Caches values that are derived from the metadata store, until policies change or the values are too old.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::namespace::{PolicyChanges, StoreError};
+
+const ENTRIES_MAX: usize = 1 << 16;
+
+pub struct Cache<K, V> {
+    entries: Mutex<HashMap<K, Entry<V>>>,
+    entries_max: usize,
+}
+
+#[derive(Clone)]
+pub struct Entry<V> {
+    pub value: V,
+    /// The count of policy changes and the time at which the read began.
+    pub changes: u64,
+    pub read_at: Duration,
+}
+
+impl<K: Clone + Eq + Hash, V: Clone> Default for Cache<K, V> {
+    fn default() -> Self {
+        Self::new(ENTRIES_MAX)
+    }
+}
+
+impl<K: Clone + Eq + Hash, V: Clone> Cache<K, V> {
+    pub fn new(entries_max: usize) -> Self {
+        Cache { entries: Mutex::default(), entries_max }
+    }
+
+    /// Returns a value that was read after the last change of policies. Unlike [`Reads::read_through`](crate::outages::Reads::read_through), this never
+    /// falls back on an older one.
+    pub async fn current(
+        &self,
+        key: &K,
+        changes: &PolicyChanges,
+        read: impl Future<Output = Result<V, StoreError>>,
+    ) -> Result<V, StoreError> {
+        let changes = changes.count();
+        if let Some(known) = self.get(key).filter(|known| known.changes == changes) {
+            return Ok(known.value);
+        }
+        let value = read.await?;
+        self.insert(key, Entry { value: value.clone(), changes, read_at: Duration::ZERO });
+        Ok(value)
+    }
+
+    /// Returns a value that [`Self::current`] would read again, if it was current after `since` changes.
+    pub fn outdated(&self, key: &K, changes: &PolicyChanges, since: u64) -> Option<V> {
+        let entries = self.entries.lock();
+        let known = entries.get(key)?;
+        (since..changes.count()).contains(&known.changes).then(|| known.value.clone())
+    }
+
+    pub fn get(&self, key: &K) -> Option<Entry<V>> {
+        self.entries.lock().get(key).cloned()
+    }
+
+    pub fn remove(&self, key: &K) {
+        self.entries.lock().remove(key);
+    }
+
+    /// Stores a value, unless a read that began later has finished first.
+    pub fn insert(&self, key: &K, entry: Entry<V>) {
+        let mut entries = self.entries.lock();
+        match entries.get(key) {
+            Some(known) if (known.changes, known.read_at) > (entry.changes, entry.read_at) => return,
+            None if entries.len() >= self.entries_max => entries.clear(),
+            _ => {}
+        }
+        entries.insert(key.clone(), entry);
+    }
+}

@@ -1,0 +1,166 @@
+//! Defines the failure domains and evaluates the isolation policies, which restrict the brokers that may serve a namespace.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use regex::{Regex, RegexBuilder};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// Maximum memory of a compiled pattern. Patterns are operator input from the REST API.
+const PATTERN_BYTES_MAX: usize = 1 << 20;
+
+/// A set of brokers that are likely to fail together. Brokers are identified by `host:port`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct FailureDomain {
+    pub brokers: BTreeSet<String>,
+}
+
+/// A namespace isolation policy in Pulsar's JSON format. Each pattern must match a whole namespace name or a
+/// whole broker host name.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct IsolationPolicy {
+    pub namespaces: Vec<String>,
+    pub primary: Vec<String>,
+    /// Patterns for the brokers that also serve the namespaces while too few primary brokers are available.
+    pub secondary: Vec<String>,
+    pub auto_failover_policy: AutoFailover,
+    #[serde(flatten)]
+    pub others: BTreeMap<String, Value>,
+}
+
+/// The rule for failing over to the secondary brokers.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct AutoFailover {
+    /// The failover policy's type. The only type is `min_available`.
+    pub policy_type: String,
+    /// The failover parameters. Secondary brokers are used while fewer than `min_limit` primary brokers are
+    /// available. The default is 1.
+    pub parameters: BTreeMap<String, String>,
+}
+
+/// The isolation policies of a cluster, by name.
+pub type IsolationPolicies = BTreeMap<String, IsolationPolicy>;
+
+/// A cluster's isolation policies with their patterns compiled.
+#[derive(Debug, Default)]
+pub struct Isolation {
+    policies: Vec<Compiled>,
+}
+
+#[derive(Debug)]
+struct Compiled {
+    namespaces: Vec<Regex>,
+    primary: Vec<Regex>,
+    secondary: Vec<Regex>,
+    min_limit: usize,
+}
+
+/// The error for a pattern that is not a valid regular expression or is too large.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("'{0}' is not a valid regular expression, or is too large")]
+pub struct InvalidPattern(String);
+
+impl Isolation {
+    pub fn compile(policies: &IsolationPolicies) -> Result<Self, InvalidPattern> {
+        let all = |patterns: &Vec<String>| {
+            patterns.iter().map(|pattern| compile(pattern)).collect::<Result<Vec<_>, _>>()
+        };
+        let one = |policy: &IsolationPolicy| {
+            let limit = policy.auto_failover_policy.parameters.get("min_limit");
+            Ok(Compiled {
+                namespaces: all(&policy.namespaces)?,
+                primary: all(&policy.primary)?,
+                secondary: all(&policy.secondary)?,
+                min_limit: limit.and_then(|text| text.parse().ok()).unwrap_or(1),
+            })
+        };
+        Ok(Self { policies: policies.values().map(one).collect::<Result<_, _>>()? })
+    }
+
+    /// Returns whether any of the patterns matches the host of `broker`, which is given as `host:port`.
+    pub fn names(patterns: &[String], broker: &str) -> Result<bool, InvalidPattern> {
+        let compiled: Vec<Regex> =
+            patterns.iter().map(|pattern| compile(pattern)).collect::<Result<_, _>>()?;
+        Ok(any(&compiled, host(broker)))
+    }
+
+    /// Returns whether `broker` (`host:port`) may serve the namespace, given the available `brokers`. A
+    /// namespace that matches no policy is served by brokers that are not primary in any policy. If there are
+    /// no such brokers, any broker may serve it.
+    pub fn may<'a>(
+        &self,
+        namespace: &str,
+        broker: &str,
+        brokers: impl Iterator<Item = &'a str> + Clone,
+    ) -> bool {
+        let named: Vec<&Compiled> =
+            self.policies.iter().filter(|policy| any(&policy.namespaces, namespace)).collect();
+        if named.is_empty() {
+            let reserved =
+                |broker: &str| self.policies.iter().any(|policy| any(&policy.primary, host(broker)));
+            return !reserved(broker) || brokers.clone().all(reserved);
+        }
+        named.iter().any(|policy| {
+            let is_primary = |broker: &str| any(&policy.primary, host(broker));
+            let primaries = brokers.clone().filter(|broker| is_primary(broker)).count();
+            is_primary(broker) || (primaries < policy.min_limit && any(&policy.secondary, host(broker)))
+        })
+    }
+}
+
+fn compile(pattern: &str) -> Result<Regex, InvalidPattern> {
+    let whole = RegexBuilder::new(&format!("^(?:{pattern})$")).size_limit(PATTERN_BYTES_MAX).build();
+    whole.map_err(|_| InvalidPattern(pattern.to_owned()))
+}
+
+fn any(patterns: &[Regex], text: &str) -> bool {
+    patterns.iter().any(|pattern| pattern.is_match(text))
+}
+
+fn host(broker: &str) -> &str {
+    broker.rsplit_once(':').map_or(broker, |(host, _)| host)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn isolation(json: &str) -> Isolation {
+        let policies: IsolationPolicies = serde_json::from_str(json).expect("policies");
+        Isolation::compile(&policies).expect("patterns")
+    }
+
+    const POLICIES: &str = r#"{"gold":{"namespaces":["gold/.*"],"primary":["g[12]"],"secondary":["s1"],
+        "auto_failover_policy":{"policy_type":"min_available","parameters":{"min_limit":"2","usage_threshold":"80"}}}}"#;
+
+    #[test]
+    fn a_namespace_stays_with_its_primary_brokers_while_enough_are_there() {
+        let isolation = isolation(POLICIES);
+        let may = |namespace: &str, brokers: &[&str]| -> Vec<String> {
+            let there = || brokers.iter().copied();
+            there().filter(|broker| isolation.may(namespace, broker, there())).map(str::to_owned).collect()
+        };
+        assert_eq!(may("gold/a", &["g1:8080", "g2:8080", "s1:8080", "x:8080"]), ["g1:8080", "g2:8080"]);
+        assert_eq!(may("gold/a", &["g1:8080", "s1:8080", "x:8080"]), ["g1:8080", "s1:8080"]);
+        assert_eq!(may("gold/a", &["x:8080"]), [""; 0]);
+        assert_eq!(may("other/a", &["g1:8080", "s1:8080", "x:8080"]), ["s1:8080", "x:8080"]);
+        assert_eq!(
+            may("other/a", &["g1:8080"]),
+            ["g1:8080"],
+            "a reserved broker is used when no other is available"
+        );
+    }
+
+    #[test]
+    fn an_invalid_pattern_is_rejected() {
+        let policies = IsolationPolicies::from([(
+            "p".into(),
+            IsolationPolicy { primary: vec!["(".into()], ..IsolationPolicy::default() },
+        )]);
+        assert_eq!(Isolation::compile(&policies).err(), Some(InvalidPattern("(".into())));
+    }
+}

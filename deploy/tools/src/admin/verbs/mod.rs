@@ -1,0 +1,110 @@
+//! Lists all admin commands, with one file per command group (noun) and one entry per command (verb). Names
+//! follow pulsar-admin.
+
+mod access;
+mod bookies;
+mod brokers;
+mod bundles;
+mod clusters;
+mod connections;
+mod dead_letters;
+mod namespaces;
+mod offload;
+mod permissions;
+mod policies;
+mod queues;
+mod readers;
+mod resource_groups;
+mod scalable_topics;
+mod schemas;
+mod subscriptions;
+mod tenants;
+mod topics;
+mod transactions;
+mod upgrade;
+mod users;
+
+pub use self::resource_groups::LIMITS;
+use super::verb::{Arg, Verb, positional};
+
+/// A command group: its name, its help text and its commands.
+pub(in crate::admin) type Noun = (&'static str, &'static str, &'static [&'static [Verb]]);
+
+/// All command groups of `magnetar admin`.
+pub(in crate::admin) const NOUNS: &[Noun] = &[
+    ("brokers", "Inspect and configure brokers", &[brokers::VERBS]),
+    ("bookies", "Inspect bookies and replicas, and manage racks", &[bookies::VERBS]),
+    ("bundles", "Show which broker owns each bundle", &[bundles::VERBS]),
+    ("clusters", "Manage clusters and their limits", &[clusters::VERBS, resource_groups::CLUSTER_VERBS]),
+    (
+        "tenants",
+        "Manage tenants, their administrators and their limits",
+        &[tenants::VERBS, resource_groups::TENANT_VERBS],
+    ),
+    (
+        "namespaces",
+        "Manage namespaces, their bundles, policies and permissions",
+        &[
+            namespaces::VERBS,
+            policies::OF_NAMESPACES,
+            policies::NAMESPACE_QUOTAS,
+            policies::RESOURCE_GROUP,
+            offload::NAMESPACE_VERBS,
+            dead_letters::NAMESPACE_VERBS,
+            permissions::NAMESPACE_VERBS,
+            scalable_topics::NAMESPACE_VERBS,
+        ],
+    ),
+    (
+        "topics",
+        "Manage topics, their partitions, policies and subscriptions",
+        &[
+            topics::VERBS,
+            subscriptions::VERBS,
+            policies::OF_TOPICS,
+            policies::TOPIC_QUOTAS,
+            dead_letters::TOPIC_VERBS,
+            offload::TOPIC_VERBS,
+            permissions::TOPIC_VERBS,
+        ],
+    ),
+    (
+        "scalable-topics",
+        "Manage scalable topics, whose segments split and merge with the load",
+        &[scalable_topics::VERBS, permissions::SCALABLE_TOPIC_VERBS],
+    ),
+    (
+        "resourcegroups",
+        "Manage resource groups: rate limits that several namespaces share",
+        &[resource_groups::VERBS],
+    ),
+    (
+        "readers",
+        "List, reset and delete the subscriptions, groups and queues of any protocol",
+        &[readers::VERBS],
+    ),
+    ("queues", "Manage AMQP's queues and their bindings", &[queues::QUEUE_VERBS]),
+    (
+        "exchanges",
+        "Manage AMQP's exchanges, publish to them and test their routing",
+        &[queues::EXCHANGE_VERBS],
+    ),
+    ("users", "Manage the users that log in with a password or an access key", &[users::VERBS]),
+    ("rules", "Manage the rules that allow or deny operations in a namespace", &[access::RULE_VERBS]),
+    ("access", "Show what a user or a role may do, and why a request was refused", &[access::VERBS]),
+    ("connections", "List and close the connections of all protocols", &[connections::VERBS]),
+    ("schemas", "Manage the schemas of topics", &[schemas::VERBS]),
+    ("transactions", "Inspect and abort transactions", &[transactions::VERBS]),
+    ("upgrade", "Show the releases that the servers run, and finalise an upgrade", &[upgrade::VERBS]),
+];
+
+/// Returns the command `name` of the command group `noun`.
+pub(in crate::admin) fn find(noun: &str, name: &str) -> Option<&'static Verb> {
+    let (.., verbs) = NOUNS.iter().find(|(known, ..)| *known == noun)?;
+    verbs.iter().copied().flatten().find(|verb| verb.name == name)
+}
+
+const CLUSTER: Arg = positional("cluster", "Name of the cluster [default: the only one]").or_only_cluster();
+const TENANT: Arg = positional("tenant", "Name of the tenant");
+const NAMESPACE: Arg = positional("namespace", "Namespace, as tenant/namespace");
+const TOPIC: Arg = positional("topic", "Topic, e.g. events or persistent://public/default/events");

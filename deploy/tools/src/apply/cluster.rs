@@ -1,0 +1,367 @@
+//! Reads a cluster's definitions from its exports, in the terms of a file.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context, Result, ensure};
+use magnetar_broker_core::storage_quotas::{QUOTA_FIELD, namespace_quota_key};
+use magnetar_broker_metadata::access::users::is_user_key;
+use magnetar_broker_metadata::namespace::{
+    BY_CLUSTER, SCHEMAS, topic_list, topic_policies_key, topic_record_key,
+};
+use magnetar_broker_metadata::records::{ROUTING, topic_routing_key};
+use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
+use magnetar_broker_topic::policies::offload::{DELETION_LAG, THRESHOLD_BYTES, THRESHOLD_SECONDS};
+use magnetar_broker_topic::policies::{
+    GRANTS, LENT_RETENTION, POLICIES, REPLICATOR_PREFIX, subscription_restrictions,
+};
+use magnetar_common::layout;
+use magnetar_common::topic_name::{Domain, Form, NamespaceName, TopicName, decode};
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use super::file::QUEUE_TYPE;
+use super::marks;
+use super::objects::{Kind, Name, Objects, RESERVED_PREFIX, Values, is_of_limits};
+use super::settings::{self, BACKLOG_QUOTAS, PARTITIONS, Place};
+use crate::admin::{Refused, Rest, encode};
+
+#[derive(Default)]
+pub(super) struct Cluster {
+    pub(super) name: String,
+    /// All resource groups, tenants and namespaces, and the contents of the namespaces that were asked for.
+    pub(super) objects: Objects,
+    /// The objects that a file cannot describe, such as scalable topics. They are never exported, changed or deleted.
+    pub(super) unmanaged: BTreeSet<Name>,
+    /// The objects that `apply` has created.
+    pub(super) created: BTreeSet<Name>,
+    /// For some namespaces and exchanges, something of a client that their deletion would take along.
+    pub(super) foreign_parts: BTreeMap<Name, String>,
+    pub(super) queues_by_topic: BTreeMap<Name, QueueOfTopic>,
+    /// The namespaces that are the home of a user.
+    pub(super) homes: BTreeSet<String>,
+    pub(super) has_amqp: bool,
+    /// The number and an example of each kind of definition that a file cannot have.
+    pub(super) left_out: BTreeMap<String, (usize, String)>,
+}
+
+pub(super) struct QueueOfTopic {
+    pub(super) queue: Name,
+    /// Whether the queue has created the topic, and so takes it along when it is deleted.
+    pub(super) is_owner: bool,
+}
+
+/// The response to `GET /admin/v2/definitions`.
+#[derive(Deserialize)]
+struct Export {
+    cluster: String,
+    records: BTreeMap<String, Value>,
+    #[serde(default)]
+    topics: BTreeMap<String, StoredTopic>,
+    /// The reason for each topic of which a record is damaged.
+    #[serde(default)]
+    damaged: BTreeMap<String, String>,
+}
+
+#[derive(Deserialize)]
+struct StoredTopic {
+    #[serde(default)]
+    properties: Value,
+    /// The properties of each subscription.
+    subscriptions: BTreeMap<String, Map<String, Value>>,
+}
+
+impl Export {
+    fn record(&self, key: &str) -> &Value {
+        self.records.get(key).unwrap_or(&Value::Null)
+    }
+
+    /// Returns the records below a key, with the rest of their keys.
+    fn below(&self, parent: &str) -> impl Iterator<Item = (&str, &Value)> {
+        let prefix = format!("{parent}/");
+        let records = self.records.range(prefix.clone()..);
+        records.map_while(move |(key, record)| Some((key.strip_prefix(&prefix)?, record)))
+    }
+
+    /// Returns the subscriptions that every partition has, without those of queues, groups and replication.
+    fn subscriptions(&self, topic: &TopicName, partitions: u32) -> Vec<&str> {
+        let parts = match partitions {
+            0 => vec![topic.clone()],
+            _ => (0..partitions).map(|number| topic.with_partition(number)).collect(),
+        };
+        let Some(parts) = parts.iter().map(|part| self.topics.get(part.as_str())).collect::<Option<Vec<_>>>()
+        else {
+            return Vec::new();
+        };
+        let of_readers = &self.record(&topic_record_key(topic))["subscriptions"];
+        let mut names = Vec::from_iter(parts[0].subscriptions.keys().map(String::as_str));
+        names.retain(|name| of_readers[name].is_null() && !name.starts_with(REPLICATOR_PREFIX));
+        names.retain(|name| parts.iter().all(|part| part.subscriptions.contains_key(*name)));
+        names
+    }
+}
+
+impl Cluster {
+    /// Reads the cluster, with the contents of the namespaces that pass a test. Blocks.
+    pub(super) fn read(rest: &Rest, is_wanted: &dyn Fn(&str) -> bool) -> Result<Cluster> {
+        let export: Export = rest
+            .get("/admin/v2/definitions?listDamaged=true")
+            .context("cannot read the cluster's definitions")?;
+        let has_amqp = Refused::tolerate(404, rest.text("/api/overview"))?.is_some();
+        let mut cluster = Cluster { name: export.cluster.clone(), has_amqp, ..Cluster::default() };
+        for (group, limits) in export.below(layout::RESOURCE_GROUPS) {
+            if !is_of_limits(group) {
+                cluster.add(
+                    Name::new(Kind::ResourceGroup, group),
+                    &Value::Null,
+                    [("limits", limits.clone())],
+                );
+            } else if let Some(name) = group.strip_prefix("cluster:").filter(|_| is_wanted("")) {
+                cluster.leave_out("the limits of a cluster", name);
+            }
+        }
+        for (name, record) in export.below(layout::POLICIES) {
+            let Some((tenant, local)) = name.split_once('/') else {
+                let limits = export.record(&layout::resource_group(&format!("tenant:{name}")));
+                cluster.add(Name::new(Kind::Tenant, name), record, [("limits", limits.clone())]);
+                continue;
+            };
+            if is_wanted(name) {
+                let namespace = NamespaceName::new(tenant, local)?;
+                cluster
+                    .read_namespace(rest, &export, &namespace)
+                    .with_context(|| format!("cannot read namespace {name}"))?;
+            } else {
+                cluster.objects.insert(Name::new(Kind::Namespace, name), Values::new());
+            }
+        }
+        Ok(cluster)
+    }
+
+    fn read_namespace(&mut self, rest: &Rest, export: &Export, namespace: &NamespaceName) -> Result<()> {
+        for (topic, reason) in &export.damaged {
+            ensure!(
+                topic.parse::<TopicName>()?.namespace() != namespace,
+                "a record of {topic} is damaged: {reason}"
+            );
+        }
+        let name = Name::new(Kind::Namespace, namespace.as_str());
+        let mut record = export.record(&layout::namespace(namespace)).clone();
+        for property in BY_CLUSTER {
+            record[property] = record[property][&self.name].clone();
+        }
+        let grants = &record[GRANTS];
+        let others = [
+            ("storage-quota", export.record(&namespace_quota_key(namespace))[QUOTA_FIELD].clone()),
+            ("permissions", grants["namespace_auth"].clone()),
+            ("subscription-permissions", subscription_restrictions(grants).into()),
+            ("rules", rest.get(&format!("{}/rules", name.path()))?),
+        ];
+        self.note_creator(&name, marks::is_in_properties(&record));
+        self.add(name, &record, others);
+        if self.has_amqp {
+            self.read_queues(rest, namespace)?;
+        }
+        self.read_topics(export, namespace, &grants["destination_auth"])?;
+        for (key, record) in export.below(&format!("{ROUTING}/{namespace}")) {
+            if is_user_key(&format!("{ROUTING}/{namespace}/{key}")) {
+                self.homes.insert(namespace.to_string());
+                self.leave_out("users", record["name"].as_str().unwrap_or(key));
+            } else if key.starts_with("registry-subjects/") {
+                let name = Name::new(Kind::Namespace, namespace.as_str());
+                self.foreign_parts.insert(name, "subjects in the schema registry".to_owned());
+            }
+        }
+        if export.below(&format!("{SCHEMAS}/{namespace}")).next().is_some() {
+            self.leave_out("the schemas of a namespace", namespace);
+        }
+        Ok(())
+    }
+
+    fn read_topics(&mut self, export: &Export, namespace: &NamespaceName, grants: &Value) -> Result<()> {
+        let mut partitions = BTreeMap::new();
+        for (key, record) in export.below(&format!("{}/{namespace}", layout::PARTITIONED_TOPICS)) {
+            let (scheme, local) = key.split_once('/').context("a partitioned topic has an invalid key")?;
+            let local = decode(local).context("a partitioned topic has an invalid name")?;
+            let count = u32::deserialize(&record[PARTITIONS])?;
+            partitions.insert(TopicName::of_scheme(scheme, namespace.clone(), &local)?, count);
+        }
+        let prefix = format!("persistent://{namespace}/");
+        for (name, _) in
+            export.topics.range(prefix.clone()..).take_while(|(name, _)| name.starts_with(&prefix))
+        {
+            let topic: TopicName = name.parse()?;
+            if topic.form() == Form::Regular && !partitions.contains_key(&topic.without_partition()) {
+                partitions.insert(topic, 0);
+            }
+        }
+        for (topic, count) in partitions.iter().filter(|(topic, _)| !topic_list::is_system(topic)) {
+            if topic.domain() != Domain::Persistent {
+                self.leave_out("non-persistent topics", topic);
+                continue;
+            }
+            let name = Name::of_topic(topic);
+            let properties = match export.topics.get(topic.as_str()) {
+                Some(stored) => &stored.properties,
+                None => &export.record(&layout::partitioned_topic(topic))["properties"],
+            };
+            self.note_creator(&name, marks::is_in_properties(properties));
+            let others = [
+                (PARTITIONS, json!(count)),
+                ("subscriptions", json!(export.subscriptions(topic, *count))),
+                ("permissions", grants[topic.as_str()].clone()),
+            ];
+            self.add(name.clone(), export.record(&topic_policies_key(topic)), others);
+            if topic.partition().is_some() {
+                self.add_unmanaged(name.clone(), "partitions without a partitioned topic");
+            }
+            self.link_queue(name, export.record(&topic_routing_key(topic)));
+        }
+        for (key, _) in export.below(&format!("{}/{namespace}", layout::SCALABLE_TOPICS)) {
+            let local = decode(key.split('/').next().unwrap_or(key))
+                .context("a scalable topic has an invalid name")?;
+            self.add_unmanaged(Name::new(Kind::Topic, format!("{namespace}/{local}")), "scalable topics");
+        }
+        for topic in grants.as_object().into_iter().flat_map(Map::keys) {
+            if !topic.parse().is_ok_and(|topic: TopicName| partitions.contains_key(&topic)) {
+                self.leave_out("the permissions of a partition or of a topic that it lacks", topic);
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes the queue that a topic stores, if the topic has the record of one.
+    fn link_queue(&mut self, topic: Name, record: &Value) {
+        if record.is_null() {
+            return;
+        }
+        let queue = Name::new(
+            Kind::Queue,
+            format!("{}/{}", topic.namespace(), record["name"].as_str().unwrap_or_default()),
+        );
+        if self.objects.contains_key(&queue) && !self.unmanaged.contains(&queue) {
+            self.queues_by_topic.insert(topic, QueueOfTopic { queue, is_owner: record["home"] == "topic" });
+        } else {
+            self.add_unmanaged(topic, "the topics of queues that it lacks");
+        }
+    }
+
+    fn read_queues(&mut self, rest: &Rest, namespace: &NamespaceName) -> Result<()> {
+        let export: Value = rest.get(&format!("/api/definitions/{}", encode(namespace.as_str())))?;
+        let list = |name: &str| export[name].as_array().into_iter().flatten();
+        let name_of = |kind, name: &Value| {
+            Name::new(kind, format!("{namespace}/{}", name.as_str().unwrap_or_default()))
+        };
+        for (kind, title) in
+            [(Kind::Exchange, "exchanges"), (Kind::Queue, "queues"), (Kind::QueuePolicy, "policies")]
+        {
+            for item in list(title) {
+                let name = name_of(kind, &item["name"]);
+                self.note_creator(&name, marks::is_marked(item));
+                let mut item = item.clone();
+                if let Some(arguments) =
+                    item.get_mut("arguments").and_then(Value::as_object_mut).filter(|_| kind == Kind::Queue)
+                {
+                    arguments.remove(QUEUE_TYPE);
+                }
+                if item["durable"] == false || item["auto_delete"] == true {
+                    self.add_unmanaged(name, "transient and auto-delete queues and exchanges");
+                } else {
+                    self.add(name, &item, [("bindings", json!([]))]);
+                }
+            }
+        }
+        for binding in list("bindings") {
+            let kind = if binding["destination_type"] == "exchange" { Kind::Exchange } else { Kind::Queue };
+            let source = name_of(Kind::Exchange, &binding["source"]);
+            let destination = name_of(kind, &binding["destination"]);
+            if !marks::is_marked(binding) {
+                self.foreign_parts.insert(source.clone(), format!("binding to the {destination}"));
+            }
+            let is_managed = source.local().starts_with(RESERVED_PREFIX) || !self.unmanaged.contains(&source);
+            match self
+                .objects
+                .get_mut(&destination)
+                .and_then(|values| values.get_mut("bindings")?.as_array_mut())
+            {
+                Some(bindings) if is_managed && settings::BINDING.show(binding).is_some() => {
+                    bindings.push(binding.clone())
+                }
+                _ => {
+                    self.leave_out("a binding", format_args!("from {} to {}", source.text, destination.text))
+                }
+            }
+        }
+        if list("parameters").next().is_some() {
+            self.leave_out("the operator policies and limits of a virtual host", namespace);
+        }
+        Ok(())
+    }
+
+    /// Adds an object with the settings that its record has, and with those that are stored elsewhere.
+    fn add<const N: usize>(&mut self, name: Name, record: &Value, others: [(&str, Value); N]) {
+        let mut values = Values::new();
+        for setting in settings::of(name.kind) {
+            let key = setting.field.key;
+            let mut value = match others.iter().find(|(other, _)| *other == key) {
+                Some((_, value)) => value.clone(),
+                None if setting.place == Place::BacklogQuota => {
+                    record[BACKLOG_QUOTAS][setting.field.property].clone()
+                }
+                None => record[setting.field.property].clone(),
+            };
+            // Older tools call a backlog quota's size `limit`.
+            if setting.place == Place::BacklogQuota && value.is_object() && value["limitSize"].is_null() {
+                value["limitSize"] = value["limit"].clone();
+            }
+            // A stream's retention belongs to the stream.
+            if value.is_null() || (key == "retention" && value == record[LENT_RETENTION]) {
+                continue;
+            }
+            if setting.show(Some(&value)).is_some() {
+                values.insert(key, value);
+            } else if setting.place == Place::Declaration {
+                return self.add_unmanaged(name, &format!("objects whose {key} it cannot express"));
+            } else {
+                self.leave_out(&format!("a value of {key} that it cannot express"), &name);
+            }
+        }
+        if matches!(name.kind, Kind::Namespace | Kind::Topic) {
+            self.note_other_policies(&name, record, values.contains_key("offload"));
+        }
+        self.objects.insert(name, values);
+    }
+
+    fn note_other_policies(&mut self, name: &Name, record: &Value, has_offload: bool) {
+        for property in
+            POLICIES.iter().map(|policy| policy.property).filter(|property| !record[property].is_null())
+        {
+            let is_copy = has_offload
+                && [THRESHOLD_BYTES, THRESHOLD_SECONDS, DELETION_LAG]
+                    .iter()
+                    .any(|limit| limit.property == property);
+            if !is_copy && settings::of(name.kind).all(|setting| setting.field.property != property) {
+                self.leave_out(&format!("the policy {property}"), name);
+            }
+        }
+        if record[OWN_PROPERTY].as_object().is_some_and(|kafka| kafka.keys().any(|key| key != "id")) {
+            self.leave_out("Kafka's settings, such as cleanup.policy", name);
+        }
+    }
+
+    fn note_creator(&mut self, name: &Name, is_marked: bool) {
+        if is_marked {
+            self.created.insert(name.clone());
+        }
+    }
+
+    fn add_unmanaged(&mut self, name: Name, what: &str) {
+        if self.unmanaged.insert(name.clone()) {
+            self.leave_out(what, &name.text);
+        }
+        self.objects.insert(name, Values::new());
+    }
+
+    fn leave_out(&mut self, what: &str, example: impl ToString) {
+        self.left_out.entry(what.to_owned()).or_insert_with(|| (0, example.to_string())).0 += 1;
+    }
+}

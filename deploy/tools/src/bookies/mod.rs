@@ -1,0 +1,6 @@
+//! Plans and follows the operations on bookies: drains, stops and rollouts.
+
+pub mod drain_plan;
+pub mod drain_progress;
+pub mod rollout;
+pub mod safe_to_stop;
