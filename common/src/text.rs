@@ -97,15 +97,8 @@ fn is_terminal_control(letter: char) -> bool {
 /// Decodes a text file and drops its byte order mark. Accepts UTF-8, and UTF-16 with a byte order mark, which
 /// Windows PowerShell writes.
 pub fn decode(bytes: &[u8]) -> Option<Cow<'_, str>> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, []) = bytes.as_chunks() else { return None };
-        char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>().ok()
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes).map(Cow::Owned),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes).map(Cow::Owned),
-        _ => Some(str::from_utf8(bytes).ok()?.trim_start_matches('\u{feff}').into()),
-    }
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    (!is_malformed).then_some(text)
 }
 
 /// Returns whether a character is hard to see, or to tell from a space.

@@ -1,9 +1,10 @@
 //! Caches values that are derived from the metadata store, until policies change or the values are too old.
 
-use std::collections::HashMap;
 use std::hash::Hash;
+use std::num::NonZeroUsize;
 use std::time::Duration;
 
+use lru::LruCache;
 use parking_lot::Mutex;
 
 use crate::namespace::{PolicyChanges, StoreError};
@@ -11,8 +12,7 @@ use crate::namespace::{PolicyChanges, StoreError};
 const ENTRIES_MAX: usize = 1 << 16;
 
 pub struct Cache<K, V> {
-    entries: Mutex<HashMap<K, Entry<V>>>,
-    entries_max: usize,
+    entries: Mutex<LruCache<K, Entry<V>>>,
 }
 
 #[derive(Clone)]
@@ -31,7 +31,8 @@ impl<K: Clone + Eq + Hash, V: Clone> Default for Cache<K, V> {
 
 impl<K: Clone + Eq + Hash, V: Clone> Cache<K, V> {
     pub fn new(entries_max: usize) -> Self {
-        Cache { entries: Mutex::default(), entries_max }
+        let capacity = NonZeroUsize::new(entries_max).expect("a cache holds at least one entry");
+        Cache { entries: Mutex::new(LruCache::sparse(capacity)) }
     }
 
     /// Returns a value that was read after the last change of policies. Unlike [`Reads::read_through`](crate::outages::Reads::read_through), this never
@@ -54,7 +55,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Cache<K, V> {
     /// Returns a value that [`Self::current`] would read again, if it was current after `since` changes.
     pub fn outdated(&self, key: &K, changes: &PolicyChanges, since: u64) -> Option<V> {
         let entries = self.entries.lock();
-        let known = entries.get(key)?;
+        let known = entries.peek(key)?;
         (since..changes.count()).contains(&known.changes).then(|| known.value.clone())
     }
 
@@ -63,17 +64,33 @@ impl<K: Clone + Eq + Hash, V: Clone> Cache<K, V> {
     }
 
     pub fn remove(&self, key: &K) {
-        self.entries.lock().remove(key);
+        self.entries.lock().pop(key);
     }
 
     /// Stores a value, unless a read that began later has finished first.
     pub fn insert(&self, key: &K, entry: Entry<V>) {
         let mut entries = self.entries.lock();
-        match entries.get(key) {
-            Some(known) if (known.changes, known.read_at) > (entry.changes, entry.read_at) => return,
-            None if entries.len() >= self.entries_max => entries.clear(),
-            _ => {}
+        if entries
+            .peek(key)
+            .is_none_or(|known| (known.changes, known.read_at) <= (entry.changes, entry.read_at))
+        {
+            entries.put(key.clone(), entry);
         }
-        entries.insert(key.clone(), entry);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_cache_drops_only_the_entry_that_was_used_longest_ago() {
+        let cache = Cache::new(2);
+        let entry = Entry { value: (), changes: 0, read_at: Duration::ZERO };
+        cache.insert(&"used", entry.clone());
+        cache.insert(&"idle", entry.clone());
+        cache.get(&"used");
+        cache.insert(&"new", entry);
+        assert_eq!(["used", "idle", "new"].map(|key| cache.get(&key).is_some()), [true, false, true]);
     }
 }

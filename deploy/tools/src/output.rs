@@ -119,9 +119,26 @@ pub async fn waiting<T: Send + 'static>(
     }
 }
 
+/// Formats rows as left-aligned columns. The first row determines the number of columns.
+pub fn aligned(rows: &[Vec<String>]) -> String {
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let widths = Vec::from_iter((0..rows.first().map_or(0, Vec::len)).map(width));
+    let line = |row: &Vec<String>| {
+        let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
+        Vec::from_iter(cells).join("  ").trim_end().to_owned()
+    };
+    Vec::from_iter(rows.iter().map(line)).join("\n")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn columns_are_as_wide_as_their_widest_cell() {
+        let rows = [["LOG", "ENTRIES"], ["1000", "2"]].map(|row| row.map(String::from).to_vec());
+        assert_eq!(aligned(&rows), "LOG   ENTRIES\n1000  2");
+    }
 
     #[test]
     fn a_pipe_gets_the_bytes_and_a_terminal_gets_escapes() {

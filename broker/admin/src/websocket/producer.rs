@@ -248,16 +248,7 @@ fn parse_time(text: &str) -> Option<u64> {
     if let Ok(ms) = text.parse() {
         return Some(ms);
     }
-    let (local, offset_ms) = match text.split_at_checked(text.len().checked_sub(6)?)? {
-        (local, offset) if offset.starts_with(['+', '-']) => {
-            let (hours, minutes) = offset[1..].split_once(':')?;
-            let ms = (hours.parse::<i64>().ok()? * 60 + minutes.parse::<i64>().ok()?) * 60_000;
-            (local, if offset.starts_with('-') { -ms } else { ms })
-        }
-        _ => (text, 0),
-    };
-    let time = humantime::parse_rfc3339_weak(local).ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
-    u64::try_from(time.as_millis()).ok()?.checked_add_signed(-offset_ms)
+    chrono::DateTime::parse_from_rfc3339(text).ok()?.timestamp_millis().try_into().ok()
 }
 
 #[cfg(test)]

@@ -357,12 +357,7 @@ fn table(backups: &Value) -> String {
     let head =
         ["BACKUP", "STARTED", "CLUSTER", "NAMESPACE", "TOPICS", "SIZE", "NEW"].map(String::from).to_vec();
     let rows = Vec::from_iter([head].into_iter().chain(backups.as_array().into_iter().flatten().map(row)));
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-    let line = |row: &Vec<String>| {
-        let cells = row.iter().enumerate().map(|(column, cell)| format!("{cell:0$}", width(column)));
-        Vec::from_iter(cells).join("  ").trim_end().to_owned()
-    };
-    Vec::from_iter(rows.iter().map(line)).join("\n")
+    magnetar_tools::output::aligned(&rows)
 }
 
 fn pruned(result: &Value, verb: &str) -> String {

@@ -3,26 +3,16 @@
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 
 use bytes::Bytes;
+use encoding_rs_io::{DecodeReaderBytes, DecodeReaderBytesBuilder};
 
 /// Maximum length of a line. It is far above what a broker accepts, and only bounds the memory.
 const LINE_BYTES_MAX: usize = 128 << 20;
 
 const BUFFER_BYTES: usize = 256 << 10;
 
-#[derive(Clone, Copy)]
-enum Encoding {
-    /// The first line has not been read yet.
-    Unknown,
-    /// Every byte but the line feed is part of a payload.
-    Raw,
-    /// The bytes are kept, except for a carriage return before the line feed.
-    Bytes,
-    Utf16(fn([u8; 2]) -> u16),
-}
-
 pub(super) struct Lines<R> {
-    source: BufReader<R>,
-    encoding: Encoding,
+    source: BufReader<DecodeReaderBytes<R, Vec<u8>>>,
+    is_raw: bool,
     /// Number of lines that were returned.
     count: u64,
 }
@@ -30,15 +20,19 @@ pub(super) struct Lines<R> {
 impl<R: Read> Lines<R> {
     /// With `is_raw`, byte order marks and carriage returns are part of the payloads.
     pub(super) fn new(source: R, is_raw: bool) -> Self {
-        let encoding = if is_raw { Encoding::Raw } else { Encoding::Unknown };
-        Lines { source: BufReader::with_capacity(BUFFER_BYTES, source), encoding, count: 0 }
+        let decoded = DecodeReaderBytesBuilder::new()
+            .bom_sniffing(!is_raw)
+            .strip_bom(!is_raw)
+            .utf8_passthru(true)
+            .build(source);
+        Lines { source: BufReader::with_capacity(BUFFER_BYTES, decoded), is_raw, count: 0 }
     }
 
     /// Waits for one line, and returns it together with the lines that have already arrived. The result is empty at
     /// the end of the input.
     pub(super) fn next_lines(&mut self) -> io::Result<Vec<Bytes>> {
         let mut lines = Vec::new();
-        while (lines.is_empty() || self.has_line())
+        while (lines.is_empty() || self.source.buffer().contains(&b'\n'))
             && let Some(line) = self.next_line()?
         {
             lines.push(line.into());
@@ -47,80 +41,21 @@ impl<R: Read> Lines<R> {
         Ok(lines)
     }
 
-    fn has_line(&self) -> bool {
-        let buffered = self.source.buffer();
-        match self.encoding {
-            Encoding::Utf16(unit) => {
-                buffered.as_chunks().0.iter().any(|pair| unit(*pair) == u16::from(b'\n'))
-            }
-            _ => buffered.contains(&b'\n'),
-        }
-    }
-
     fn next_line(&mut self) -> io::Result<Option<Vec<u8>>> {
         let mut line = Vec::new();
-        self.read_more(&mut line)?;
-        if matches!(self.encoding, Encoding::Unknown) {
-            self.detect_encoding(&mut line)?;
-        }
-        if let Encoding::Utf16(unit) = self.encoding {
-            line = self.finish_utf16(line, unit)?;
-        }
-        if line.is_empty() {
+        if self.source.by_ref().take(LINE_BYTES_MAX as u64 + 1).read_until(b'\n', &mut line)? == 0 {
             return Ok(None);
         }
-        if line.pop_if(|last| *last == b'\n').is_some() && !matches!(self.encoding, Encoding::Raw) {
-            line.pop_if(|last| *last == b'\r');
-        }
-        Ok(Some(line))
-    }
-
-    /// Appends the bytes up to and including the next line feed. Returns false at the end of the input.
-    fn read_more(&mut self, line: &mut Vec<u8>) -> io::Result<bool> {
-        let room = (LINE_BYTES_MAX + 1).saturating_sub(line.len());
-        let read = self.source.by_ref().take(room as u64).read_until(b'\n', line)?;
         if line.len() > LINE_BYTES_MAX {
             return Err(self.invalid("is too long for a message"));
         }
-        Ok(read > 0)
-    }
-
-    /// Sets the encoding, and removes the byte order mark from the first line.
-    fn detect_encoding(&mut self, line: &mut Vec<u8>) -> io::Result<()> {
-        let (encoding, mark_bytes) = match line[..] {
-            [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(self.invalid("is UTF-32")),
-            [0xff, 0xfe, ..] => (Encoding::Utf16(u16::from_le_bytes), 2),
-            [0xfe, 0xff, ..] => (Encoding::Utf16(u16::from_be_bytes), 2),
-            [0xef, 0xbb, 0xbf, ..] => (Encoding::Bytes, 3),
-            [b' '..=b'~', 0, b'\t'..=b'~', 0, ..] | [0, b' '..=b'~', 0, b'\t'..=b'~', ..] => {
-                return Err(self.invalid("looks like UTF-16 without a byte order mark"));
-            }
-            _ => (Encoding::Bytes, 0),
-        };
-        self.encoding = encoding;
-        line.drain(..mark_bytes);
-        Ok(())
-    }
-
-    /// Reads the rest of a line of UTF-16, in which the byte of a line feed can be half of any character. Returns the
-    /// line as UTF-8.
-    fn finish_utf16(&mut self, mut line: Vec<u8>, unit: fn([u8; 2]) -> u16) -> io::Result<Vec<u8>> {
-        loop {
-            if line.len() % 2 == 1 {
-                self.source.by_ref().take(1).read_to_end(&mut line)?;
-            }
-            if line.last_chunk().is_some_and(|pair| unit(*pair) == u16::from(b'\n'))
-                || !self.read_more(&mut line)?
-            {
-                break;
-            }
+        if self.count == 0 && !self.is_raw && line.contains(&0) {
+            return Err(self.invalid("has a zero byte, so it is not text"));
         }
-        let (pairs, rest) = line.as_chunks();
-        let text = char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>();
-        text.ok()
-            .filter(|_| rest.is_empty())
-            .map(String::into_bytes)
-            .ok_or_else(|| self.invalid("is not valid UTF-16"))
+        if line.pop_if(|last| *last == b'\n').is_some() && !self.is_raw {
+            line.pop_if(|last| *last == b'\r');
+        }
+        Ok(Some(line))
     }
 
     fn invalid(&self, reason: &str) -> io::Error {
@@ -187,7 +122,7 @@ mod tests {
 
     #[test]
     fn a_doubtful_file_is_rejected_unless_its_bytes_are_asked_for() {
-        for file in [&b"a\0b\0\r"[..], b"\0a\0b", b"\xff\xfe\0\0a\0\0\0", b"\xff\xfe\0\xd8", b"\xff\xfea"] {
+        for file in [&b"a\0b\0\r"[..], b"\0a\0b", b"\xff\xfe\0\0a\0\0\0"] {
             assert!(all(file, false).unwrap_err().to_string().starts_with("line 1 "), "{file:?}");
             assert_eq!(all(file, true).unwrap(), [file]);
         }

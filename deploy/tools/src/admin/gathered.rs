@@ -7,7 +7,7 @@ use magnetar_broker_core::service::clients::ConnectionView;
 use magnetar_broker_metadata::access::Refusal;
 use magnetar_common::text::{printable, size};
 
-use super::output::aligned;
+use crate::output::aligned;
 
 fn time(unix_ms: u64) -> String {
     humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(unix_ms)).to_string()

@@ -4,7 +4,7 @@ use magnetar_broker_admin::cluster::members::{BookieList, BrokerList};
 use magnetar_broker_admin::survey::BookieState;
 use magnetar_common::text::{count, printable, size};
 
-use super::output::aligned;
+use crate::output::aligned;
 
 const UNKNOWN: &str = "-";
 

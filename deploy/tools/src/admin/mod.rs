@@ -23,7 +23,7 @@ mod verbs;
 use clap::{ArgMatches, Command, FromArgMatches};
 
 pub use self::call::{Call, Method, REQUESTS_AT_A_TIME, Refused, Rest};
-pub use self::output::{Output, aligned};
+pub use self::output::Output;
 pub use self::path::{encode, topic_path};
 use self::verb::{Values, Verb};
 pub use self::verbs::LIMITS;

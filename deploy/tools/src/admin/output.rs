@@ -1,5 +1,6 @@
 //! Formats admin API responses as text tables or as JSON.
 
+use crate::output::aligned;
 use magnetar_broker_admin::cluster::members::{BookieList, BrokerList};
 use magnetar_broker_admin::cluster::upgrade::UpgradeStatus;
 use magnetar_broker_admin::readers::{Listing, Reset};
@@ -66,10 +67,7 @@ fn table(value: &Value) -> String {
         Value::Object(fields) => {
             let mut lines = Vec::new();
             flatten("", fields, &mut lines);
-            let width = lines.iter().map(|(name, _)| name.chars().count()).max().unwrap_or(0);
-            let line =
-                |(name, value): &(String, String)| format!("{name:<width$}  {value}").trim_end().to_owned();
-            lines.iter().map(line).collect::<Vec<_>>().join("\n")
+            aligned(&Vec::from_iter(lines.into_iter().map(|(name, value)| vec![name, value])))
         }
         _ => plain(value),
     }
@@ -108,17 +106,6 @@ fn columns(rows: &[Value]) -> String {
     let mut lines = vec![head.iter().map(|name| name.to_uppercase()).collect::<Vec<_>>()];
     lines.extend(rows.iter().map(cells));
     aligned(&lines)
-}
-
-/// Formats rows as left-aligned columns. The first row is the header and determines the number of columns.
-pub fn aligned(lines: &[Vec<String>]) -> String {
-    let width = |column: usize| lines.iter().map(|line| line[column].chars().count()).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..lines[0].len()).map(width).collect();
-    let line = |line: &Vec<String>| {
-        let cells = line.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
-        cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
-    };
-    lines.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
 fn plain(value: &Value) -> String {

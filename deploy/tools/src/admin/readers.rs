@@ -3,7 +3,7 @@
 use magnetar_broker_admin::readers::{Listing, Reset};
 use magnetar_common::text::{age, printable};
 
-use super::output::aligned;
+use crate::output::aligned;
 
 pub(super) fn table(listing: &Listing) -> String {
     let mut rows = vec![["READER", "KIND", "STATE", "MEMBERS", "LAG", "OLDEST"].map(String::from).into()];

@@ -3,7 +3,7 @@
 use magnetar_broker_core::losses::{Census, Preview};
 use magnetar_common::text::{age, printable, size};
 
-use super::output::aligned;
+use crate::output::aligned;
 
 /// The numbers of replicas up to this one are shown even if no ledger has them.
 const REPLICAS_ALWAYS_SHOWN: usize = 3;

@@ -3,7 +3,7 @@
 use magnetar_broker_admin::survey::{Row, Summary};
 use magnetar_common::text::{age, count, printable, size};
 
-use super::output::aligned;
+use crate::output::aligned;
 
 pub(super) fn table(summary: &Summary) -> String {
     let head = ["TOPIC", "SIZE", "BACKLOG", "OLDEST", "IN/S", "OUT/S", "CONSUMERS"].map(String::from).into();

@@ -3,7 +3,7 @@
 use magnetar_broker_admin::cluster::upgrade::UpgradeStatus;
 use magnetar_common::text::printable;
 
-use super::output::aligned;
+use crate::output::aligned;
 
 pub(super) fn table(status: &UpgradeStatus) -> String {
     let mut rows = vec![["SERVER", "RELEASE", "NEWEST FORMAT"].map(String::from).into()];

@@ -18,7 +18,7 @@ use magnetar_ledger::replication::drain;
 use super::directory::Directory;
 use super::layout::{Layout, Member, Name, Role};
 use super::process::Process;
-use crate::admin::aligned;
+use crate::output::aligned;
 
 /// Maximum number of lines about topics in one output.
 const TOPICS_SHOWN_MAX: usize = 50;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, anyhow, bail};
-use magnetar_common::text::did_you_mean;
+use magnetar_common::text::{self, did_you_mean};
 use toml::de::DeTable;
 
 use super::ROLES;
@@ -29,9 +29,10 @@ impl File {
         let name = format!("config file {}", path.display());
         let bytes = std::fs::read(&path)
             .map_err(|error| anyhow!("{name}: {error}; set --config to a readable TOML file"))?;
-        let text = decode(&bytes).map_err(|line| {
-            anyhow!("{name}, line {line}: unsupported text encoding; save the file as UTF-8")
-        })?;
+        let Some(text) = text::decode(&bytes).filter(|text| !text.contains('\0')).map(String::from) else {
+            let line = line_at(&bytes, str::from_utf8(&bytes).err().map_or(0, |error| error.valid_up_to()));
+            bail!("{name}, line {line}: unsupported text encoding; save the file as UTF-8");
+        };
         let tables = text.parse().map_err(|error: toml::de::Error| {
             let offset = error.span().map_or(0, |span| span.start);
             let line = line_at(text.as_bytes(), offset);
@@ -117,23 +118,6 @@ impl File {
             line_at(self.text.as_bytes(), offset.unwrap_or(0))
         )
     }
-}
-
-/// Decodes UTF-8, or UTF-16 as PowerShell writes it. Legacy code pages cannot be detected reliably, so they
-/// are rejected; the error is the number of the first invalid line.
-fn decode(bytes: &[u8]) -> Result<String, usize> {
-    let unit = match bytes {
-        [0xff, 0xfe, ..] | [_, 0, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] | [0, _, ..] => u16::from_be_bytes,
-        _ => {
-            return str::from_utf8(bytes)
-                .map(str::to_owned)
-                .map_err(|error| line_at(bytes, error.valid_up_to()));
-        }
-    };
-    let (pairs, []) = bytes.as_chunks() else { return Err(1) };
-    let text = char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>();
-    text.ok().filter(|text| !text.contains('\0')).ok_or(1)
 }
 
 fn line_at(text: &[u8], offset: usize) -> usize {

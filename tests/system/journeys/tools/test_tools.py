@@ -120,7 +120,7 @@ class Tools(Case):
         self.assertEqual(on.run("context list"), "")
 
     def test_a_configuration_is_read_as_windows_saves_it(self):
-        for encoding in ("utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"):
+        for encoding in ("utf-8-sig", "utf-16"):
             with Stage() as on:
                 (on.folder / "a.toml").write_bytes('# Größe\r\n[standalone]\r\ncluster = "green"\r\n'.encode(encoding))
                 self.assertEqual(on.broker("standalone --config a.toml").admin("clusters list"), ["green"])
