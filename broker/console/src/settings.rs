@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use magnetar_broker_cluster::calls::routes::topic_path;
-use magnetar_broker_topic::policies::POLICIES;
+use magnetar_broker_topic::policies::{POLICIES, Unit, scalars};
 use magnetar_common::topic_name::NamespaceName;
 use maud::{Markup, html};
 use serde_json::Value;
@@ -18,68 +18,61 @@ use super::visit::{PageError, PageRequest};
 /// A policy that has a form of its own. Every other policy is edited as JSON.
 struct Editor {
     title: &'static str,
-    /// The last part of the policy's REST path below a namespace, and below a topic.
+    /// The last part of the policy's REST path below a namespace, and below a topic. It is empty at a level without
+    /// the policy.
     paths: [&'static str; 2],
     /// A policy without amounts is a switch.
-    amounts: &'static [Amount],
+    amounts: Vec<Amount>,
     can_delete_messages: bool,
 }
 
-const fn limit(title: &'static str, paths: [&'static str; 2], amounts: &'static [Amount]) -> Editor {
-    Editor { title, paths, amounts, can_delete_messages: false }
-}
-
-const EDITORS: [Editor; 8] = [
-    Editor {
+fn editors() -> Vec<Editor> {
+    let retention = Editor {
         title: "Retention of acknowledged messages",
         paths: ["retention"; 2],
-        amounts: &[
+        amounts: vec![
             Amount::new("Time", ".retentionTimeInMinutes", MINUTES),
             Amount::new("Size per partition", ".retentionSizeInMB", MEBIBYTES),
         ],
         can_delete_messages: true,
-    },
-    Editor {
-        title: "Message TTL",
-        paths: ["messageTTL"; 2],
-        amounts: &[Amount::new("Expire after", ".", SECONDS).or(0, "never")],
-        can_delete_messages: true,
-    },
-    Editor {
-        title: "Compaction threshold",
-        paths: ["compactionThreshold"; 2],
-        amounts: &[Amount::new("Compact after", ".", BYTES).or(0, "never")],
-        can_delete_messages: true,
-    },
-    limit("Deduplication", ["deduplication", "deduplicationEnabled"], &[]),
-    limit(
-        "Publish rate",
-        ["publishRate"; 2],
-        &[
+    };
+    let publish_rate = Editor {
+        title: "Publish rate",
+        paths: ["publishRate"; 2],
+        amounts: vec![
             Amount::new("Messages per second", ".publishThrottlingRateInMsg", &[]),
             Amount::new("Size per second", ".publishThrottlingRateInByte", BYTES),
         ],
-    ),
-    limit(
-        "Dispatch rate",
-        ["dispatchRate"; 2],
-        &[
+        can_delete_messages: false,
+    };
+    let dispatch_rate = Editor {
+        title: "Dispatch rate",
+        paths: ["dispatchRate"; 2],
+        amounts: vec![
             Amount::new("Messages", ".dispatchThrottlingRateInMsg", &[]),
             Amount::new("Size", ".dispatchThrottlingRateInByte", BYTES),
             Amount::new("Period in seconds", ".ratePeriodInSecond", &[]).or(1, "1"),
         ],
-    ),
-    limit(
-        "Maximum producers",
-        ["maxProducersPerTopic", "maxProducers"],
-        &[Amount::new("Producers", ".", &[]).or(0, "unlimited")],
-    ),
-    limit(
-        "Maximum consumers",
-        ["maxConsumersPerTopic", "maxConsumers"],
-        &[Amount::new("Consumers", ".", &[]).or(0, "unlimited")],
-    ),
-];
+        can_delete_messages: false,
+    };
+    let mut editors = vec![retention];
+    for (policy, scalar) in scalars() {
+        let amount = |units| vec![Amount::new(scalar.input.label, ".", units).or(0, scalar.input.zero)];
+        editors.push(Editor {
+            title: scalar.title,
+            paths: [policy.namespace_path, policy.topic_path],
+            amounts: match scalar.unit {
+                Unit::Limit => amount(&[]),
+                Unit::Bytes => amount(BYTES),
+                Unit::Seconds => amount(SECONDS),
+                Unit::Switch => Vec::new(),
+            },
+            can_delete_messages: scalar.can_delete,
+        });
+    }
+    editors.extend([publish_rate, dispatch_rate]);
+    editors
+}
 
 const QUOTA_SIZE: Amount = Amount::new("Size", ".limitSize", BYTES);
 
@@ -116,7 +109,7 @@ pub(super) async fn show(visit: PageRequest) -> Content {
         (head)
         h2 { "Policies" }
         div.rows {
-            @for editor in &EDITORS { (policy(&visit, &subject, editor).await?) }
+            @for editor in &editors() { (policy(&visit, &subject, editor).await?) }
             (backlog_quota(&visit, &subject).await?)
             (other_policy(&subject))
         }
@@ -142,14 +135,21 @@ fn row(title: &str, state: Option<String>, set: Markup, remove: Option<Action>) 
 }
 
 async fn policy(visit: &PageRequest, subject: &Subject, editor: &Editor) -> Content {
-    let url = format!("{}/{}", subject.path, editor.paths[usize::from(subject.parent.is_some())]);
+    let path = editor.paths[usize::from(subject.parent.is_some())];
+    if path.is_empty() {
+        return Ok(html! {});
+    }
+    let url = format!("{}/{path}", subject.path);
     let mut value: Value = visit.get(&url).await?;
     let is_own = !value.is_null();
-    if !is_own && let Some(parent) = &subject.parent {
+    if !is_own
+        && !editor.paths[0].is_empty()
+        && let Some(parent) = &subject.parent
+    {
         value = visit.get(&format!("{parent}/{}", editor.paths[0])).await?;
     }
     let fields = html! {
-        @for amount in editor.amounts { (amount.field(&value)) }
+        @for amount in &editor.amounts { (amount.field(&value)) }
         @if editor.amounts.is_empty() { (checkbox("On", ".", value == true)) }
     };
     let state = match &value {

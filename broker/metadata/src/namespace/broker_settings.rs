@@ -3,9 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::LazyLock;
 
 use futures::future::try_join;
 use magnetar_broker_topic::dispatch::Limits;
+use magnetar_broker_topic::policies::limits;
 use magnetar_common::layout;
 use magnetar_common::topic_name::NamespaceName;
 use serde::de::DeserializeOwned;
@@ -72,15 +74,8 @@ const SETTINGS: &[(&str, Kind, &str)] = &[
     ("dispatchThrottlingRatePerTopicInMsg", Kind::Number, "topicDispatchRate/dispatchThrottlingRateInMsg"),
     ("isAllowAutoUpdateSchemaEnabled", Kind::Flag, "is_allow_auto_update_schema"),
     ("isSchemaValidationEnforced", Kind::Flag, "schema_validation_enforced"),
-    ("maxConsumersPerSubscription", Kind::Number, "max_consumers_per_subscription"),
-    ("maxConsumersPerTopic", Kind::Number, "max_consumers_per_topic"),
-    ("maxProducersPerTopic", Kind::Number, "max_producers_per_topic"),
     ("maxPublishRatePerTopicInBytes", Kind::Number, "publishMaxMessageRate/publishThrottlingRateInByte"),
     ("maxPublishRatePerTopicInMessages", Kind::Number, "publishMaxMessageRate/publishThrottlingRateInMsg"),
-    ("maxSubscriptionsPerTopic", Kind::Number, "max_subscriptions_per_topic"),
-    ("maxTopicsPerNamespace", Kind::Number, "max_topics_per_namespace"),
-    ("maxUnackedMessagesPerConsumer", Kind::Number, "max_unacked_messages_per_consumer"),
-    ("maxUnackedMessagesPerSubscription", Kind::Number, "max_unacked_messages_per_subscription"),
     ("subscribeRatePeriodPerConsumerInSecond", Kind::Number, "clusterSubscribeRate/ratePeriodInSecond"),
     ("subscribeThrottlingRatePerConsumer", Kind::Number, "clusterSubscribeRate/subscribeThrottlingRatePerConsumer"),
     ("subscriptionExpirationTimeMinutes", Kind::Number, "subscription_expiration_time_minutes"),
@@ -89,18 +84,20 @@ const SETTINGS: &[(&str, Kind, &str)] = &[
     (UNREAD_TIME, Kind::Number, "unread_retention/retentionTimeInMinutes"),
 ];
 
+/// Returns the [`SETTINGS`], and the default of each limit in the table of policies.
+fn settings() -> &'static [(&'static str, Kind, &'static str)] {
+    static ALL: LazyLock<Vec<(&str, Kind, &str)>> = LazyLock::new(|| {
+        let defaults = limits().map(|policy| (policy.namespace_path, Kind::Number, policy.property));
+        SETTINGS.iter().copied().chain(defaults).collect()
+    });
+    &ALL
+}
+
 /// The policies that limit a tenant, or that discard or keep its messages. Their broker-level defaults do not apply to
-/// the system tenant.
-const LIMITS: [&str; 15] = [
+/// the system tenant, and neither do those of the table's limits.
+const LIMITS: [&str; 8] = [
     "backlog_quota_map",
     "clusterSubscribeRate",
-    "max_consumers_per_subscription",
-    "max_consumers_per_topic",
-    "max_producers_per_topic",
-    "max_subscriptions_per_topic",
-    "max_topics_per_namespace",
-    "max_unacked_messages_per_consumer",
-    "max_unacked_messages_per_subscription",
     "message_ttl_in_seconds",
     "publishMaxMessageRate",
     "subscriptionDispatchRate",
@@ -159,7 +156,8 @@ pub struct BrokerSettings {
 impl BrokerSettings {
     /// Returns the names of all settings that can be changed at runtime.
     pub fn names() -> Vec<&'static str> {
-        let mut names: Vec<&str> = SETTINGS.iter().map(|(name, ..)| *name).collect();
+        let mut names: Vec<&str> = settings().iter().map(|(name, ..)| *name).collect();
+        names.sort_unstable();
         names.dedup();
         names
     }
@@ -176,7 +174,7 @@ impl BrokerSettings {
             let set = self.text(name).filter(|text| kind.parse(text).is_some());
             (name.to_owned(), set.map_or_else(|| default_text(name, kind), str::to_owned))
         };
-        BrokerSettings { texts: SETTINGS.iter().map(in_force).collect() }
+        BrokerSettings { texts: settings().iter().map(in_force).collect() }
     }
 
     /// Returns a setting's text. If only one limit of the default retention is set, the other is unlimited, because a
@@ -200,8 +198,10 @@ impl BrokerSettings {
 
     fn without_limits(&self) -> BrokerSettings {
         let mut texts = self.texts.clone();
-        for (name, _, path) in SETTINGS {
-            if path.split('/').next().is_some_and(|property| LIMITS.contains(&property)) {
+        for (name, _, path) in settings() {
+            if path.split('/').next().is_some_and(|property| {
+                LIMITS.contains(&property) || limits().any(|policy| policy.property == property)
+            }) {
                 texts.remove(*name);
             }
         }
@@ -212,7 +212,7 @@ impl BrokerSettings {
     /// have one value per cluster.
     pub fn complete(&self, policies: &mut Policies, cluster: &str) {
         let mut defaults = Map::new();
-        for (name, kind, path) in SETTINGS.iter().filter(|(_, _, path)| !path.is_empty()) {
+        for (name, kind, path) in settings().iter().filter(|(_, _, path)| !path.is_empty()) {
             let Some(value) = self.text(name).and_then(|text| kind.parse(text)) else { continue };
             let mut parts = path.split('/').peekable();
             let mut place = &mut defaults;
@@ -270,7 +270,7 @@ fn join(policies: &mut Policies, property: String, value: Value) {
 }
 
 fn check_setting(name: &str, text: Option<&str>) -> Result<(), StoreError> {
-    let found = SETTINGS.iter().find(|(setting, ..)| *setting == name);
+    let found = settings().iter().find(|(setting, ..)| *setting == name);
     let Some((_, kind, _)) = found else {
         let text = format!(
             "{name} is not a dynamic setting; list-dynamic-config shows the settings that can be \

@@ -357,7 +357,7 @@ fn table(backups: &Value) -> String {
     let head =
         ["BACKUP", "STARTED", "CLUSTER", "NAMESPACE", "TOPICS", "SIZE", "NEW"].map(String::from).to_vec();
     let rows = Vec::from_iter([head].into_iter().chain(backups.as_array().into_iter().flatten().map(row)));
-    magnetar_tools::output::aligned(&rows)
+    output::aligned(&rows)
 }
 
 fn pruned(result: &Value, verb: &str) -> String {

@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn the_table_of_verbs_is_consistent() {
         Request::augment_subcommands(Command::new("admin")).debug_assert();
-        for (noun, _, verbs) in verbs::NOUNS {
+        for (noun, _, verbs) in verbs::NOUNS.iter() {
             for verb in verbs.iter().copied().flatten() {
                 verb.check().unwrap_or_else(|error| panic!("{noun} {}: {error}", verb.name));
             }

@@ -1,7 +1,9 @@
 //! Lists the keys that each kind of object has in a file, and the place at which the REST API keeps each value.
 
+use std::sync::LazyLock;
+
 use magnetar_broker_topic::policies::{
-    DEAD_LETTER_POLICIES, DEAD_LETTER_POLICY, POLICIES, Policy, RESOURCE_GROUP,
+    DEAD_LETTER_POLICIES, DEAD_LETTER_POLICY, POLICIES, Policy, RESOURCE_GROUP, Unit, scalars,
 };
 use serde_json::{Value, json};
 
@@ -172,17 +174,14 @@ const LIMITS: Setting = at(Place::Limits, field("limits", "", Shape::Limits).or(
 const PERMISSIONS: Setting = at(Place::Permissions, field("permissions", "", Map(&ACTIONS)).or("{}"));
 const BINDINGS: Setting = at(Place::Bindings, field("bindings", "", Set(&BINDING)).or("[]"));
 
-/// The policies that both a namespace and a topic can have.
+/// The policies that both a namespace and a topic can have, apart from those that the table of policies describes.
 const SHARED: &[Setting] = &[
     policy("retention", "retention_policies", RETENTION),
-    policy("message-ttl", "message_ttl_in_seconds", SECONDS),
     at(Place::BacklogQuota, field("backlog-quota", "destination_storage", SIZE_QUOTA)),
     at(Place::BacklogQuota, field("backlog-age-quota", "message_age", AGE_QUOTA)),
     policy("dead-letter-policy", DEAD_LETTER_POLICY, DEAD_LETTERS),
     policy("persistence", "persistence", PERSISTENCE),
     policy(CLUSTERS, "replication_clusters", NAMES),
-    policy("deduplication", "deduplicationEnabled", Flag),
-    policy("compaction-threshold", "compaction_threshold", BYTES),
     policy("offload", "offload_policies", OFFLOAD),
     policy("inactive-topics", "inactive_topic_policies", INACTIVE),
     policy("subscription-expiration-time", "subscription_expiration_time_minutes", MINUTES),
@@ -200,12 +199,6 @@ const SHARED: &[Setting] = &[
     policy("subscription-dispatch-rate", "subscriptionDispatchRate", DISPATCH_RATE),
     policy("replicator-dispatch-rate", "replicatorDispatchRate", DISPATCH_RATE),
     policy("subscribe-rate", "clusterSubscribeRate", SUBSCRIBE_RATE),
-    policy("max-producers-per-topic", "max_producers_per_topic", Count),
-    policy("max-consumers-per-topic", "max_consumers_per_topic", Count),
-    policy("max-consumers-per-subscription", "max_consumers_per_subscription", Count),
-    policy("max-subscriptions-per-topic", "max_subscriptions_per_topic", Count),
-    policy("max-unacked-messages-per-consumer", "max_unacked_messages_per_consumer", Count),
-    policy("max-unacked-messages-per-subscription", "max_unacked_messages_per_subscription", Count),
 ];
 
 const OF_TENANT: &[Setting] = &[
@@ -217,7 +210,6 @@ const OF_TENANT: &[Setting] = &[
 const OF_NAMESPACE: &[Setting] = &[
     at(Place::StorageQuota, field("storage-quota", "", BYTES)),
     at(Place::ResourceGroup, field("resource-group", RESOURCE_GROUP, Text)),
-    policy("max-topics-per-namespace", "max_topics_per_namespace", Count),
     policy("auto-topic-creation", "autoTopicCreationOverride", TOPIC_CREATION),
     policy("schema-auto-update", "is_allow_auto_update_schema", Flag),
     policy("encryption-required", "encryption_required", Flag),
@@ -235,7 +227,6 @@ const OF_TOPIC: &[Setting] = &[
         Place::SubscriptionDeadLetters,
         field("subscription-dead-letter-policies", DEAD_LETTER_POLICIES, Map(&DEAD_LETTERS)).or("{}"),
     ),
-    policy("max-message-size", "max_message_size", BYTES),
     PERMISSIONS,
 ];
 
@@ -275,16 +266,35 @@ const OF_QUEUE_POLICY: &[Setting] = &[
 
 /// Returns the settings of a kind, in the order of an export.
 pub(super) fn of(kind: Kind) -> impl Iterator<Item = &'static Setting> + Clone {
-    let (first, second): (&[Setting], &[Setting]) = match kind {
-        Kind::ResourceGroup => (&[LIMITS], &[]),
-        Kind::Tenant => (OF_TENANT, &[]),
-        Kind::Namespace => (SHARED, OF_NAMESPACE),
-        Kind::Topic => (OF_TOPIC, SHARED),
-        Kind::Exchange => (OF_EXCHANGE, &[]),
-        Kind::Queue => (OF_QUEUE, &[]),
-        Kind::QueuePolicy => (OF_QUEUE_POLICY, &[]),
+    static SCALARS_OF_NAMESPACE: LazyLock<Vec<Setting>> =
+        LazyLock::new(|| scalars_with(|policy| policy.namespace_path));
+    static SCALARS_OF_TOPIC: LazyLock<Vec<Setting>> =
+        LazyLock::new(|| scalars_with(|policy| policy.topic_path));
+    let parts: [&[Setting]; 3] = match kind {
+        Kind::ResourceGroup => [&[LIMITS], &[], &[]],
+        Kind::Tenant => [OF_TENANT, &[], &[]],
+        Kind::Namespace => [SHARED, &SCALARS_OF_NAMESPACE, OF_NAMESPACE],
+        Kind::Topic => [OF_TOPIC, SHARED, &SCALARS_OF_TOPIC],
+        Kind::Exchange => [OF_EXCHANGE, &[], &[]],
+        Kind::Queue => [OF_QUEUE, &[], &[]],
+        Kind::QueuePolicy => [OF_QUEUE_POLICY, &[], &[]],
     };
-    first.iter().chain(second)
+    parts.into_iter().flatten()
+}
+
+/// Returns the keys of the policies that are one value and have a path at some level.
+fn scalars_with(path: fn(&Policy) -> &'static str) -> Vec<Setting> {
+    let mut settings = Vec::new();
+    for (row, scalar) in scalars().filter(|(row, _)| !path(row).is_empty()) {
+        let shape = match scalar.unit {
+            Unit::Limit => Count,
+            Unit::Bytes => BYTES,
+            Unit::Seconds => SECONDS,
+            Unit::Switch => Flag,
+        };
+        settings.push(policy(scalar.name, row.property, shape));
+    }
+    settings
 }
 
 impl Setting {

@@ -19,6 +19,7 @@ use super::offload::{DELETION_LAG, OFFLOAD_POLICIES, THRESHOLD_BYTES, THRESHOLD_
 use super::rate::Rate;
 use super::read::{self, Records};
 use super::replication::{self, Replication};
+use super::scalar::{Input, Scalar, Unit};
 use super::values::{AgeQuota, Inactive, QuotaAction, ResourceGroup, StorageQuota};
 
 /// The property in which the brokers' settings pass the retention of unread messages. No record stores it.
@@ -41,19 +42,23 @@ pub struct Policy {
     /// Last segment of the policy's admin API path below a topic. Empty if the policy cannot be set on a
     /// topic.
     pub topic_path: &'static str,
+    /// The description for the tools, if the policy is one value.
+    pub scalar: Option<Scalar>,
 }
 
 /// Generates [`TopicPolicies`] and [`POLICIES`]. A row is `field: type = parser("property")`. A policy that
-/// the generic admin API routes set adds `, kind, "path below a namespace", "path below a topic"`. Rows of
-/// the second part have no field, because other modules read them from the records.
+/// the generic admin API routes set adds `, kind, "path below a namespace", "path below a topic"`, and one that is a
+/// single value also `=> scalar`. Rows of the second part have no field, because other modules read them from the records.
 macro_rules! policies {
+    (@optional) => { None };
+    (@optional $value:expr) => { Some($value) };
     (
         read by topics {
             $( $(#[$doc:meta])* $field:ident: $type:ty = $read:ident($property:expr)
-                $(, $kind:ident, $namespace:expr, $topic:expr)?; )*
+                $(, $kind:ident, $namespace:expr, $topic:expr $(=> $scalar:expr)?)?; )*
         }
         not read by topics {
-            $( $stored:expr, $stored_kind:ident, $stored_namespace:expr, $stored_topic:expr; )*
+            $( $stored:expr, $stored_kind:ident, $stored_namespace:expr, $stored_topic:expr $(=> $stored_scalar:expr)?; )*
         }
     ) => {
         /// The effective policies of one topic. `None` means unlimited, unless the broker has a default for
@@ -73,12 +78,19 @@ macro_rules! policies {
         }
 
         pub const POLICIES: &[Policy] = &[
-            $( $( Policy { property: $property, kind: Kind::$kind, namespace_path: $namespace, topic_path: $topic }, )? )*
+            $( $( Policy {
+                property: $property,
+                kind: Kind::$kind,
+                namespace_path: $namespace,
+                topic_path: $topic,
+                scalar: policies!(@optional $($scalar)?),
+            }, )? )*
             $( Policy {
                 property: $stored,
                 kind: Kind::$stored_kind,
                 namespace_path: $stored_namespace,
                 topic_path: $stored_topic,
+                scalar: policies!(@optional $($stored_scalar)?),
             }, )*
         ];
     };
@@ -98,27 +110,51 @@ policies! {
         /// The retention of the messages that nobody has consumed, in a topic without a retention policy.
         unread_retention: Option<Retention> = unread_retention(UNREAD_RETENTION);
         /// The message TTL. An older entry is acknowledged for every subscription and never delivered.
-        message_ttl: Option<Duration> = seconds("message_ttl_in_seconds"), Count, "messageTTL", "messageTTL";
+        message_ttl: Option<Duration> = seconds("message_ttl_in_seconds"), Count, "messageTTL", "messageTTL" => Scalar {
+                name: "message-ttl", title: "Message TTL", unit: Unit::Seconds, can_delete: true,
+                about: "the message TTL: the age at which unacknowledged messages expire",
+                input: Input {
+                    option: "messageTTL", short: None, label: "Expire after", zero: "never",
+                    help: "Age at which a message is acknowledged automatically, e.g. 1h; 0 disables expiry",
+                },
+            };
         storage_quota: Option<StorageQuota> = storage_quota("backlog_quota_map");
         age_quota: Option<AgeQuota> = age_quota("backlog_quota_map");
-        deduplication: bool = flag("deduplicationEnabled"), Flag, "deduplication", "deduplicationEnabled";
+        deduplication: bool = flag("deduplicationEnabled"), Flag, "deduplication", "deduplicationEnabled" => Scalar {
+                name: "deduplication", title: "Deduplication", unit: Unit::Switch, can_delete: false,
+                about: "whether message deduplication is enabled",
+                input: Input {
+                    option: "enable", short: Some('e'), label: "On", zero: "off",
+                    help: "Enable deduplication; without this flag, it is disabled",
+                },
+            };
         /// Maximum interval between deduplication snapshots. `None` selects the broker's default.
         deduplication_snapshot: Option<Duration> = seconds("deduplicationSnapshotIntervalSeconds"),
             Count, "deduplicationSnapshotInterval", "deduplicationSnapshotInterval";
-        producers_max: Option<u32> = limit("max_producers_per_topic"), Count, "maxProducersPerTopic", "maxProducers";
-        consumers_max: Option<u32> = limit("max_consumers_per_topic"), Count, "maxConsumersPerTopic", "maxConsumers";
+        producers_max: Option<u32> = limit("max_producers_per_topic"), Count, "maxProducersPerTopic", "maxProducers"
+            => Scalar::limit("max-producers-per-topic", "Maximum producers", "the maximum number of producers per topic");
+        consumers_max: Option<u32> = limit("max_consumers_per_topic"), Count, "maxConsumersPerTopic", "maxConsumers"
+            => Scalar::limit("max-consumers-per-topic", "Maximum consumers", "the maximum number of consumers per topic");
         consumers_per_subscription_max: Option<u32> = limit("max_consumers_per_subscription"),
-            Count, "maxConsumersPerSubscription", "maxConsumersPerSubscription";
+            Count, "maxConsumersPerSubscription", "maxConsumersPerSubscription"
+            => Scalar::limit("max-consumers-per-subscription", "Maximum consumers of a subscription",
+                "the maximum number of consumers per subscription");
         subscriptions_max: Option<u32> = limit("max_subscriptions_per_topic"),
-            Count, "maxSubscriptionsPerTopic", "maxSubscriptionsPerTopic";
+            Count, "maxSubscriptionsPerTopic", "maxSubscriptionsPerTopic"
+            => Scalar::limit("max-subscriptions-per-topic", "Maximum subscriptions",
+                "the maximum number of subscriptions per topic");
         /// Maximum unacknowledged messages per consumer. `None` selects the broker's limit, and `u32::MAX`
         /// means unlimited.
         unacked_per_consumer: Option<u32> = limit_or_none("max_unacked_messages_per_consumer"),
-            Count, "maxUnackedMessagesPerConsumer", "maxUnackedMessagesOnConsumer";
+            Count, "maxUnackedMessagesPerConsumer", "maxUnackedMessagesOnConsumer"
+            => Scalar::limit("max-unacked-messages-per-consumer", "Maximum unacknowledged messages of a consumer",
+                "the maximum number of unacknowledged messages per consumer");
         /// Maximum unacknowledged messages per subscription. `None` selects the broker's limit, and
         /// `u32::MAX` means unlimited.
         unacked_per_subscription: Option<u32> = limit_or_none("max_unacked_messages_per_subscription"),
-            Count, "maxUnackedMessagesPerSubscription", "maxUnackedMessagesOnSubscription";
+            Count, "maxUnackedMessagesPerSubscription", "maxUnackedMessagesOnSubscription"
+            => Scalar::limit("max-unacked-messages-per-subscription", "Maximum unacknowledged messages of a subscription",
+                "the maximum number of unacknowledged messages per subscription");
         /// Names of the allowed subscription types. An empty list allows all types.
         subscription_types: Vec<String> = names("subscription_types_enabled"),
             List, "subscriptionTypesEnabled", "subscriptionTypesEnabled";
@@ -130,7 +166,14 @@ policies! {
         encryption_required: bool = flag("encryption_required"), Flag, "encryptionRequired", "";
         /// Number of uncompacted bytes that triggers an automatic compaction.
         compaction_threshold: Option<u64> = limit("compaction_threshold"),
-            Count, "compactionThreshold", "compactionThreshold";
+            Count, "compactionThreshold", "compactionThreshold" => Scalar {
+                name: "compaction-threshold", title: "Compaction threshold", unit: Unit::Bytes, can_delete: true,
+                about: "the size at which topics are compacted automatically",
+                input: Input {
+                    option: "threshold", short: Some('t'), label: "Compact after", zero: "never",
+                    help: "Amount of uncompacted data that triggers a compaction, e.g. 100M; 0 disables automatic compaction",
+                },
+            };
         /// The redelivery limits and dead-letter topics of the subscriptions.
         dead_letters: DeadLetterPolicies = dead_letters(DEAD_LETTER_POLICY),
             DeadLetters, "deadLetterPolicy", "deadLetterPolicy";
@@ -147,7 +190,14 @@ policies! {
         /// Subscribe rate limit of each consumer, which is identified by its name and its host.
         subscribe_rate: Rate = subscribe_rate("clusterSubscribeRate"), Rate, "subscribeRate", "subscribeRate";
         /// Maximum message size. Larger messages are rejected.
-        message_bytes_max: Option<usize> = limit("max_message_size"), Count, "", "maxMessageSize";
+        message_bytes_max: Option<usize> = limit("max_message_size"), Count, "", "maxMessageSize" => Scalar {
+                name: "max-message-size", title: "Maximum message size", unit: Unit::Bytes, can_delete: false,
+                about: "the maximum size of a message",
+                input: Input {
+                    option: "max-message-size", short: Some('m'), label: "Size", zero: "the brokers' limit",
+                    help: "Maximum size, e.g. 1M; the brokers' limit still applies",
+                },
+            };
         /// Ensemble size and quorums of new ledgers. `None` selects the broker's default.
         quorums: Option<Quorums> = quorums_of("persistence"), Persistence, "persistence", "persistence";
         /// Whether a missing subscription is created for its first consumer. `None` selects the broker's
@@ -184,7 +234,8 @@ policies! {
         replication::RATE, Rate, replication::RATE, replication::RATE;
         "allowed_clusters", List, "allowedClusters", "";
         "autoTopicCreationOverride", Object, "autoTopicCreation", "";
-        "max_topics_per_namespace", Count, "maxTopicsPerNamespace", "";
+        "max_topics_per_namespace", Count, "maxTopicsPerNamespace", ""
+            => Scalar::limit("max-topics-per-namespace", "Maximum topics", "the maximum number of topics in the namespace");
         "schema_compatibility_strategy", Text, "schemaCompatibilityStrategy", "schemaCompatibilityStrategy";
         "schema_auto_update_compatibility_strategy", Text, "schemaAutoUpdateCompatibilityStrategy", "";
         "is_allow_auto_update_schema", Flag, "isAllowAutoUpdateSchema", "";

@@ -1,11 +1,12 @@
 //! Decides which policies of the source's namespace are copied, and when.
 
 use anyhow::Result;
+use magnetar_broker_topic::policies::limits;
 use magnetar_tools::admin::{Refused, Rest};
 use serde_json::{Map, Value, json};
 
-/// The policies that a new namespace gets at once, because clients depend on them.
-const IMMEDIATE: [&str; 21] = [
+/// The policies that a new namespace gets at once, because clients depend on them. It gets the limits too.
+const IMMEDIATE: [&str; 14] = [
     "auth_policies",
     "autoSubscriptionCreationOverride",
     "autoTopicCreationOverride",
@@ -15,13 +16,6 @@ const IMMEDIATE: [&str; 21] = [
     "delayed_delivery_policies",
     "encryption_required",
     "is_allow_auto_update_schema",
-    "max_consumers_per_subscription",
-    "max_consumers_per_topic",
-    "max_producers_per_topic",
-    "max_subscriptions_per_topic",
-    "max_topics_per_namespace",
-    "max_unacked_messages_per_consumer",
-    "max_unacked_messages_per_subscription",
     "properties",
     "schema_compatibility_strategy",
     "schema_validation_enforced",
@@ -53,7 +47,10 @@ fn is_set(value: &Value) -> bool {
 }
 
 pub(super) fn initial(policies: &Value, source: &str, target: &str) -> Value {
-    let immediate = IMMEDIATE.iter().map(|name| (name, policies[name].clone()));
+    let immediate = IMMEDIATE
+        .iter()
+        .chain(limits().map(|policy| &policy.property))
+        .map(|name| (name, policies[name].clone()));
     let rates = BY_CLUSTER
         .iter()
         .filter(|name| is_set(&policies[**name][source]))

@@ -8,8 +8,9 @@ use std::fmt::Write as _;
 
 use clap::Command;
 use clap::builder::StyledStr;
+use magnetar_broker_topic::policies::scalars;
 
-use self::pages::{PAGES, Page};
+use self::pages::{Group, LIMITS, OTHER_POLICIES, PAGES, Page};
 
 const TEMPLATE: &str = "{about-with-newline}\n{usage-heading} {usage}\n\n{before-help}{all-args}";
 
@@ -51,8 +52,8 @@ pub(super) fn sections<'a>(command: &'a Command, path: &str) -> Vec<Section<'a>>
     let mut sections = Vec::new();
     for group in find(path).map_or(&[][..], |page| page.groups) {
         let mut commands = Vec::new();
-        for name in group.commands.split_whitespace() {
-            commands.extend(take(name));
+        for name in names_in(group) {
+            commands.extend(take(&name));
             if let Some(policy) = name.strip_prefix("set-").filter(|_| group.has_policies) {
                 take(&format!("get-{policy}"));
                 take(&format!("remove-{policy}"));
@@ -64,6 +65,17 @@ pub(super) fn sections<'a>(command: &'a Command, path: &str) -> Vec<Section<'a>>
     sections.push(Section { title: UNGROUPED.to_owned(), commands: others });
     sections.retain(|section| !section.commands.is_empty());
     sections
+}
+
+/// Returns the names of a group's commands. The page may lack some of those from the table of policies.
+fn names_in(group: &Group) -> Vec<String> {
+    let mut names = Vec::from_iter(group.commands.split_whitespace().map(str::to_owned));
+    for (_, scalar) in scalars().filter(|_| group.has_policies) {
+        if group.title == if scalar.name.starts_with("max-") { LIMITS } else { OTHER_POLICIES } {
+            names.push(format!("set-{}", scalar.name));
+        }
+    }
+    names
 }
 
 fn render(command: &Command, page: &Page) -> StyledStr {

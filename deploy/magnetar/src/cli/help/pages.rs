@@ -17,6 +17,10 @@ pub(super) struct Group {
     pub(super) has_policies: bool,
 }
 
+/// The titles of the groups that also take the policies of the table which no earlier group names.
+pub(super) const LIMITS: &str = "Limits";
+pub(super) const OTHER_POLICIES: &str = "Other policies";
+
 const fn page(path: &'static str, examples: &'static [&'static str], groups: &'static [Group]) -> Page {
     Page { path, examples, groups }
 }
@@ -82,16 +86,10 @@ pub(super) const PAGES: &[Page] = &[
             ),
             group("Permissions", "permissions grant-permission revoke-permission"),
             group("Backlog quotas", "set-backlog-quota get-backlog-quotas remove-backlog-quota"),
+            policies(LIMITS, "set-publish-rate set-dispatch-rate set-subscription-dispatch-rate"),
             policies(
-                "Limits",
-                "set-publish-rate set-dispatch-rate set-subscription-dispatch-rate set-max-message-size \
-                 set-max-producers-per-topic set-max-consumers-per-topic set-max-consumers-per-subscription \
-                 set-max-subscriptions-per-topic set-max-unacked-messages-per-consumer \
-                 set-max-unacked-messages-per-subscription",
-            ),
-            policies(
-                "Other policies",
-                "set-persistence set-deduplication set-compaction-threshold set-offload-policies set-clusters \
+                OTHER_POLICIES,
+                "set-persistence set-offload-policies set-clusters \
                  set-schema-compatibility-strategy set-inactive-topic-policies set-subscription-expiration-time",
             ),
             group(
@@ -117,15 +115,12 @@ pub(super) const PAGES: &[Page] = &[
             ),
             group("Backlog quotas", "set-backlog-quota get-backlog-quotas remove-backlog-quota"),
             policies(
-                "Limits",
-                "set-storage-quota set-publish-rate set-dispatch-rate set-subscription-dispatch-rate set-resource-group \
-                 set-max-topics-per-namespace set-max-producers-per-topic set-max-consumers-per-topic \
-                 set-max-consumers-per-subscription set-max-subscriptions-per-topic \
-                 set-max-unacked-messages-per-consumer set-max-unacked-messages-per-subscription",
+                LIMITS,
+                "set-storage-quota set-publish-rate set-dispatch-rate set-subscription-dispatch-rate set-resource-group",
             ),
             policies(
-                "Other policies",
-                "set-persistence set-deduplication set-compaction-threshold set-offload-policies set-clusters \
+                OTHER_POLICIES,
+                "set-persistence set-offload-policies set-clusters \
                  set-schema-compatibility-strategy set-inactive-topic-policies set-subscription-expiration-time \
                  set-auto-scale-policy",
             ),

@@ -16,6 +16,7 @@ mod queues;
 mod readers;
 mod resource_groups;
 mod scalable_topics;
+mod scalar_policies;
 mod schemas;
 mod subscriptions;
 mod tenants;
@@ -24,79 +25,89 @@ mod transactions;
 mod upgrade;
 mod users;
 
+use std::sync::LazyLock;
+
 pub use self::resource_groups::LIMITS;
 use super::verb::{Arg, Verb, positional};
 
 /// A command group: its name, its help text and its commands.
-pub(in crate::admin) type Noun = (&'static str, &'static str, &'static [&'static [Verb]]);
+pub(in crate::admin) type Noun = (&'static str, &'static str, Vec<&'static [Verb]>);
 
 /// All command groups of `magnetar admin`.
-pub(in crate::admin) const NOUNS: &[Noun] = &[
-    ("brokers", "Inspect and configure brokers", &[brokers::VERBS]),
-    ("bookies", "Inspect bookies and replicas, and manage racks", &[bookies::VERBS]),
-    ("bundles", "Show which broker owns each bundle", &[bundles::VERBS]),
-    ("clusters", "Manage clusters and their limits", &[clusters::VERBS, resource_groups::CLUSTER_VERBS]),
-    (
-        "tenants",
-        "Manage tenants, their administrators and their limits",
-        &[tenants::VERBS, resource_groups::TENANT_VERBS],
-    ),
-    (
-        "namespaces",
-        "Manage namespaces, their bundles, policies and permissions",
-        &[
-            namespaces::VERBS,
-            policies::OF_NAMESPACES,
-            policies::NAMESPACE_QUOTAS,
-            policies::RESOURCE_GROUP,
-            offload::NAMESPACE_VERBS,
-            dead_letters::NAMESPACE_VERBS,
-            permissions::NAMESPACE_VERBS,
-            scalable_topics::NAMESPACE_VERBS,
-        ],
-    ),
-    (
-        "topics",
-        "Manage topics, their partitions, policies and subscriptions",
-        &[
-            topics::VERBS,
-            subscriptions::VERBS,
-            policies::OF_TOPICS,
-            policies::TOPIC_QUOTAS,
-            dead_letters::TOPIC_VERBS,
-            offload::TOPIC_VERBS,
-            permissions::TOPIC_VERBS,
-        ],
-    ),
-    (
-        "scalable-topics",
-        "Manage scalable topics, whose segments split and merge with the load",
-        &[scalable_topics::VERBS, permissions::SCALABLE_TOPIC_VERBS],
-    ),
-    (
-        "resourcegroups",
-        "Manage resource groups: rate limits that several namespaces share",
-        &[resource_groups::VERBS],
-    ),
-    (
-        "readers",
-        "List, reset and delete the subscriptions, groups and queues of any protocol",
-        &[readers::VERBS],
-    ),
-    ("queues", "Manage AMQP's queues and their bindings", &[queues::QUEUE_VERBS]),
-    (
-        "exchanges",
-        "Manage AMQP's exchanges, publish to them and test their routing",
-        &[queues::EXCHANGE_VERBS],
-    ),
-    ("users", "Manage the users that log in with a password or an access key", &[users::VERBS]),
-    ("rules", "Manage the rules that allow or deny operations in a namespace", &[access::RULE_VERBS]),
-    ("access", "Show what a user or a role may do, and why a request was refused", &[access::VERBS]),
-    ("connections", "List and close the connections of all protocols", &[connections::VERBS]),
-    ("schemas", "Manage the schemas of topics", &[schemas::VERBS]),
-    ("transactions", "Inspect and abort transactions", &[transactions::VERBS]),
-    ("upgrade", "Show the releases that the servers run, and finalise an upgrade", &[upgrade::VERBS]),
-];
+pub(in crate::admin) static NOUNS: LazyLock<Vec<Noun>> = LazyLock::new(|| {
+    vec![
+        ("brokers", "Inspect and configure brokers", vec![brokers::VERBS]),
+        ("bookies", "Inspect bookies and replicas, and manage racks", vec![bookies::VERBS]),
+        ("bundles", "Show which broker owns each bundle", vec![bundles::VERBS]),
+        (
+            "clusters",
+            "Manage clusters and their limits",
+            vec![clusters::VERBS, resource_groups::CLUSTER_VERBS],
+        ),
+        (
+            "tenants",
+            "Manage tenants, their administrators and their limits",
+            vec![tenants::VERBS, resource_groups::TENANT_VERBS],
+        ),
+        (
+            "namespaces",
+            "Manage namespaces, their bundles, policies and permissions",
+            vec![
+                namespaces::VERBS,
+                policies::OF_NAMESPACES,
+                &scalar_policies::OF_NAMESPACES,
+                policies::NAMESPACE_QUOTAS,
+                policies::RESOURCE_GROUP,
+                offload::NAMESPACE_VERBS,
+                dead_letters::NAMESPACE_VERBS,
+                permissions::NAMESPACE_VERBS,
+                scalable_topics::NAMESPACE_VERBS,
+            ],
+        ),
+        (
+            "topics",
+            "Manage topics, their partitions, policies and subscriptions",
+            vec![
+                topics::VERBS,
+                subscriptions::VERBS,
+                policies::OF_TOPICS,
+                &scalar_policies::OF_TOPICS,
+                policies::TOPIC_QUOTAS,
+                dead_letters::TOPIC_VERBS,
+                offload::TOPIC_VERBS,
+                permissions::TOPIC_VERBS,
+            ],
+        ),
+        (
+            "scalable-topics",
+            "Manage scalable topics, whose segments split and merge with the load",
+            vec![scalable_topics::VERBS, permissions::SCALABLE_TOPIC_VERBS],
+        ),
+        (
+            "resourcegroups",
+            "Manage resource groups: rate limits that several namespaces share",
+            vec![resource_groups::VERBS],
+        ),
+        (
+            "readers",
+            "List, reset and delete the subscriptions, groups and queues of any protocol",
+            vec![readers::VERBS],
+        ),
+        ("queues", "Manage AMQP's queues and their bindings", vec![queues::QUEUE_VERBS]),
+        (
+            "exchanges",
+            "Manage AMQP's exchanges, publish to them and test their routing",
+            vec![queues::EXCHANGE_VERBS],
+        ),
+        ("users", "Manage the users that log in with a password or an access key", vec![users::VERBS]),
+        ("rules", "Manage the rules that allow or deny operations in a namespace", vec![access::RULE_VERBS]),
+        ("access", "Show what a user or a role may do, and why a request was refused", vec![access::VERBS]),
+        ("connections", "List and close the connections of all protocols", vec![connections::VERBS]),
+        ("schemas", "Manage the schemas of topics", vec![schemas::VERBS]),
+        ("transactions", "Inspect and abort transactions", vec![transactions::VERBS]),
+        ("upgrade", "Show the releases that the servers run, and finalise an upgrade", vec![upgrade::VERBS]),
+    ]
+});
 
 /// Returns the command `name` of the command group `noun`.
 pub(in crate::admin) fn find(noun: &str, name: &str) -> Option<&'static Verb> {

@@ -1,20 +1,21 @@
-//! Defines the `set-…`, `get-…` and `remove-…` commands of `admin namespaces` and `admin topics` for each policy.
+//! Defines the `set-…`, `get-…` and `remove-…` commands of `admin namespaces` and `admin topics` for the policies
+//! that have several values.
 
 use anyhow::Result;
 use serde_json::{Value, json};
 
 use super::{NAMESPACE, TOPIC};
-use crate::admin::convert::{bytes, number, seconds};
+use crate::admin::convert::{bytes, seconds};
 use crate::admin::verb::{Arg, Values, Verb, delete, flag, get, option, post};
 
-const MAX: Arg = option("max", Some('c'), "Maximum number; 0 means no limit").required();
-const APPLIED: Arg = flag("applied", Some('a'), "Show the value that applies, even if the topic inherits it");
+pub(super) const APPLIED: Arg =
+    flag("applied", Some('a'), "Show the value that applies, even if the topic inherits it");
 const MESSAGE_RATE: Arg =
     option("msg-dispatch-rate", None, "Maximum messages per second [default: no limit]");
 const BYTE_RATE: Arg =
     option("byte-dispatch-rate", None, "Maximum bytes per second, e.g. 10M [default: no limit]");
-const REMOVE_HELP: &str = "Remove this policy, so that the broker's default applies";
-const REMOVE_FROM_TOPIC_HELP: &str = "Remove this policy, so that the namespace's applies";
+pub(super) const REMOVE_HELP: &str = "Remove this policy, so that the broker's default applies";
+pub(super) const REMOVE_FROM_TOPIC_HELP: &str = "Remove this policy, so that the namespace's applies";
 
 macro_rules! set {
     ($name:literal, $path:expr, $owner:expr, $help:literal, [$($arg:expr),*], $body:expr) => {
@@ -45,9 +46,6 @@ policies! {
         option("size", Some('s'), "Maximum size of acknowledged messages to keep per topic, e.g. 10G; -1 means no limit").size().required(),
         option("time", Some('t'), "Time to keep acknowledged messages, e.g. 3h or 7d; -1 keeps them forever").duration().required()
     ], retention;
-    "message-ttl", ["messageTTL"], ["messageTTL"], "the message TTL: the age at which unacknowledged messages expire", [
-        option("messageTTL", None, "Age at which a message is acknowledged automatically, e.g. 1h; 0 disables expiry").duration().required()
-    ], |values| Ok(Some(json!(seconds(values.get("messageTTL")?)?)));
     "persistence", ["persistence"], ["persistence"], "the replication settings: ensemble size, write quorum and ack quorum", [
         option("bookkeeper-ensemble", Some('e'), "Number of bookies that each ledger is spread over").required(),
         option("bookkeeper-write-quorum", Some('w'), "Number of replicas of each entry").required(),
@@ -56,25 +54,9 @@ policies! {
     "clusters", ["replication"], ["replication"], "the clusters between which messages are replicated", [
         option("clusters", Some('c'), "Names of the clusters, including this one, comma-separated").required().many()
     ], |values| Ok(Some(json!(values.names("clusters"))));
-    "deduplication", ["deduplication"], ["deduplicationEnabled"], "whether message deduplication is enabled", [
-        flag("enable", Some('e'), "Enable deduplication; without this flag, it is disabled")
-    ], |values| Ok(Some(json!(values.find("enable").is_some())));
     "schema-compatibility-strategy", ["schemaCompatibilityStrategy"], ["schemaCompatibilityStrategy"], "the compatibility rule that new schemas must satisfy", [
         option("compatibility", Some('c'), "Compatibility strategy: FULL, BACKWARD, FORWARD, BACKWARD_TRANSITIVE, …, ALWAYS_COMPATIBLE").required()
     ], |values| Ok(Some(json!(values.get("compatibility")?.to_uppercase())));
-    "compaction-threshold", ["compactionThreshold"], ["compactionThreshold"], "the size at which topics are compacted automatically", [
-        option("threshold", Some('t'), "Amount of uncompacted data that triggers a compaction, e.g. 100M; 0 disables automatic \
-             compaction").size().required()
-    ], |values| Ok(Some(json!(bytes(values.get("threshold")?)?)));
-    "max-producers-per-topic", ["maxProducersPerTopic"], ["maxProducers"], "the maximum number of producers per topic", [MAX], max;
-    "max-consumers-per-topic", ["maxConsumersPerTopic"], ["maxConsumers"], "the maximum number of consumers per topic", [MAX], max;
-    "max-consumers-per-subscription", ["maxConsumersPerSubscription"], ["maxConsumersPerSubscription"], "the maximum number of consumers per subscription", [MAX], max;
-    "max-unacked-messages-per-consumer", ["maxUnackedMessagesPerConsumer"], ["maxUnackedMessagesOnConsumer"],
-        "the maximum number of unacknowledged messages per consumer", [MAX], max;
-    "max-unacked-messages-per-subscription", ["maxUnackedMessagesPerSubscription"], ["maxUnackedMessagesOnSubscription"],
-        "the maximum number of unacknowledged messages per subscription", [MAX], max;
-    "max-subscriptions-per-topic", ["maxSubscriptionsPerTopic"], ["maxSubscriptionsPerTopic"], "the maximum number of subscriptions per topic", [MAX], max;
-    "max-topics-per-namespace", ["maxTopicsPerNamespace"], [], "the maximum number of topics in the namespace", [MAX], max;
     "inactive-topic-policies", ["inactiveTopicPolicies"], ["inactiveTopicPolicies"], "the policy for deleting inactive topics", [
         flag("disable-delete-while-inactive", Some('d'), "Never delete inactive topics"),
         option("max-inactive-duration", Some('t'), "Time without activity after which a topic is deleted, e.g. 10m [default: 1m]").duration(),
@@ -93,9 +75,6 @@ policies! {
         [MESSAGE_RATE, BYTE_RATE], dispatch_rate;
     "subscription-dispatch-rate", ["subscriptionDispatchRate"], ["subscriptionDispatchRate"],
         "the rate at which each subscription gets the messages of a partition", [MESSAGE_RATE, BYTE_RATE], dispatch_rate;
-    "max-message-size", [], ["maxMessageSize"], "the maximum size of a message", [
-        option("max-message-size", Some('m'), "Maximum size, e.g. 1M; the brokers' limit still applies").size().required()
-    ], |values| Ok(Some(json!(bytes(values.get("max-message-size")?)?)));
 }
 
 const QUOTA_TYPE: Arg = option("type", Some('t'), "Quota type: destination_storage (default) or message_age");
@@ -166,10 +145,6 @@ pub(super) const RESOURCE_GROUP: &[Verb] = &[
         "remove the namespace from its resource group",
     ),
 ];
-
-fn max(values: &Values) -> Result<Option<Value>> {
-    number(values.get("max")?).map(Some)
-}
 
 fn retention(values: &Values) -> Result<Option<Value>> {
     let size = bytes(values.get("size")?)?;
