@@ -68,7 +68,7 @@ impl Question {
 
 /// A bookie's answer to a [`Question`]. Its number takes the place of the disks' capacity in the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Testimony {
+pub enum CheckReply {
     /// The store lists no other broker, or the bookie cannot read it. A bookie that does not know the question says this too.
     NoOtherBroker = 0,
     AnotherBroker = 1,
@@ -77,9 +77,9 @@ pub enum Testimony {
 }
 
 /// Sends a broker's [`Question`]. The caller must apply a timeout.
-pub async fn ask_about_brokers(stream: &mut Stream, broker: &str) -> io::Result<Testimony> {
+pub async fn ask_about_brokers(stream: &mut Stream, broker: &str) -> io::Result<CheckReply> {
     let response = request_info(stream, IS_QUESTION | hash_bits(broker)).await?;
     let number = response.get_bookie_info_response.and_then(|info| info.total_disk_capacity);
-    let mut known = [Testimony::AnotherBroker, Testimony::Pending].into_iter();
-    Ok(known.find(|testimony| number == Some(*testimony as i64)).unwrap_or(Testimony::NoOtherBroker))
+    let mut known = [CheckReply::AnotherBroker, CheckReply::Pending].into_iter();
+    Ok(known.find(|check_reply| number == Some(*check_reply as i64)).unwrap_or(CheckReply::NoOtherBroker))
 }

@@ -36,17 +36,17 @@ struct Units {
 }
 
 impl Units {
-    fn is_of_scarce(&self) -> bool {
+    fn is_budget_low(&self) -> bool {
         self.permit.semaphore().available_permits() * UNIT_BYTES < self.limit / 2
     }
 }
 
 impl Ticket {
     /// Returns whether less than half of the ticket's budget is still available.
-    pub fn is_of_scarce(&self) -> bool {
+    pub fn is_budget_low(&self) -> bool {
         match &self.0 {
-            Reservation::Own(units) => units.is_of_scarce(),
-            Reservation::Part(units) => units.is_of_scarce(),
+            Reservation::Own(units) => units.is_budget_low(),
+            Reservation::Part(units) => units.is_budget_low(),
         }
     }
 
@@ -147,9 +147,9 @@ mod tests {
     #[tokio::test]
     async fn a_dropped_ticket_lets_the_next_one_in() {
         let budget = ByteBudget::new(128);
-        assert!(!budget.try_acquire(64).expect("room").is_of_scarce());
+        assert!(!budget.try_acquire(64).expect("room").is_budget_low());
         let ticket = budget.try_acquire(100).expect("room");
-        assert_eq!((budget.used(), ticket.is_of_scarce()), (128, true));
+        assert_eq!((budget.used(), ticket.is_budget_low()), (128, true));
         assert!(budget.try_acquire(1).is_none());
         drop(ticket);
         let all = budget.acquire(1_000_000).await;

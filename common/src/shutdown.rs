@@ -18,17 +18,17 @@ impl Signal {
     }
 
     /// Triggers the signal. Idempotent.
-    pub fn give(&self) {
+    pub fn trigger(&self) {
         self.token.cancel();
     }
 
     /// Returns whether the signal has been triggered.
-    pub fn is_given(&self) -> bool {
+    pub fn is_triggered(&self) -> bool {
         self.token.is_cancelled()
     }
 
     /// Resolves once the signal has been triggered. Cancel-safe.
-    pub async fn given(&self) {
+    pub async fn triggered(&self) {
         self.token.cancelled().await;
     }
 }
@@ -95,8 +95,8 @@ mod tests {
     #[tokio::test]
     async fn a_signal_reaches_late_listeners_and_a_gate_waits_for_guards() {
         let signal = Signal::new();
-        signal.give();
-        signal.given().await;
+        signal.trigger();
+        signal.triggered().await;
         let gate = Gate::new();
         let guard = gate.enter();
         let mut empty = Box::pin(gate.empty());

@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use futures::future::join_all;
-use magnetar_common::bookie_check::{self, Testimony};
+use magnetar_common::bookie_check::{self, CheckReply};
 use magnetar_common::net::Stream;
 use magnetar_proto_bookkeeper::BookieId;
 
@@ -50,11 +50,11 @@ impl Contacts {
     }
 
     /// Asks the bookies whether the metadata store lists another broker than this one, and returns the answers that arrive.
-    pub async fn ask_about_brokers(&mut self, broker: &str) -> Vec<Testimony> {
+    pub async fn ask_about_brokers(&mut self, broker: &str) -> Vec<CheckReply> {
         self.ask(Some(broker)).await.into_iter().flatten().collect()
     }
 
-    async fn ask(&mut self, broker: Option<&str>) -> Vec<Option<Testimony>> {
+    async fn ask(&mut self, broker: Option<&str>) -> Vec<Option<CheckReply>> {
         let sample = self.sample();
         let mut open = std::mem::take(&mut self.open);
         let client = &self.client;
@@ -66,12 +66,12 @@ impl Contacts {
                     answer = ask_one(client, &bookie, stream, broker) => answer.ok(),
                     () = client.env().clock.sleep(TIMEOUT) => None,
                 };
-                answer.map(|(stream, testimony)| (bookie, stream, testimony))
+                answer.map(|(stream, check_reply)| (bookie, stream, check_reply))
             }
         };
         let mut answers = Vec::new();
         for answer in join_all(Vec::from_iter(sample.into_iter().map(ask))).await {
-            answers.push(answer.as_ref().map(|(.., testimony)| *testimony));
+            answers.push(answer.as_ref().map(|(.., check_reply)| *check_reply));
             self.open.extend(answer.map(|(bookie, stream, _)| (bookie, stream)));
         }
         answers
@@ -96,16 +96,16 @@ async fn ask_one(
     bookie: &BookieId,
     kept: Option<Stream>,
     broker: Option<&str>,
-) -> io::Result<(Stream, Testimony)> {
+) -> io::Result<(Stream, CheckReply)> {
     if let Some(mut stream) = kept
-        && let Ok(testimony) = exchange(client, bookie, &mut stream, broker).await
+        && let Ok(check_reply) = exchange(client, bookie, &mut stream, broker).await
     {
-        return Ok((stream, testimony));
+        return Ok((stream, check_reply));
     }
     let address = client.directory().resolve(bookie).ok_or(io::ErrorKind::NotFound)?;
     let (mut stream, _) = client.pool().context().dial(&address, None).await?;
-    let testimony = exchange(client, bookie, &mut stream, broker).await?;
-    Ok((stream, testimony))
+    let check_reply = exchange(client, bookie, &mut stream, broker).await?;
+    Ok((stream, check_reply))
 }
 
 async fn exchange(
@@ -113,15 +113,15 @@ async fn exchange(
     bookie: &BookieId,
     stream: &mut Stream,
     broker: Option<&str>,
-) -> io::Result<Testimony> {
+) -> io::Result<CheckReply> {
     let Some(broker) = broker else {
         let is_expected = bookie_check::may_be(stream, bookie).await?;
-        return if is_expected { Ok(Testimony::NoOtherBroker) } else { Err(io::ErrorKind::NotFound.into()) };
+        return if is_expected { Ok(CheckReply::NoOtherBroker) } else { Err(io::ErrorKind::NotFound.into()) };
     };
     loop {
         match bookie_check::ask_about_brokers(stream, broker).await? {
-            Testimony::Pending => client.env().clock.sleep(PENDING_DELAY).await,
-            testimony => return Ok(testimony),
+            CheckReply::Pending => client.env().clock.sleep(PENDING_DELAY).await,
+            check_reply => return Ok(check_reply),
         }
     }
 }

@@ -66,7 +66,7 @@ impl Guard {
             }
         }
         if self.authenticator.is_none() {
-            link.admitted.give();
+            link.admitted.trigger();
         }
         Ok((stream, link))
     }
@@ -97,7 +97,7 @@ impl Guard {
         if roles.superusers.contains(&role)
             || (METRICS_PATHS.contains(&path) && roles.metrics.contains(&role))
         {
-            link.admitted.give();
+            link.admitted.trigger();
             return Ok(Some(role));
         }
         Err(Status::permission_denied(format!("role {role:?} is not a superuser")))

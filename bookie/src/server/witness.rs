@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_common::bookie_check::{Question, Testimony};
+use magnetar_common::bookie_check::{CheckReply, Question};
 use magnetar_common::clock::SharedClock;
 use magnetar_common::layout;
 use magnetar_common::metadata::SharedMetadata;
@@ -38,18 +38,18 @@ impl Witness {
         Arc::new(Witness { metadata, clock, state: Mutex::default() })
     }
 
-    pub(super) fn answer(self: &Arc<Self>, question: Question) -> Testimony {
+    pub(super) fn answer(self: &Arc<Self>, question: Question) -> CheckReply {
         let mut state = self.state.lock();
         let age = state.read_at.map_or(Duration::MAX, |at| self.clock.now().saturating_sub(at));
         if age >= REFRESH_AGE && !std::mem::replace(&mut state.is_reading, true) {
             tokio::spawn(Arc::clone(self).read());
         }
         if age >= AGE_MAX {
-            Testimony::Pending
+            CheckReply::Pending
         } else if state.brokers.iter().any(|broker| !question.is_from(broker)) {
-            Testimony::AnotherBroker
+            CheckReply::AnotherBroker
         } else {
-            Testimony::NoOtherBroker
+            CheckReply::NoOtherBroker
         }
     }
 

@@ -101,7 +101,7 @@ async fn protect(request: Request, next: Next) -> Response {
     // The connection is still unauthenticated, so its login deadline could otherwise close it in the middle
     // of a later request.
     let headers =
-        always.into_iter().chain((!link.admitted.is_given()).then_some((header::CONNECTION, "close")));
+        always.into_iter().chain((!link.admitted.is_triggered()).then_some((header::CONNECTION, "close")));
     response.headers_mut().extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
     response
 }

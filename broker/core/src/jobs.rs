@@ -36,14 +36,14 @@ pub trait Job: Send + 'static {
     fn stand_by(&mut self, _service: &BrokerService) {}
 }
 
-/// Runs a job in a task of its own, until `stop` is given.
+/// Runs a job in a task of its own, until `stop` is triggered.
 pub fn spawn<J: Job>(service: &Arc<BrokerService>, stop: &Signal, mut job: J) {
     let service = Arc::clone(service);
     let stop = stop.clone();
     tokio::spawn(async move {
         let mut waits = !J::STARTS_AT_ONCE;
         loop {
-            if waits && within(&service.clock, job.interval(&service), stop.given()).await.is_some() {
+            if waits && within(&service.clock, job.interval(&service), stop.triggered()).await.is_some() {
                 return;
             }
             waits = true;
@@ -53,7 +53,7 @@ pub fn spawn<J: Job>(service: &Arc<BrokerService>, stop: &Signal, mut job: J) {
             }
             tokio::select! {
                 biased;
-                () = stop.given(), if !J::FINISHES_ROUND => return,
+                () = stop.triggered(), if !J::FINISHES_ROUND => return,
                 () = job.round(&service) => {}
             }
         }

@@ -16,7 +16,7 @@ pub async fn within<T>(clock: &SharedClock, timeout: Duration, work: impl Future
     }
 }
 
-/// Runs `work` in a task of its own, until it ends or `stop` is given.
+/// Runs `work` in a task of its own, until it ends or `stop` is triggered.
 pub fn spawn_until(stop: &Signal, work: impl Future<Output = ()> + Send + 'static) {
     let stop = stop.clone();
     let work = Box::pin(work);
@@ -24,7 +24,7 @@ pub fn spawn_until(stop: &Signal, work: impl Future<Output = ()> + Send + 'stati
         tokio::select! {
             biased;
             () = work => {}
-            () = stop.given() => {}
+            () = stop.triggered() => {}
         }
     }));
 }

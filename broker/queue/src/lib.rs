@@ -90,11 +90,11 @@ impl QueueLayer {
         QueueLayer { service: Arc::clone(service), state: Arc::clone(state), handler }
     }
 
-    /// Waits for the copies of all records, lets clients use the queues, and runs the background work until `stop` is given.
+    /// Waits for the copies of all records, lets clients use the queues, and runs the background work until `stop` is triggered.
     pub async fn start(&self, stop: &Signal) {
         self.service.records.loaded().await;
         self.remove_queues_of_previous_process().await;
-        self.state.started.give();
+        self.state.started.trigger();
         jobs::spawn(&self.service, stop, owner::WakeQueues(self.clone()));
         jobs::spawn(&self.service, stop, transient::RemoveDeadQueues::new(self));
         jobs::spawn(&self.service, stop, pages::SweepPages(self.clone()));
@@ -107,7 +107,7 @@ impl QueueLayer {
 
     /// Ends all queues and tunnels of this broker.
     pub fn stop(&self) {
-        self.state.stopped.give();
+        self.state.stopped.trigger();
         self.state.lease.end();
     }
 

@@ -56,7 +56,7 @@ impl Acceptor {
         let tcp = join_all(ports.into_iter().map(|port| self.accept(port)));
         tokio::select! {
             biased;
-            () = self.stop.given() => {}
+            () = self.stop.triggered() => {}
             _ = join(tcp, quic) => {}
         }
     }
@@ -143,12 +143,12 @@ impl Acceptor {
         let served = self.protocol.as_ref().map_or(&HttpGreeting as _, |protocol| protocol.greeting());
         tokio::select! {
             checked = wrong_port::check(stream, served, layer, &self.service) => checked,
-            () = self.stop.given() => None,
+            () = self.stop.triggered() => None,
         }
     }
 
     async fn note_use_after_login(self: Arc<Self>, protocol: &'static str, admitted: Signal) {
-        if within(&self.service.clock, ADMISSION_TIME, admitted.given()).await.is_some() {
+        if within(&self.service.clock, ADMISSION_TIME, admitted.triggered()).await.is_some() {
             self.service.fitness.note_use(protocol);
         }
     }
@@ -166,7 +166,7 @@ impl Acceptor {
         loop {
             let stream = tokio::select! {
                 biased;
-                () = self.stop.given() => return,
+                () = self.stop.triggered() => return,
                 () = connection.link.overdue(self.until(deadline)) => return connection.close(),
                 () = unused() => return,
                 stream = connection.accept() => stream,
@@ -187,7 +187,7 @@ impl Acceptor {
         let done = tokio::select! {
             done = handshake => done,
             () = self.service.clock.sleep(ADMISSION_TIME) => Err(io::ErrorKind::TimedOut.into()),
-            () = self.stop.given() => return None,
+            () = self.stop.triggered() => return None,
         };
         // An early end of the stream is not logged, because the health checks of load balancers connect and
         // disconnect immediately.
@@ -201,7 +201,7 @@ impl Acceptor {
 
     async fn serve(self: Arc<Self>, stream: Stream, link: Link, deadline: Duration, _slot: GateGuard) {
         if !self.service.access.is_on() {
-            link.admitted.give();
+            link.admitted.trigger();
         }
         Arc::clone(&self.handler).serve(stream, link, deadline).await;
     }

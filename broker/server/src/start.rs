@@ -196,13 +196,7 @@ impl Broker {
         }));
         let registrations =
             ports.register(&config, &metadata).await.map_err(|error| bootstrap_error(&config, error))?;
-        let announced = registrations.values().flat_map(|registration| registration.announced.clone());
-        let (feature, level) = transactions::ANNOUNCEMENT;
-        let features = [
-            (feature.to_owned(), level.to_owned()),
-            (format_version::PROPERTY.to_owned(), FormatVersion::NEWEST.to_string()),
-        ];
-        let announced = announced.chain(features).chain(secrets::announcement(&config.secret_keys)).collect();
+        let announced = announcements(&config, &registrations);
         let cluster = join(&config, &metadata, &environment, &advertised, announced).await?;
         let name = config.cluster.clone();
         let mut service = BrokerService::new(
@@ -246,57 +240,10 @@ impl Broker {
                 service.records.follow(record_types, &service.fitness.view.watches, &service.clock).await
             })
         };
-        let mut accepting = Vec::new();
-        for (protocol, bound) in ports.of_protocols {
-            let handler = protocol.listen(&service);
-            let background = {
-                let protocol = Arc::clone(&protocol);
-                let service = Arc::clone(&service);
-                let stop = stop_accepting.clone();
-                async move { protocol.run(&service, &stop).await }
-            };
-            tokio::spawn(background);
-            let acceptor = Acceptor::new(&service, Some(protocol), handler, &stop_accepting, &connections);
-            accepting.push(tokio::spawn(acceptor.run(bound)));
-        }
-        let served = Arc::clone(&service);
-        let stop = stop_accepting.clone();
-        let gate = http_connections.clone();
-        // Building the routes takes milliseconds, so it runs in the background. The HTTP ports are already
-        // bound.
-        accepting.push(tokio::spawn(async move {
-            let handler = Arc::new(HttpHandler::new(&served, &stop));
-            Acceptor::new(&served, None, handler, &stop, &gate).run(ports.http).await;
-        }));
+        let accepting = accept(&service, ports, &stop_accepting, &connections, &http_connections);
         let stop = &stop_accepting;
-        if let Some(idle) = service.config.idle_topics {
-            jobs::spawn(&service, stop, idle::UnloadIdleTopics::after(idle));
-        }
-        jobs::spawn(&service, stop, ResumeDeletions::default());
-        jobs::spawn(&service, stop, ResumeUserDeletions::default());
-        if service.tier.is_some() {
-            jobs::spawn(&service, stop, object_sweep::SweepObjects);
-            jobs::spawn(&service, stop, magnetar_broker_backup::ScheduledBackups::default());
-            jobs::spawn(&service, stop, magnetar_broker_backup::DetachRestored::default());
-        }
-        if !service.config.secret_keys.is_empty() {
-            jobs::spawn(&service, stop, secrets::SealSecrets);
-        }
-        jobs::spawn(&service, stop, clients::SampleRates::default());
-        jobs::spawn(&service, stop, history::RecordHistory::default());
-        if service.serves(KafkaProtocol::NAME) || service.cluster.is_some() {
-            jobs::spawn(&service, stop, group_lag::ReportOffsets::default());
-        }
-        jobs::spawn(&service, stop, unloaded::Maintenance::default());
-        jobs::spawn(&service, stop, RegisterOlderReaders::default());
-        jobs::spawn(&service, stop, DivideDisks::default());
-        jobs::spawn(&service, stop, FollowDiskShares::new(&service));
-        jobs::spawn(&service, stop, MeasureStorage::default());
-        jobs::spawn(&service, stop, ReportStorage::new(&service));
-        jobs::spawn_until(stop, Arc::clone(&service).forget_deleted_namespaces());
+        spawn_jobs(&service, stop);
         tokio::spawn(delete_unused(Arc::clone(&service), stop.clone(), reported));
-        tokio::spawn(transactions::run(Arc::clone(&service), stop.clone()));
-        tokio::spawn(controller::run_maintenance(Arc::clone(&service), stop.clone()));
         if let Some(cluster) = &service.cluster {
             fitness::start(&service, cluster, &ledgers, stop).await;
             // Once this broker is registered, other brokers redirect clients to it.
@@ -381,7 +328,7 @@ impl Broker {
                 protocol.drain(&self.service).await;
             }
         }
-        self.stop_accepting.give();
+        self.stop_accepting.trigger();
         self.following.abort();
         if tokio::time::timeout(CLOSE_TOPICS_TIMEOUT, self.service.topics.shutdown()).await.is_err() {
             tracing::warn!(
@@ -412,6 +359,84 @@ impl Broker {
             }
         }
     }
+}
+
+/// Returns the entries with which the broker's registration tells other brokers what it supports.
+fn announcements(
+    config: &BrokerConfig,
+    registrations: &BTreeMap<&'static str, Registration>,
+) -> BTreeMap<String, String> {
+    let announced = registrations.values().flat_map(|registration| registration.announced.clone());
+    let (feature, level) = transactions::ANNOUNCEMENT;
+    let features = [
+        (feature.to_owned(), level.to_owned()),
+        (format_version::PROPERTY.to_owned(), FormatVersion::NEWEST.to_string()),
+    ];
+    announced.chain(features).chain(secrets::announcement(&config.secret_keys)).collect()
+}
+
+/// Starts the protocols, and returns the tasks that accept connections on their ports and on the HTTP ports.
+fn accept(
+    service: &Arc<BrokerService>,
+    ports: Ports,
+    stop_accepting: &Signal,
+    connections: &Gate,
+    http_connections: &Gate,
+) -> Vec<JoinHandle<()>> {
+    let mut accepting = Vec::new();
+    for (protocol, bound) in ports.of_protocols {
+        let handler = protocol.listen(service);
+        let background = {
+            let protocol = Arc::clone(&protocol);
+            let service = Arc::clone(service);
+            let stop = stop_accepting.clone();
+            async move { protocol.run(&service, &stop).await }
+        };
+        tokio::spawn(background);
+        let acceptor = Acceptor::new(service, Some(protocol), handler, stop_accepting, connections);
+        accepting.push(tokio::spawn(acceptor.run(bound)));
+    }
+    let served = Arc::clone(service);
+    let stop = stop_accepting.clone();
+    let gate = http_connections.clone();
+    // Building the routes takes milliseconds, so it runs in the background. The HTTP ports are already
+    // bound.
+    accepting.push(tokio::spawn(async move {
+        let handler = Arc::new(HttpHandler::new(&served, &stop));
+        Acceptor::new(&served, None, handler, &stop, &gate).run(ports.http).await;
+    }));
+    accepting
+}
+
+/// Starts the background work that a broker does with or without a cluster.
+fn spawn_jobs(service: &Arc<BrokerService>, stop: &Signal) {
+    if let Some(idle) = service.config.idle_topics {
+        jobs::spawn(service, stop, idle::UnloadIdleTopics::after(idle));
+    }
+    jobs::spawn(service, stop, ResumeDeletions::default());
+    jobs::spawn(service, stop, ResumeUserDeletions::default());
+    if service.tier.is_some() {
+        jobs::spawn(service, stop, object_sweep::SweepObjects);
+        jobs::spawn(service, stop, magnetar_broker_backup::ScheduledBackups::default());
+        jobs::spawn(service, stop, magnetar_broker_backup::DetachRestored::default());
+    }
+    if !service.config.secret_keys.is_empty() {
+        jobs::spawn(service, stop, secrets::SealSecrets);
+    }
+    jobs::spawn(service, stop, clients::SampleRates::default());
+    jobs::spawn(service, stop, history::RecordHistory::default());
+    if service.serves(KafkaProtocol::NAME) || service.cluster.is_some() {
+        jobs::spawn(service, stop, group_lag::ReportOffsets::default());
+    }
+    jobs::spawn(service, stop, unloaded::Maintenance::default());
+    jobs::spawn(service, stop, RegisterOlderReaders::default());
+    jobs::spawn(service, stop, DivideDisks::default());
+    jobs::spawn(service, stop, FollowDiskShares::new(service));
+    jobs::spawn(service, stop, MeasureStorage::default());
+    jobs::spawn(service, stop, ReportStorage::new(service));
+    jobs::spawn_until(stop, Arc::clone(service).forget_deleted_namespaces());
+    tokio::spawn(transactions::run(Arc::clone(service), stop.clone()));
+    tokio::spawn(controller::run_maintenance(Arc::clone(service), stop.clone()));
 }
 
 async fn write_initial_metadata(

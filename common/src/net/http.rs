@@ -42,11 +42,11 @@ pub async fn serve_with_upgrades(
     let takeover = Takeover::default();
     let router = Extension(takeover.clone()).layer(router);
     let serving = builder(&link).serve_connection(TokioIo::new(connection), service(router, link));
-    serve_until(serving.with_upgrades(), stop.given(), |serving| serving.graceful_shutdown()).await;
+    serve_until(serving.with_upgrades(), stop.triggered(), |serving| serving.graceful_shutdown()).await;
     let Some(protocol) = takeover.0.lock().take() else { return };
     tokio::select! {
         () = protocol => {}
-        () = stop.given() => {}
+        () = stop.triggered() => {}
     }
 }
 
@@ -63,7 +63,7 @@ impl Takeover {
 
 fn builder(link: &Link) -> http1::Builder {
     let mut server = http1::Builder::new();
-    if !link.admitted.is_given() {
+    if !link.admitted.is_triggered() {
         server.max_buf_size(HEAD_BYTES_MAX);
     }
     server

@@ -38,7 +38,7 @@ impl Link {
     /// Resolves at the deadline if the peer has not authenticated by then. Otherwise never resolves.
     pub async fn overdue(&self, deadline: impl Future<Output = ()>) {
         deadline.await;
-        if self.admitted.is_given() {
+        if self.admitted.is_triggered() {
             std::future::pending().await
         }
     }

@@ -115,7 +115,7 @@ impl Accepted {
     /// Cancel-safe.
     pub async fn accept(&self) -> io::Result<Stream> {
         let widened = async {
-            self.link.admitted.given().await;
+            self.link.admitted.triggered().await;
             self.connection.set_max_concurrent_bi_streams(AUTHENTICATED_LIMITS.0.into());
             self.connection.set_receive_window(AUTHENTICATED_LIMITS.1.into());
             std::future::pending().await

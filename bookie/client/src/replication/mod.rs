@@ -147,7 +147,7 @@ impl AutoRecovery {
         tasks.spawn(async move {
             tokio::select! {
                 () = auditor.run() => {}
-                () = stopped.given() => {}
+                () = stopped.triggered() => {}
             }
             auditor.session.end().await;
         });
@@ -155,7 +155,7 @@ impl AutoRecovery {
         tasks.spawn(async move {
             tokio::select! {
                 () = worker.run() => {}
-                () = stopped.given() => {}
+                () = stopped.triggered() => {}
             }
             worker.session.end().await;
         });
@@ -178,7 +178,7 @@ impl AutoRecovery {
         self.tasks.spawn(async move {
             tokio::select! {
                 () = task => {}
-                () = stopped.given() => {}
+                () = stopped.triggered() => {}
             }
         });
     }
@@ -196,7 +196,7 @@ impl AutoRecovery {
 
     /// Stops the tasks and revokes their leases, so that other processes can take over immediately.
     pub async fn stop(mut self) {
-        self.stop.give();
+        self.stop.trigger();
         while self.tasks.join_next().await.is_some() {}
     }
 }

@@ -47,7 +47,7 @@ pub(crate) async fn check(
     if response.status().is_client_error() || response.status().is_server_error() {
         service.meters.count_error("http", response.status());
     }
-    if service.access.is_on() && !link.admitted.is_given() {
+    if service.access.is_on() && !link.admitted.is_triggered() {
         // The connection is still unauthenticated, so its login deadline could otherwise close it in the
         // middle of a later request.
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));

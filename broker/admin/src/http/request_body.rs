@@ -74,12 +74,12 @@ impl BodyMemory {
         }
         let charge = self.charge.get_or_init(|| {
             let evicted = self.evicted.clone();
-            self.memory.charge(self.payer.clone(), Arc::new(move || evicted.give()))
+            self.memory.charge(self.payer.clone(), Arc::new(move || evicted.trigger()))
         });
         if charge.grow(arrived).await.is_ok() {
             tokio::select! {
                 biased;
-                () = self.evicted.given() => {}
+                () = self.evicted.triggered() => {}
                 chunk = chunks.next() => {
                     if chunk.is_none() {
                         charge.complete_and_pin(arrived);

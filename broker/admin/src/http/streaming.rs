@@ -29,11 +29,11 @@ pub(crate) fn end_with_session(response: Response, session: Session, permit: Per
         let _permit = permit;
         let stalled = Signal::new();
         let disconnect = stalled.clone();
-        let unsent = session.unsent(move || disconnect.give());
+        let unsent = session.unsent(move || disconnect.trigger());
         let ended = tokio::select! {
             biased;
             ended = session.ended(Renewal::Unsupported) => ended.to_string(),
-            () = stalled.given() => "the client does not read, and others need its memory".to_owned(),
+            () = stalled.triggered() => "the client does not read, and others need its memory".to_owned(),
             () = sender.closed() => return,
             () = forward(body.into_data_stream(), &sender, &unsent) => return,
         };

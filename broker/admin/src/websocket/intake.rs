@@ -62,7 +62,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Charged<S> {
             let evicted = this.evicted.clone();
             let arrived = this.arrived;
             let new_charge =
-                || Arc::new(this.memory.charge(this.payer.clone(), Arc::new(move || evicted.give())));
+                || Arc::new(this.memory.charge(this.payer.clone(), Arc::new(move || evicted.trigger())));
             let charge = Arc::clone(this.charge.get_or_insert_with(new_charge));
             this.growing = Some(async move { charge.grow(arrived).await }.boxed());
         }

@@ -147,7 +147,7 @@ impl Upgrade {
             let closed = tokio::select! {
                 biased;
                 ended = admitted.session.ended(Renewal::Unsupported) => Closed::Refused(ended.to_string()),
-                () = closer.closed.given() => Closed::Failed("the broker has closed the connection".into()),
+                () = closer.closed.triggered() => Closed::Failed("the broker has closed the connection".into()),
                 () = topic.grown(&service) => Closed::Failed("the topic has more partitions now; connect again".into()),
                 Err(closed) = endpoint.serve(&mut socket) => closed,
             };

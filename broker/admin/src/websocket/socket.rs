@@ -92,7 +92,7 @@ impl Socket {
         let now = service.clock.now();
         let evicted = connection.evicted.clone();
         Socket {
-            unsent: session.unsent(move || evicted.give()),
+            unsent: session.unsent(move || evicted.trigger()),
             service: Arc::clone(service),
             stream: WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await,
             timer: Timer::new(service.clock.clone()),
@@ -108,7 +108,7 @@ impl Socket {
             self.timer.set(Some(self.ping_at));
             let message = tokio::select! {
                 biased;
-                () = evicted.given() => return Err(Closed::Failed(Evicted.to_string())),
+                () = evicted.triggered() => return Err(Closed::Failed(Evicted.to_string())),
                 message = self.stream.next() => message.ok_or(Closed::ByClient)??,
                 () = self.timer.expired() => {
                     self.ping().await?;
@@ -165,7 +165,7 @@ impl Socket {
         tokio::select! {
             biased;
             sent = self.stream.send(message) => Ok(sent?),
-            () = evicted.given() => Err(Closed::ByClient),
+            () = evicted.triggered() => Err(Closed::ByClient),
             () = async { clock.sleep(IDLE_TIMEOUT).await } => Err(Closed::ByClient),
         }
     }

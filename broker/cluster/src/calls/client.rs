@@ -76,7 +76,7 @@ impl<C: Contract> Default for Tunnels<C> {
 }
 
 impl<C: Contract> Tunnels<C> {
-    /// Returns the tunnel to a broker. A new one connects in the background, and ends when `stop` is given.
+    /// Returns the tunnel to a broker. A new one connects in the background, and ends when `stop` is triggered.
     pub fn to(&self, calls: &Arc<Calls>, stop: &Signal, broker: &Owner) -> Tunnel<C> {
         let mut tunnels = self.0.lock();
         if let Some(tunnel) = tunnels.get(&broker.http_url).filter(|tunnel| tunnel.is_open()) {

@@ -94,7 +94,7 @@ impl TopicRegistry {
                     }
                 }
             };
-            other.given().await;
+            other.triggered().await;
         }
     }
 }
@@ -166,6 +166,6 @@ impl DeletionGuard<'_> {
 impl Drop for DeletionGuard<'_> {
     fn drop(&mut self) {
         self.registry.slots().deleted.remove(self.topic);
-        self.ended.give();
+        self.ended.trigger();
     }
 }

@@ -411,7 +411,7 @@ impl TopicRegistry {
             closing.closed().await;
         }
         if let Some(deletion) = self.deletion_of(topic) {
-            deletion.given().await;
+            deletion.triggered().await;
         }
     }
 
@@ -485,7 +485,7 @@ impl TopicRegistry {
                 previous.closed().await;
             }
             if let Some(deletion) = deletion {
-                deletion.given().await;
+                deletion.triggered().await;
             }
             let permit = registry.loads.acquire().await;
             let result = registry.load_as_owner(&topic, purpose, conditions).await;

@@ -33,7 +33,7 @@ impl LoadTopic for Loader {
         let go = self.go.clone();
         let fails = self.fails;
         async move {
-            go.given().await;
+            go.triggered().await;
             if fails { Err(TopicError::Persistence("no bookies".into())) } else { Ok(handle) }
         }
         .boxed()
@@ -67,7 +67,7 @@ async fn concurrent_callers_share_one_load() {
     let name = topic("t");
     let release = async {
         tokio::task::yield_now().await;
-        loader.go.give();
+        loader.go.trigger();
     };
     let (first, second, ()) =
         tokio::join!(registry.get_or_load(&name, true), registry.get_or_load(&name, true), release);
@@ -88,7 +88,7 @@ async fn topics_loaded_ahead_are_waited_for_and_those_published_to_are_opened_fo
         let waiting = registry.get_or_load(&read, false);
         tokio::pin!(waiting);
         assert!((&mut waiting).now_or_never().is_none(), "the topic is still loading");
-        loader.go.give();
+        loader.go.trigger();
         let loaded = waiting.await.expect("the caller shares the preload, which needs no existence check");
         assert!(loaded.same_topic(&registry.get(&read).expect("loaded")));
         // The mailboxes are dropped, because no task would answer the request to open a ledger.
@@ -109,7 +109,7 @@ async fn a_cancelled_caller_does_not_stop_the_load() {
         _ = registry.get_or_load(&name, true) => panic!("the load finished before the test released the loader"),
         () = async { while loads(&loader) == 0 { tokio::task::yield_now().await } } => {}
     }
-    loader.go.give();
+    loader.go.trigger();
     registry.get_or_load(&name, true).await.expect("loaded");
     assert_eq!(loads(&loader), 1);
 }
@@ -117,7 +117,7 @@ async fn a_cancelled_caller_does_not_stop_the_load() {
 #[tokio::test]
 async fn a_topic_whose_task_ended_is_loaded_anew() {
     let (registry, loader, _) = registry(Loader::default()).await;
-    loader.go.give();
+    loader.go.trigger();
     let first = registry.get_or_load(&topic("t"), true).await.expect("loaded");
     loader.tasks.lock().expect("no panic").clear();
     assert!(first.is_closed() && registry.loaded().is_empty());
@@ -128,7 +128,7 @@ async fn a_topic_whose_task_ended_is_loaded_anew() {
 #[tokio::test]
 async fn a_failed_load_is_retried_by_the_next_caller() {
     let (registry, loader, _) = registry(Loader { fails: true, ..Loader::default() }).await;
-    loader.go.give();
+    loader.go.trigger();
     for tried in 1..3 {
         let failed = registry.get_or_load(&topic("t"), true).await.err();
         assert!(matches!(failed, Some(LoadError::Topic(TopicError::Persistence(_)))), "{failed:?}");
@@ -139,7 +139,7 @@ async fn a_failed_load_is_retried_by_the_next_caller() {
 #[tokio::test]
 async fn only_existing_or_auto_creatable_topics_are_loaded() {
     let (registry, loader, store) = registry(Loader::default()).await;
-    loader.go.give();
+    loader.go.trigger();
     let record = PartitionedTopicMetadata { partitions: 2, ..Default::default() };
     store.create_partitioned(&topic("p"), &record, 100).await.expect("a new topic");
 
@@ -185,7 +185,7 @@ async fn a_namespace_decides_what_first_use_creates() {
 #[tokio::test]
 async fn a_topic_that_ends_by_itself_is_reported_as_departed_once() {
     let (registry, loader, _) = registry(Loader::default()).await;
-    loader.go.give();
+    loader.go.trigger();
     for name in ["stays", "ends"] {
         registry.get_or_load(&topic(name), true).await.expect("loaded");
     }
@@ -200,7 +200,7 @@ async fn a_topic_that_ends_by_itself_is_reported_as_departed_once() {
 #[tokio::test]
 async fn a_partition_is_added_only_while_its_partitioned_topic_exists() {
     let (registry, loader, store) = registry(Loader::default()).await;
-    loader.go.give();
+    loader.go.trigger();
     let partition = topic("p-partition-2");
     assert!(matches!(registry.add_partition(&partition).await, Err(LoadError::NotFound(_))));
     let record = PartitionedTopicMetadata { partitions: 2, ..Default::default() };

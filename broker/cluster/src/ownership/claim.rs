@@ -16,7 +16,7 @@ impl Cluster {
     /// nothing, and the caller repeats its lookup.
     pub(super) async fn claim(&self, bundle: &Bundle, cut: &VersionedBundles) -> Result<(), StoreError> {
         let _lock = self.lock_bundle(bundle).await;
-        if self.table.state(bundle).is_some() || self.draining.is_given() {
+        if self.table.state(bundle).is_some() || self.draining.is_triggered() {
             return Ok(());
         }
         let lease = self.lease()?;
@@ -68,7 +68,7 @@ impl Cluster {
         let cluster = Arc::clone(self);
         tokio::spawn(async move {
             while let Err(error) = cluster.try_to_settle(&bundle).await {
-                if cluster.stopped.is_given() {
+                if cluster.stopped.is_triggered() {
                     return;
                 }
                 tracing::debug!(namespace = %bundle.0, range = %bundle.1, %error, "could not check whether the claim of a bundle succeeded; retrying");
@@ -98,7 +98,7 @@ impl Cluster {
     /// current lease.
     pub(super) async fn adopt(&self, bundle: &Bundle) -> Result<(), StoreError> {
         let _lock = self.lock_bundle(bundle).await;
-        if self.table.state(bundle).is_some() || self.draining.is_given() {
+        if self.table.state(bundle).is_some() || self.draining.is_triggered() {
             return Ok(());
         }
         let lease = self.lease()?;

@@ -195,7 +195,7 @@ impl Cluster {
 
     /// Resolves when this broker starts draining and accepts no more bundles.
     pub async fn left(&self) {
-        self.draining.given().await;
+        self.draining.triggered().await;
     }
 
     /// Reads the cluster's isolation policies. If a pattern is invalid, all policies are ignored, because a

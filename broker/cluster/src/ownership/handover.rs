@@ -100,7 +100,7 @@ impl Cluster {
             if self.table.state(bundle) == Some(State::Serving) {
                 return Ok(());
             }
-            if self.draining.is_given() || self.is_aside() {
+            if self.draining.is_triggered() || self.is_aside() {
                 return Err(BundleError::NotHere(name()));
             }
             let lease = self.lease()?;

@@ -55,7 +55,7 @@ impl Cluster {
                 tracing::info!(broker = self.id(), leads, "this broker {change} the leader");
             }
             tokio::select! {
-                () = self.stopped.given() => return,
+                () = self.stopped.triggered() => return,
                 event = changes.next() => if event.is_none() { return },
                 changed = session.changed() => if changed.is_err() { return },
                 () = self.clock.sleep(ELECTION_CHECK_INTERVAL) => {}
@@ -65,7 +65,7 @@ impl Cluster {
 
     async fn run_for_leader(&self) -> Result<bool, StoreError> {
         let key = layout::LEADER_BROKER;
-        let Some(lease) = self.session.borrow().filter(|_| !self.draining.is_given()) else {
+        let Some(lease) = self.session.borrow().filter(|_| !self.draining.is_triggered()) else {
             return Ok(false);
         };
         let record = LeaderRecord {

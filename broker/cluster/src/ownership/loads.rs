@@ -25,8 +25,8 @@ impl Cluster {
     pub(super) async fn poll_loads(self: Arc<Self>) {
         loop {
             tokio::select! {
-                () = self.stopped.given() => return,
-                () = self.draining.given() => return,
+                () = self.stopped.triggered() => return,
+                () = self.draining.triggered() => return,
                 () = self.clock.sleep(INTERVAL) => {}
             }
             let loads = if self.is_leader() { self.fetch_reports().await } else { Brokers::new() };

@@ -182,7 +182,7 @@ impl Cluster {
         if found.bytes == self.owner_json || left_by_us {
             // The record names this broker, which does not serve the bundle. It comes from an earlier process
             // at this address, or from a claim whose response was lost.
-            if self.draining.is_given() || !self.is_in_session() {
+            if self.draining.is_triggered() || !self.is_in_session() {
                 return Ok(LookupStep::Wait("its owner is draining or has no lease"));
             }
             self.adopt(&bundle).await?;
@@ -236,10 +236,10 @@ impl Cluster {
         cut: &VersionedBundles,
         options: LookupOptions<'_>,
     ) -> Result<LookupStep, StoreError> {
-        if !self.draining.is_given() && !self.is_in_session() {
+        if !self.draining.is_triggered() && !self.is_in_session() {
             return Ok(LookupStep::Wait("this broker is acquiring a new lease"));
         }
-        if options.authoritative && !self.draining.is_given() && !self.is_aside() {
+        if options.authoritative && !self.draining.is_triggered() && !self.is_aside() {
             self.claim(&bundle, cut).await?;
             return Ok(LookupStep::Retry);
         }
@@ -297,7 +297,7 @@ impl Cluster {
         let isolation = self.isolation().await?;
         let brokers = self.directory.now();
         let ranking = self.ranking();
-        let available = ranking.brokers().filter(|id| *id != self.id() || !self.draining.is_given());
+        let available = ranking.brokers().filter(|id| *id != self.id() || !self.draining.is_triggered());
         let eligible = Self::eligible(&ranking, &isolation, &bundle.0, available);
         let record = |id: &str| brokers.get(id).or((id == self.id()).then_some(&self.record));
         Ok(eligible.into_iter().filter_map(record).map(Candidate::from).collect())

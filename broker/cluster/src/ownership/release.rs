@@ -109,7 +109,7 @@ impl Cluster {
     /// Stops accepting bundles, deregisters this broker and hands over all its bundles. Bundles that cannot
     /// be released in the metadata store become free when the lease ends.
     pub async fn drain(&self) {
-        self.draining.give();
+        self.draining.trigger();
         // The broker deregisters before it releases bundles, so that none of them is assigned back to it.
         let sign_off = [layout::broker(self.id()), layout::LEADER_BROKER.to_owned()];
         for (index, key) in sign_off.iter().enumerate() {
@@ -134,7 +134,7 @@ impl Cluster {
     /// has failed.
     pub async fn stop(&self) {
         let mut session = self.session.subscribe();
-        self.stopped.give();
+        self.stopped.trigger();
         let _ = session.wait_for(Option::is_none).await;
     }
 

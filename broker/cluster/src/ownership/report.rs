@@ -48,8 +48,8 @@ impl Cluster {
         let mut registered = RegisteredLoad { load: 0.0, at: None };
         loop {
             tokio::select! {
-                () = self.stopped.given() => return,
-                () = self.draining.given() => return,
+                () = self.stopped.triggered() => return,
+                () = self.draining.triggered() => return,
                 () = self.clock.sleep(INTERVAL) => {}
             }
             let report = self.measure().await;
@@ -57,7 +57,7 @@ impl Cluster {
             let load = report.load();
             *self.reported.lock() = report;
             let Some(lease) = *self.session.borrow() else { continue };
-            if self.draining.is_given() {
+            if self.draining.is_triggered() {
                 return;
             }
             if registered.is_due(now, load) {

@@ -87,7 +87,7 @@ impl Cluster {
             );
             drop(lease);
             lease = loop {
-                if self.stopped.is_given() {
+                if self.stopped.is_triggered() {
                     return;
                 }
                 match self.replace_lease().await {
@@ -108,7 +108,7 @@ impl Cluster {
         loop {
             tokio::select! {
                 biased;
-                () = self.stopped.given() => return true,
+                () = self.stopped.triggered() => return true,
                 () = lease.lost() => return false,
                 () = self.clock.sleep(PULSE_INTERVAL) => {}
             }
@@ -236,7 +236,7 @@ impl Cluster {
     pub(super) async fn follow_changes(self: Arc<Self>, mut boundaries: Watch, mut owners: Watch) {
         loop {
             tokio::select! {
-                () = self.stopped.given() => return,
+                () = self.stopped.triggered() => return,
                 event = boundaries.next() => match event {
                     Some(event) => self.on_boundaries_event(event),
                     None => return,
@@ -322,7 +322,7 @@ impl Cluster {
                 let mut failed = Vec::new();
                 for bundle in left {
                     // Acquiring a new lease rechecks all bundles, so this task can stop.
-                    if cluster.stopped.is_given() || *cluster.session.borrow() != Some(lease) {
+                    if cluster.stopped.is_triggered() || *cluster.session.borrow() != Some(lease) {
                         return;
                     }
                     if let Err(error) = cluster.reaffirm(bundle.clone(), lease).await {

@@ -60,7 +60,7 @@ impl Cluster {
     /// Writes the registration again. A broker that is shutting down has deleted it, and must not bring it back.
     pub async fn announce_condition(&self) -> Result<(), MetadataError> {
         let lease = self.session.borrow().ok_or(MetadataError::LeaseLost)?;
-        if self.draining.is_given() { Ok(()) } else { self.announce(lease).await }
+        if self.draining.is_triggered() { Ok(()) } else { self.announce(lease).await }
     }
 
     /// Sets whether this broker leaves new bundles and the leadership to fitter ones.

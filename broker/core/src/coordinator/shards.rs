@@ -70,9 +70,9 @@ impl<M: StateMachine> Coordinators<M> {
             return shard.serving().filter(|_| may_go_on).ok_or(Unavailable::NotCoordinator);
         }
         let coordinator = self.get_or_start(service, shard, IfMissing::Create);
-        if !coordinator.loaded.is_given() {
+        if !coordinator.loaded.is_triggered() {
             tokio::select! {
-                () = coordinator.loaded.given() => {}
+                () = coordinator.loaded.triggered() => {}
                 () = coordinator.stopped() => return Err(Unavailable::NotCoordinator),
                 () = service.clock.sleep(LOAD_TIMEOUT) => return Err(Unavailable::Loading),
             }
@@ -90,7 +90,7 @@ impl<M: StateMachine> Coordinators<M> {
     pub async fn keep_running(&self, service: &Arc<BrokerService>, stop: &Signal) {
         tokio::select! {
             biased;
-            () = stop.given() => {}
+            () = stop.triggered() => {}
             _ = join_all(self.shards.iter().map(|shard| self.supervise(service, shard))) => {}
         }
     }
@@ -106,7 +106,7 @@ impl<M: StateMachine> Coordinators<M> {
                     // A restart must not undo the deletion of the state topic.
                     let coordinator = self.get_or_start(service, shard, IfMissing::Fail);
                     coordinator.stopped().await;
-                    if coordinator.loaded.is_given() {
+                    if coordinator.loaded.is_triggered() {
                         backoff.reset();
                     }
                 }
@@ -176,7 +176,7 @@ impl<M: StateMachine> Shard<M> {
         self.coordinator
             .lock()
             .clone()
-            .filter(|coordinator| coordinator.loaded.is_given() && !coordinator.has_stopped())
+            .filter(|coordinator| coordinator.loaded.is_triggered() && !coordinator.has_stopped())
     }
 
     /// Resolves when the shard may have been created: a request has started its coordinator here, or its

@@ -52,7 +52,7 @@ pub(super) async fn run<M: StateMachine>(
     replay(&mut machine, &topic, &clock).await?;
     set_time(&mut machine, &clock);
     machine.finish_restore();
-    loaded.give();
+    loaded.trigger();
 
     // Entries are counted from 1, and `durable <= appended`. Each response waits for the last entry that was
     // appended before it.

@@ -130,7 +130,7 @@ async fn only_the_shards_that_exist_are_started_without_a_request() {
         while setup.coordinators.running().is_empty() {
             tokio::task::yield_now().await;
         }
-        stop.give();
+        stop.trigger();
     };
     tokio::join!(setup.coordinators.keep_running(&setup.service, &stop), started);
     assert!(!setup.service.store.topic_exists(&TOPIC.shard_topic(1)).await.unwrap());

@@ -70,7 +70,7 @@ pub async fn delete_unused(
 ) {
     loop {
         let name = tokio::select! {
-            () = stop.given() => return,
+            () = stop.triggered() => return,
             name = unused.recv() => name,
         };
         let Some(name) = name else { return };

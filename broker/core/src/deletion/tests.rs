@@ -49,8 +49,8 @@ impl Interceptor for StallingStore {
                 .fetch_update(Ordering::AcqRel, Ordering::Acquire, |left| left.checked_sub(1))
                 .is_err()
             {
-                self.stalled.give();
-                self.resume.given().await;
+                self.stalled.trigger();
+                self.resume.triggered().await;
             }
             self.store.transact(ops).await
         })
@@ -206,7 +206,7 @@ async fn interrupt_at_every_write(kind: Kind) {
         let (stalling, store) = stalling_broker(&world, passing);
         let mut deletion = tokio::spawn(delete(stalling, kind, topic.clone()));
         tokio::select! {
-            () = store.stalled.given() => {}
+            () = store.stalled.triggered() => {}
             outcome = &mut deletion => {
                 outcome.unwrap().unwrap();
                 assert_eq!(keys(&other).await, before, "{case}");
@@ -230,7 +230,7 @@ async fn interrupt_at_every_write(kind: Kind) {
             create_namespace(&other, topic.namespace()).await;
         }
         fill(&other, &topic, partitions).await;
-        store.resume.give();
+        store.resume.trigger();
         let _ = deletion.await.unwrap();
         assert_whole(&other, &topic, partitions, &case).await;
     }
@@ -274,10 +274,10 @@ async fn a_first_use_that_began_before_a_deletion_creates_nothing_after_it() {
         }
         let (slow, store) = stalling_broker(&world, 0);
         let delete_meanwhile = async {
-            store.stalled.given().await;
+            store.stalled.triggered().await;
             delete(Arc::clone(&deleter), kind, topic.whole()).await.unwrap();
             let left = keys(&deleter).await;
-            store.resume.give();
+            store.resume.trigger();
             left
         };
         let (loaded, left) = tokio::join!(slow.topics.get_or_load(&topic, true), delete_meanwhile);
@@ -296,9 +296,9 @@ async fn a_former_owner_cannot_mark_a_topic_that_another_broker_has_taken_over()
     former_owner.topics.get_or_load(&topic, false).await.unwrap();
     store.passing.store(0, Ordering::Release);
     let take_over = async {
-        store.stalled.given().await;
+        store.stalled.triggered().await;
         next_owner.topics.get_or_load(&topic, false).await.unwrap();
-        store.resume.give();
+        store.resume.trigger();
     };
     let (deleted, ()) = tokio::join!(former_owner.delete_topic(&topic, false), take_over);
     assert!(deleted.is_err());

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use magnetar_common::bookie_check::Testimony;
+use magnetar_common::bookie_check::CheckReply;
 use magnetar_ledger::Reach;
 
 use super::checks::has_enough_bookies;
@@ -147,10 +147,10 @@ fn silent_brokers_count_only_once_they_have_outlived_their_leases() {
 
 #[test]
 fn an_outage_of_all_is_assumed_only_if_all_brokers_or_all_bookies_confirm_it() {
+    use CheckReply::{AnotherBroker, NoOtherBroker};
     use Statement::{HadStore, NoStore, Unreachable};
-    use Testimony::{AnotherBroker, NoOtherBroker};
     use Verdict::{OutageOfAll, Overtaken, Undecided};
-    let cases: [(&[Statement], &[Testimony], bool, Verdict); 10] = [
+    let cases: [(&[Statement], &[CheckReply], bool, Verdict); 10] = [
         (&[NoStore, NoStore], &[], false, OutageOfAll),
         (&[NoStore, HadStore], &[NoOtherBroker; 3], true, Overtaken),
         (&[Unreachable], &[NoOtherBroker; 3], false, OutageOfAll),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use magnetar_broker_cluster::ownership::Cluster;
-use magnetar_common::bookie_check::Testimony;
+use magnetar_common::bookie_check::CheckReply;
 use magnetar_ledger::Contacts;
 
 use super::checks::sample_of_brokers;
@@ -42,13 +42,13 @@ pub(super) enum Verdict {
 /// `bookies` are the answers that have arrived from `bookies_asked` bookies.
 pub(super) fn verdict(
     brokers: &[Statement],
-    bookies: &[Testimony],
+    bookies: &[CheckReply],
     bookies_asked: usize,
     has_lease: bool,
 ) -> Verdict {
     let have_all_answered = !brokers.contains(&Statement::Unreachable);
     // At the start of a fault between all brokers and the store, the bookies still find the brokers' registrations.
-    let is_another_listed = bookies.contains(&Testimony::AnotherBroker) && !(have_all_answered && has_lease);
+    let is_another_listed = bookies.contains(&CheckReply::AnotherBroker) && !(have_all_answered && has_lease);
     if brokers.contains(&Statement::HadStore) || is_another_listed {
         Verdict::Overtaken
     } else if have_all_answered || (bookies_asked > 0 && bookies.len() >= bookies_asked) {
@@ -66,7 +66,7 @@ pub(super) async fn ask(
     cluster: &Cluster,
     contacts: &mut Contacts,
     synced_at: Duration,
-) -> (Vec<Statement>, Vec<Testimony>) {
+) -> (Vec<Statement>, Vec<CheckReply>) {
     let ask_broker = |broker| async move {
         match within(&service.clock, PEER_TIMEOUT, service.report_of(&broker)).await {
             Some(Answer::Report(report)) => {

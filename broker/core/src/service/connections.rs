@@ -92,15 +92,15 @@ pub struct Closer {
 
 impl Connection for Closer {
     fn close(&self) {
-        self.closed.give();
+        self.closed.trigger();
     }
 
     fn abort(&self) {
-        self.aborted.give();
+        self.aborted.trigger();
     }
 
     /// Returns whether the connection is closed. The client cannot be probed.
     fn is_gone<'a>(&'a self, _: &'a SharedClock, _: Duration) -> BoxFuture<'a, bool> {
-        Box::pin(std::future::ready(self.closed.is_given() || self.aborted.is_given()))
+        Box::pin(std::future::ready(self.closed.is_triggered() || self.aborted.is_triggered()))
     }
 }

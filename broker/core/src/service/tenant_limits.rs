@@ -32,7 +32,7 @@ pub async fn follow(service: Arc<BrokerService>, stop: Signal) -> impl Future<Ou
     async move {
         tokio::select! {
             biased;
-            () = stop.given() => {}
+            () = stop.triggered() => {}
             () = run(&service, watch, is_current) => {}
         }
     }

@@ -53,9 +53,9 @@ struct Shared {
 enum Secret {
     /// The credentials are verified periodically.
     Login,
-    /// The credentials are verified periodically, and the signal is given when their stored user changes.
+    /// The credentials are verified periodically, and the signal is triggered when their stored user changes.
     UserLogin(Signal),
-    /// The protocol has checked the secret. The signal is given when it is changed or removed.
+    /// The protocol has checked the secret. The signal is triggered when it is changed or removed.
     CheckedByProtocol(Signal),
 }
 
@@ -270,7 +270,7 @@ impl Session {
         }
         let invalid = async {
             let removed = async |signal: &Signal| {
-                signal.given().await;
+                signal.triggered().await;
                 Ended::Rejected(Rejected::Invalid("the user or the access key was removed or changed"))
             };
             match &self.0.secret {

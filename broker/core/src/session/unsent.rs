@@ -157,7 +157,7 @@ impl StalledReaders {
         loop {
             tokio::select! {
                 biased;
-                () = stop.given() => return,
+                () = stop.triggered() => return,
                 () = clock.sleep(CHECK_INTERVAL) => self.check(&mut recent),
             }
         }
@@ -211,7 +211,7 @@ mod tests {
             payers.enter(tenant).unwrap();
             let closed = Signal::new();
             let signal = closed.clone();
-            let unsent = Unsent::new(Arc::new(payers), stalls.clone(), move || signal.give());
+            let unsent = Unsent::new(Arc::new(payers), stalls.clone(), move || signal.trigger());
             unsent.set(BYTES);
             (unsent, closed)
         };
@@ -224,7 +224,7 @@ mod tests {
                 reading.set(BYTES);
                 stalls.check(&mut recent);
             }
-            clients.each_ref().map(|(_, closed)| closed.is_given())
+            clients.each_ref().map(|(_, closed)| closed.is_triggered())
         };
         assert_eq!(closed_after(STALLED_CHECKS), [false, false, false]);
         let _rest = accounts.of_tenant("full").charge(Purpose::Responses, accounts.share(Purpose::Responses));
@@ -232,6 +232,6 @@ mod tests {
 
         let (_next, closed) = client("full");
         assert_eq!(closed_after(STALLED_AGAIN_CHECKS), [true, false, false]);
-        assert!(closed.is_given(), "the next stalled client gets less time");
+        assert!(closed.is_triggered(), "the next stalled client gets less time");
     }
 }

@@ -12,7 +12,6 @@ use magnetar_common::collections::KEPT_CAPACITY;
 use magnetar_proto_base::ids::Position;
 use tokio::task::coop;
 
-use super::base::Base;
 use super::closing::CloseRequest;
 use super::compaction::{self, Compacted, Compaction};
 use super::error::TopicError;
@@ -22,6 +21,7 @@ use super::mailbox::{Mailbox, Message};
 use super::operation::Requester;
 use super::publishing::{DEDUPLICATION_CURSOR, Publishing};
 use super::request::Name;
+use super::state::TopicState;
 use super::subscription::{Context, CursorWriteReady, Subscriptions};
 use super::timer::Timer;
 use super::upkeep::{TopicParts, Upkeep};
@@ -32,7 +32,7 @@ pub(super) static TOPIC_FAILURES: FailureLog = FailureLog::new("keep topics open
 
 /// State of a topic. Only the topic's task accesses it.
 pub(crate) struct Topic {
-    pub(super) base: Base,
+    pub(super) state: TopicState,
     pub(super) publishing: Publishing,
     pub(super) subscriptions: Subscriptions,
     /// Compaction state. `None` if the topic was never compacted and no policy requires compaction.
@@ -51,10 +51,10 @@ pub(super) async fn run(
     mut mailbox: Mailbox,
     mut reported: mpsc::UnboundedReceiver<Event>,
 ) {
-    let mut timer = Timer::new(topic.base.env.environment.clock.clone());
+    let mut timer = Timer::new(topic.state.env.environment.clock.clone());
     // The gauges have their own timer. A shared timer would have to be re-armed for them after every cursor
     // write.
-    let mut gauges_due = Timer::new(topic.base.env.environment.clock.clone());
+    let mut gauges_due = Timer::new(topic.state.env.environment.clock.clone());
     // The batch grows on demand, because most topics never have more than a few queued requests.
     let mut batch = Vec::new();
     let mut is_flooded = false;
@@ -65,11 +65,11 @@ pub(super) async fn run(
             tokio::task::yield_now().await;
         }
         timer.set(topic.deadline());
-        gauges_due.set(topic.meter.deadline().into_iter().chain(topic.base.cache.deadline()).min());
+        gauges_due.set(topic.meter.deadline().into_iter().chain(topic.state.cache.deadline()).min());
         tokio::select! {
-            event = topic.base.log.next() => topic.on_ledger(event),
+            event = topic.state.log.next() => topic.on_ledger(event),
             Some(event) = coop::cooperative(reported.next()) => topic.on_event(event),
-            outcome = topic.base.operations.next() => topic.on_operation_ended(outcome),
+            outcome = topic.state.operations.next() => topic.on_operation_ended(outcome),
             taken = mailbox.take(&mut batch) => {
                 let Some(taken) = taken else { break None };
                 is_flooded = taken.is_flooded;
@@ -80,7 +80,7 @@ pub(super) async fn run(
                 topic.write_gauges(None);
                 // This timer expires a few seconds after any publish, so it also frees the memory that a
                 // burst has left allocated.
-                topic.base.cache.tidy(topic.base.now());
+                topic.state.cache.tidy(topic.state.now());
                 topic.publishing.shrink();
                 mailbox.shrink();
                 batch.shrink_to_fit();
@@ -88,7 +88,7 @@ pub(super) async fn run(
         }
         // Messages that are already waiting share the turn of another event.
         if batch.is_empty()
-            && topic.base.failed.is_none()
+            && topic.state.failed.is_none()
             && let Some(Some(taken)) = mailbox.take(&mut batch).now_or_never()
         {
             is_flooded = taken.is_flooded;
@@ -114,14 +114,14 @@ pub(super) async fn run(
         if close.is_some() {
             break close;
         }
-        if let Some(reason) = &topic.base.failed {
-            TOPIC_FAILURES.failed(topic.base.now(), &topic.base.name, reason);
+        if let Some(reason) = &topic.state.failed {
+            TOPIC_FAILURES.failed(topic.state.now(), &topic.state.name, reason);
             break None;
         }
     };
     mailbox.close();
     topic.empty_tail();
-    if let Some(index) = &topic.base.index {
+    if let Some(index) = &topic.state.index {
         index.wake_readers();
     }
     Box::pin(async move { topic.close(closing, &mut reported).await }).await;
@@ -130,7 +130,7 @@ pub(super) async fn run(
 impl Topic {
     fn handle(&mut self, message: Message) {
         match message {
-            Message::Publish(publish) => self.publishing.publish(publish, &mut self.base),
+            Message::Publish(publish) => self.publishing.publish(publish, &mut self.state),
             Message::Flow(key, permits) => {
                 let (subscriptions, cx) = self.parts();
                 subscriptions.flow(key, permits, &cx);
@@ -138,7 +138,7 @@ impl Topic {
             Message::Ack(key, acks, waiter) => {
                 let (subscriptions, cx) = self.parts();
                 subscriptions.acknowledge(key, acks, waiter.map(|waiter| *waiter), &cx);
-                self.base.due.release = true;
+                self.state.due.release = true;
             }
             Message::Redeliver(key, ids, epoch) => {
                 let (subscriptions, cx) = self.parts();
@@ -147,14 +147,14 @@ impl Topic {
             Message::Queue(key, epoch, commands) => {
                 let (subscriptions, cx) = self.parts();
                 subscriptions.command_queue(key, epoch, commands, &cx);
-                self.base.due.release = true;
+                self.state.due.release = true;
             }
             Message::ConnectionClosed(connection) => {
                 self.withdraw_requests(|requester| requester.connection() == Some(connection));
                 self.publishing.on_connection_closed(connection);
                 let (subscriptions, cx) = self.parts();
                 subscriptions.on_connection_closed(connection, &cx);
-                self.base.due.release = true;
+                self.state.due.release = true;
             }
             Message::Writable(connection) => self.subscriptions.on_writable(connection),
             Message::AddProducer(request, origin, asked) => {
@@ -163,7 +163,7 @@ impl Topic {
             }
             Message::CloseProducer(key, reply) => {
                 self.withdraw_requests(|requester| requester == Requester::Producer(key));
-                self.publishing.close_producer(key, reply, &mut self.base);
+                self.publishing.close_producer(key, reply, &mut self.state);
             }
             Message::Subscribe(request, rolled_back, asked) => {
                 self.upkeep.note_use();
@@ -173,7 +173,7 @@ impl Topic {
                 self.withdraw_requests(|requester| requester == Requester::Consumer(key));
                 let (subscriptions, cx) = self.parts();
                 subscriptions.remove_consumer(key, &cx);
-                self.base.due.release = true;
+                self.state.due.release = true;
                 drop(reply.send(Ok(())));
             }
             Message::Request(request) => request(self),
@@ -191,7 +191,7 @@ impl Topic {
                 subscriptions.on_read(*done, &cx);
             }
             Event::Prepared(name) => self.subscriptions.on_prepared(&name),
-            Event::GroupsAnswer(answer) => self.base.on_groups_answer(*answer),
+            Event::GroupsAnswer(answer) => self.state.on_groups_answer(*answer),
             Event::CursorWriteReady(CursorWriteReady(name)) => self.continue_cursor_write(&name),
             Event::AgeCheckDone(age_check) => {
                 let (upkeep, mut parts) = self.upkeep_parts();
@@ -203,7 +203,7 @@ impl Topic {
             Event::DeadLetterDone(letter) => {
                 let (subscriptions, cx) = self.parts();
                 subscriptions.on_dead_letter_done(*letter, &cx);
-                self.base.due.release = true;
+                self.state.due.release = true;
             }
         }
     }
@@ -212,40 +212,40 @@ impl Topic {
         match event {
             MlEvent::Confirmed { up_to } => self.on_confirmed(up_to),
             MlEvent::Writable | MlEvent::RolledOver { .. } | MlEvent::Trimmable => {
-                self.base.note_skipped();
-                self.base.due.trim = true;
+                self.state.note_skipped();
+                self.state.due.trim = true;
             }
             // Markers are retried when their coordinators repeat the outcomes.
             MlEvent::NotWritable(_) => return self.publishing.drop_deferred(),
-            MlEvent::Failed(error) => self.base.fail(&error.to_string()),
+            MlEvent::Failed(error) => self.state.fail(&error.to_string()),
         }
-        self.publishing.append_markers(&mut self.base);
-        self.publishing.retry_deferred(&mut self.base);
+        self.publishing.append_markers(&mut self.state);
+        self.publishing.retry_deferred(&mut self.state);
     }
 
     /// Handles the confirmation that all entries up to `up_to` are durable: sends their receipts and
     /// schedules dispatch.
     fn on_confirmed(&mut self, up_to: Position) {
-        self.publishing.on_confirmed(up_to, &mut self.base);
-        let retained = self.base.policies.retention_limits().and_then(|limits| limits.time);
-        let shortest_age = self.base.policies.shortest_age().into_iter().chain(retained).min();
-        self.base.ages.note(up_to, self.base.now_ms(), shortest_age);
-        self.base.due.release = true;
-        self.upkeep.on_entries(&self.base);
+        self.publishing.on_confirmed(up_to, &mut self.state);
+        let retained = self.state.policies.retention_limits().and_then(|limits| limits.time);
+        let shortest_age = self.state.policies.shortest_age().into_iter().chain(retained).min();
+        self.state.ages.note(up_to, self.state.now_ms(), shortest_age);
+        self.state.due.release = true;
+        self.upkeep.on_entries(&self.state);
         self.subscriptions.on_entries();
     }
 
     /// Handles the events that the log has ready, so that the topic's state covers every confirmed entry.
     pub(super) fn handle_pending_log_events(&mut self) {
-        while let Some(event) = self.base.log.next().now_or_never() {
+        while let Some(event) = self.state.log.next().now_or_never() {
             self.on_ledger(event);
         }
     }
 
     /// Waits until all accepted messages are durable and their receipts are sent, or until the topic fails.
     pub(super) async fn store_all(&mut self) {
-        while !self.publishing.is_settled() && self.base.failed.is_none() {
-            let event = self.base.log.next().await;
+        while !self.publishing.is_settled() && self.state.failed.is_none() {
+            let event = self.state.log.next().await;
             self.on_ledger(event);
         }
     }
@@ -256,36 +256,36 @@ impl Topic {
         reported: &mut mpsc::UnboundedReceiver<Event>,
         timeout: Duration,
     ) -> bool {
-        if self.base.operations.is_idle() {
+        if self.state.operations.is_idle() {
             return true;
         }
-        let mut timeout = self.base.env.environment.clock.sleep(timeout);
-        while !self.base.operations.is_idle() && self.base.failed.is_none() {
+        let mut timeout = self.state.env.environment.clock.sleep(timeout);
+        while !self.state.operations.is_idle() && self.state.failed.is_none() {
             self.write_due_cursors();
             tokio::select! {
                 biased;
-                event = self.base.log.next() => self.on_ledger(event),
+                event = self.state.log.next() => self.on_ledger(event),
                 Some(event) = coop::cooperative(reported.next()) => self.on_event(event),
-                outcome = self.base.operations.next() => self.on_operation_ended(outcome),
+                outcome = self.state.operations.next() => self.on_operation_ended(outcome),
                 () = &mut timeout => break,
             }
         }
-        self.base.operations.is_idle()
+        self.state.operations.is_idle()
     }
 
     /// Ends an operation without which the topic cannot go on.
     pub(super) fn fail_on_error(&mut self, outcome: Result<(), TopicError>) {
         if let Err(error) = outcome {
-            self.base.fail(&error.to_string());
+            self.state.fail(&error.to_string());
         }
     }
 
     fn continue_cursor_write(&mut self, name: &Name) {
-        let now = self.base.now();
+        let now = self.state.now();
         let durability = match &**name {
             DEDUPLICATION_CURSOR => self.publishing.deduplication_mut().map(|d| d.durability_mut()),
             compaction::CURSOR => self.compaction.as_mut().map(|c| c.durability_mut()),
-            transactions::CURSOR => self.base.transactions.as_mut().and_then(|t| t.durability_mut()),
+            transactions::CURSOR => self.state.transactions.as_mut().and_then(|t| t.durability_mut()),
             name => self.subscriptions.durability_mut(name),
         };
         let Some(durability) = durability else { return };
@@ -294,13 +294,13 @@ impl Topic {
         }
         match durability.on_stored(now) {
             Ok(more) => {
-                self.base.due.trim |= more;
+                self.state.due.trim |= more;
                 self.subscriptions.on_cursor_written(name);
                 if more && **name == *compaction::CURSOR {
                     self.on_compaction_stored();
                 }
             }
-            Err(error) => self.base.fail(&error.to_string()),
+            Err(error) => self.state.fail(&error.to_string()),
         }
     }
 
@@ -309,19 +309,19 @@ impl Topic {
         self.end_restored_retention();
         let (upkeep, mut parts) = self.upkeep_parts();
         upkeep.on_timer(&mut parts);
-        self.publishing.retry_deferred(&mut self.base);
+        self.publishing.retry_deferred(&mut self.state);
         let (subscriptions, cx) = self.parts();
         subscriptions.on_timer(&cx);
-        self.base.due.release = true;
+        self.state.due.release = true;
     }
 
     fn deadline(&self) -> Option<Duration> {
-        let subscriptions = self.subscriptions.deadline(&self.base);
+        let subscriptions = self.subscriptions.deadline(&self.state);
         let compaction = self.compaction.as_ref().and_then(|compaction| compaction.deadline());
-        let upkeep = self.upkeep.deadline(&self.base, &self.subscriptions);
-        let transactions = self.base.transactions.as_ref().and_then(|transactions| transactions.deadline());
-        let operations = self.base.operations.deadline();
-        let replicators = self.base.replicators_retry_at;
+        let upkeep = self.upkeep.deadline(&self.state, &self.subscriptions);
+        let transactions = self.state.transactions.as_ref().and_then(|transactions| transactions.deadline());
+        let operations = self.state.operations.deadline();
+        let replicators = self.state.replicators_retry_at;
         [subscriptions, self.publishing.deadline(), compaction, upkeep, transactions, operations, replicators]
             .into_iter()
             .flatten()
@@ -337,18 +337,18 @@ impl Topic {
         if self.publishing.has_producer_left() {
             self.admit_waiting();
         }
-        if self.base.transactions.is_some() || self.base.is_sealing {
+        if self.state.transactions.is_some() || self.state.is_sealing {
             self.maintain_transactions();
         }
-        if self.base.due.expire_groups && self.base.may_trim() {
-            self.base.due.expire_groups = false;
+        if self.state.due.expire_groups && self.state.may_trim() {
+            self.state.due.expire_groups = false;
             self.expire_groups();
         }
         self.deliver();
         self.maintain_compaction();
         self.review_if_due();
         self.write_due_cursors();
-        let may_release = self.base.due.trim;
+        let may_release = self.state.due.trim;
         let (upkeep, mut parts) = self.upkeep_parts();
         upkeep.settle(&mut parts);
         if may_release {
@@ -359,22 +359,22 @@ impl Topic {
     }
 
     fn write_due_cursors(&mut self) {
-        self.subscriptions.persist_due(&self.base);
-        self.publishing.maintain_deduplication(&self.base);
-        if self.base.transactions.is_some() {
+        self.subscriptions.persist_due(&self.state);
+        self.publishing.maintain_deduplication(&self.state);
+        if self.state.transactions.is_some() {
             self.snapshot_if_due();
         }
         if let Some(compaction) = &mut self.compaction {
-            compaction.write_if_due(&self.base);
+            compaction.write_if_due(&self.state);
         }
     }
 
     /// Passes the bytes that the topic has on the bookies to the storage quotas.
     pub(super) fn measure_storage(&self) {
-        let (Some(storage), Ok(ml)) = (&self.base.storage, self.base.log.stored()) else { return };
+        let (Some(storage), Ok(ml)) = (&self.state.storage, self.state.log.stored()) else { return };
 
         let compacted = self.compacted().and_then(|compacted| compacted.summary().bytes).unwrap_or(0);
-        storage.set(ml.bytes_on_bookies() + compacted * u64::from(self.base.env.config.quorums.write));
+        storage.set(ml.bytes_on_bookies() + compacted * u64::from(self.state.env.config.quorums.write));
     }
 
     fn deliver(&mut self) {
@@ -391,13 +391,13 @@ impl Topic {
 
     /// Splits the topic into its subscriptions and the context that they borrow.
     pub(super) fn parts(&mut self) -> (&mut Subscriptions, Context<'_>) {
-        (&mut self.subscriptions, self.base.context(self.compaction.as_deref()))
+        (&mut self.subscriptions, self.state.context(self.compaction.as_deref()))
     }
 
     /// Splits the topic into its upkeep state and the parts that upkeep maintains.
     pub(super) fn upkeep_parts(&mut self) -> (&mut Upkeep, TopicParts<'_>) {
         let parts = TopicParts {
-            base: &mut self.base,
+            state: &mut self.state,
             publishing: &mut self.publishing,
             subscriptions: &mut self.subscriptions,
             compaction: self.compaction.as_deref(),

@@ -54,9 +54,9 @@ impl Handle {
     #[magnetar_common::boxed]
     pub async fn measured_stats(&self) -> Result<TopicStats, TopicError> {
         let snapshot = self.run_sync(|topic| {
-            let backlog_starts = topic.subscriptions.backlog_starts(&topic.base).unwrap_or_default();
-            let log = topic.base.log.stored().map(|ml| (ml.ledgers().clone(), ml.reader())).ok();
-            Ok((topic.stats(), backlog_starts, log, topic.base.env.environment.clock.clone()))
+            let backlog_starts = topic.subscriptions.backlog_starts(&topic.state).unwrap_or_default();
+            let log = topic.state.log.stored().map(|ml| (ml.ledgers().clone(), ml.reader())).ok();
+            Ok((topic.stats(), backlog_starts, log, topic.state.env.environment.clock.clone()))
         });
         let (mut stats, backlog_starts, log, clock) = snapshot.await?;
         let now_ms = clock.unix_ms();
@@ -90,17 +90,19 @@ impl Handle {
         let subscription = subscription.map(str::to_owned);
         let retention = if subscription.is_none() { Some(self.explain_retention().await?) } else { None };
         self.run_sync(move |topic| {
-            topic.base.log.stored()?;
+            topic.state.log.stored()?;
             let breach = topic.upkeep.breach();
             let (subscriptions, cx) = topic.parts();
             let mut why = match &subscription {
                 Some(name) => cx.topic.explain_link(name, subscriptions.why(name, &cx, breach)?),
-                None => topic.publishing.why(&topic.base, breach.or_else(|| topic.base.storage_breach()))?,
+                None => {
+                    topic.publishing.why(&topic.state, breach.or_else(|| topic.state.storage_breach()))?
+                }
             };
             for (field, value) in retention.into_iter().flatten().filter(|(_, value)| !value.is_null()) {
                 why.evidence[field] = value;
             }
-            Ok(topic.base.explain_unread(why))
+            Ok(topic.state.explain_unread(why))
         })
         .await
     }
@@ -108,7 +110,7 @@ impl Handle {
     /// Opens a ledger for writing in advance, so that the first producer does not have to wait for one.
     #[magnetar_common::boxed]
     pub async fn prepare(&self) -> Result<(), TopicError> {
-        if self.run_sync(|topic| Ok(topic.base.log.is_writable())).await? {
+        if self.run_sync(|topic| Ok(topic.state.log.is_writable())).await? {
             return Ok(());
         }
         self.operate(Subject::Other, async |operation| operation.open_ledger().await).await
@@ -118,12 +120,12 @@ impl Handle {
     /// given.
     pub async fn history(&self, subscription: Option<&str>) -> Result<History, TopicError> {
         let name = subscription.map(str::to_owned);
-        self.run_sync(move |topic| topic.subscriptions.history(name.as_deref(), &topic.base)).await
+        self.run_sync(move |topic| topic.subscriptions.history(name.as_deref(), &topic.state)).await
     }
 
     /// Returns the converter for this topic's entries.
     pub async fn converter(&self) -> Result<Converter, TopicError> {
-        self.run_sync(|topic| Ok(topic.base.converter().clone())).await
+        self.run_sync(|topic| Ok(topic.state.converter().clone())).await
     }
 
     /// Durably acknowledges all entries for every subscription, and deletes all stored entries regardless of
@@ -137,8 +139,8 @@ impl Handle {
     #[magnetar_common::boxed]
     pub async fn trim(&self) -> Result<(), TopicError> {
         self.run_sync(|topic| {
-            topic.base.due.trim = true;
-            topic.base.log.stored().map(drop)
+            topic.state.due.trim = true;
+            topic.state.log.stored().map(drop)
         })
         .await
     }
@@ -149,8 +151,8 @@ impl Handle {
     pub async fn compact(&self) -> Result<(), TopicError> {
         // Kafka's compaction needs the index, and an operation does not count offloaded ledgers.
         let needs_index = self.run_sync(|topic| {
-            let is_offloaded = topic.base.log.ledgers().iter().any(|(_, info)| info.is_released());
-            Ok(topic.base.policies.cleanup.compaction.is_some() && is_offloaded)
+            let is_offloaded = topic.state.log.ledgers().iter().any(|(_, info)| info.is_released());
+            Ok(topic.state.policies.cleanup.compaction.is_some() && is_offloaded)
         });
         if needs_index.await? {
             self.index().await?;
@@ -161,14 +163,14 @@ impl Handle {
     /// Returns the status of the latest compaction since the topic was loaded.
     #[magnetar_common::boxed]
     pub async fn compaction_status(&self) -> Result<CompactionStatus, TopicError> {
-        self.run_sync(|topic| topic.base.log.stored().map(|_| topic.compaction_status())).await
+        self.run_sync(|topic| topic.state.log.stored().map(|_| topic.compaction_status())).await
     }
 
     /// Returns the topic's user-defined properties. The broker's internal properties are omitted.
     #[magnetar_common::boxed]
     pub async fn properties(&self) -> Result<BTreeMap<String, String>, TopicError> {
         self.run_sync(|topic| {
-            let Ok(ml) = topic.base.log.stored() else { return Ok(BTreeMap::new()) };
+            let Ok(ml) = topic.state.log.stored() else { return Ok(BTreeMap::new()) };
             let shown = ml.properties().iter().filter(|(key, _)| !is_reserved_property(key));
             Ok(shown.map(|(key, value)| (key.clone(), value.clone())).collect())
         })
@@ -187,7 +189,7 @@ impl Handle {
         self.operate(Subject::Other, async |operation| {
             operation.check_owner().await?;
             let change = operation.record(|topic| {
-                let ml = topic.base.log.stored_mut()?;
+                let ml = topic.state.log.stored_mut()?;
                 for (key, value) in changes {
                     ml.set_property_in_background(&key, value);
                 }
@@ -219,7 +221,7 @@ impl Handle {
     ) -> Result<(), TopicError> {
         let check = |topic: &Topic, name: &str| {
             check_subscription_name(name)?;
-            topic.subscriptions.check_total_subscriptions(&topic.base)
+            topic.subscriptions.check_total_subscriptions(&topic.state)
         };
         self.add_subscription(name.into(), start, properties, check).await
     }
@@ -247,8 +249,8 @@ impl Handle {
                     return Ok(None);
                 }
                 check_subscription_name(&wanted)?;
-                topic.subscriptions.check_total_subscriptions(&topic.base)?;
-                Ok(Some(topic.base.earliest_mark(topic.compacted().as_ref())))
+                topic.subscriptions.check_total_subscriptions(&topic.state)?;
+                Ok(Some(topic.state.earliest_mark(topic.compacted().as_ref())))
             });
             let Some(mark) = plan.await? else { return Ok(()) };
             operation.create_subscription(name, mark, BTreeMap::new(), SubscriptionType::Exclusive).await
@@ -270,7 +272,7 @@ impl Handle {
                 if !topic.subscriptions.contains(&name) {
                     check(topic, &name)?;
                 }
-                topic.subscriptions.plan_creation(&name, &start, &properties, &topic.base)
+                topic.subscriptions.plan_creation(&name, &start, &properties, &topic.state)
             }
         };
         // A request that fails anyway does not wait for its turn.
@@ -287,7 +289,7 @@ impl Handle {
     #[magnetar_common::boxed]
     pub async fn delete_subscription(&self, name: &str, force: bool) -> Result<(), TopicError> {
         if name == crate::AMQP_SUBSCRIPTION {
-            self.run_sync(|topic| topic.base.record.check_is_no_queue(crate::AMQP_SUBSCRIPTION)).await?;
+            self.run_sync(|topic| topic.state.record.check_is_no_queue(crate::AMQP_SUBSCRIPTION)).await?;
         }
         self.delete_any_subscription(name, force).await
     }
@@ -329,16 +331,16 @@ impl Handle {
 
     /// Returns the size of the backlog, after all acknowledgements that were sent before. It reads no entry.
     pub async fn depth(&self, subscription: &'static str) -> Result<Depth, TopicError> {
-        self.run_sync(move |topic| topic.subscriptions.depth(subscription, &topic.base)).await
+        self.run_sync(move |topic| topic.subscriptions.depth(subscription, &topic.state)).await
     }
 
     /// Acknowledges the whole backlog.
     #[magnetar_common::boxed]
     pub async fn skip_all(&self, subscription: &str) -> Result<(), TopicError> {
         let name = subscription.to_owned();
-        let skip = self.run_sync(move |Topic { subscriptions, base, .. }| {
-            base.log.stored()?;
-            subscriptions.skip_to(&name, base.readable_up_to(), base)
+        let skip = self.run_sync(move |Topic { subscriptions, state, .. }| {
+            state.log.stored()?;
+            subscriptions.skip_to(&name, state.readable_up_to(), state)
         });
         skip.await?.write.wait().await
     }
@@ -347,10 +349,10 @@ impl Handle {
     #[magnetar_common::boxed]
     pub async fn skip(&self, subscription: &str, entries: u64) -> Result<(), TopicError> {
         let name = subscription.to_owned();
-        let skip = self.run_sync(move |Topic { subscriptions, base, .. }| {
-            base.log.stored()?;
-            let last = subscriptions.nth_unacked(&name, entries, base)?;
-            subscriptions.skip_to(&name, last, base)
+        let skip = self.run_sync(move |Topic { subscriptions, state, .. }| {
+            state.log.stored()?;
+            let last = subscriptions.nth_unacked(&name, entries, state)?;
+            subscriptions.skip_to(&name, last, state)
         });
         skip.await?.write.wait().await
     }
@@ -368,7 +370,7 @@ impl Handle {
     #[magnetar_common::boxed]
     pub async fn skip_messages(&self, subscription: &str, ids: Vec<Acked>) -> Result<(), TopicError> {
         let name = subscription.to_owned();
-        self.run_sync(move |topic| topic.subscriptions.skip_ids(&name, ids, &mut topic.base))
+        self.run_sync(move |topic| topic.subscriptions.skip_ids(&name, ids, &mut topic.state))
             .await?
             .wait()
             .await
@@ -379,11 +381,11 @@ impl Handle {
     pub async fn expire(&self, subscription: &str, age_seconds: u64) -> Result<(), TopicError> {
         let name = subscription.to_owned();
         let search = self
-            .run_sync(move |topic| topic.subscriptions.find_expired(&name, age_seconds, &topic.base))
+            .run_sync(move |topic| topic.subscriptions.find_expired(&name, age_seconds, &topic.state))
             .await?;
         let last = search.await?;
         let name = subscription.to_owned();
-        self.run_sync(move |topic| topic.subscriptions.expire_to(&name, last, &mut topic.base))
+        self.run_sync(move |topic| topic.subscriptions.expire_to(&name, last, &mut topic.state))
             .await?
             .wait()
             .await
@@ -398,10 +400,10 @@ impl Handle {
         included: bool,
     ) -> Result<(), TopicError> {
         let name = subscription.to_owned();
-        let expire = self.run_sync(move |Topic { subscriptions, base, .. }| {
-            let list = base.log.stored()?.ledgers();
+        let expire = self.run_sync(move |Topic { subscriptions, state, .. }| {
+            let list = state.log.stored()?.ledgers();
             let last = if included { Some(last) } else { list.previous(last) };
-            subscriptions.expire_to(&name, last.min(base.readable_up_to()), base)
+            subscriptions.expire_to(&name, last.min(state.readable_up_to()), state)
         });
         expire.await?.wait().await
     }
@@ -410,7 +412,7 @@ impl Handle {
     #[magnetar_common::boxed]
     pub async fn backlog(&self, subscription: &str) -> Result<Box<Backlog>, TopicError> {
         let name = subscription.to_owned();
-        self.run_sync(move |topic| topic.subscriptions.backlog(&name, &topic.base)).await
+        self.run_sync(move |topic| topic.subscriptions.backlog(&name, &topic.state)).await
     }
 
     /// Returns the subscription's properties, after replacing them with `new` if that is given. A change is
@@ -423,7 +425,7 @@ impl Handle {
     ) -> Result<BTreeMap<String, String>, TopicError> {
         let name = Name::from(subscription);
         let Some(new) = new else {
-            return self.run_sync(move |topic| topic.subscriptions.properties(&name, &topic.base)).await;
+            return self.run_sync(move |topic| topic.subscriptions.properties(&name, &topic.state)).await;
         };
         let replace = |properties: &mut BTreeMap<_, _>| *properties = new;
         self.operate(Subject::Other, async |operation| operation.edit_properties(name, replace).await).await
@@ -432,7 +434,7 @@ impl Handle {
     /// Returns the stats of one consumer.
     #[magnetar_common::boxed]
     pub async fn consumer_stats(&self, key: ConsumerKey) -> Result<ConsumerStats, TopicError> {
-        self.run_sync(move |topic| topic.subscriptions.consumer_stats(key, &topic.base)).await
+        self.run_sync(move |topic| topic.subscriptions.consumer_stats(key, &topic.state)).await
     }
 }
 

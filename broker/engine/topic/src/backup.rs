@@ -7,13 +7,13 @@ use magnetar_broker_log::managed_ledger::{Capture, LogChanges, OwnCopy, RETENTIO
 use parking_lot::Mutex;
 
 use crate::actor::Topic;
-use crate::base::Base;
 use crate::error::TopicError;
 use crate::handle::Handle;
 use crate::log::Log;
 use crate::operation::Subject;
 use crate::policies::TopicPolicies;
 use crate::publishing::DEDUPLICATION_CURSOR;
+use crate::state::TopicState;
 use crate::transactions::{self, Outcome, Status, TransactionId};
 use crate::upkeep::millis;
 
@@ -55,7 +55,7 @@ pub fn uses_transactions(properties: &BTreeMap<String, String>) -> bool {
         || properties.contains_key(transactions::ACKS_PROPERTY)
 }
 
-impl Base {
+impl TopicState {
     pub(crate) fn is_held_for_backup(&self) -> bool {
         self.env.backup_hold.is_held(self.now())
     }
@@ -92,7 +92,7 @@ impl Handle {
     /// Durably records the copy of a ledger that a restored topic reads from its backup.
     #[magnetar_common::boxed]
     pub async fn use_own_copy(&self, copy: OwnCopy) -> Result<(), TopicError> {
-        if !self.run_sync(move |topic| topic.base.log.stored_mut().map(|ml| copy.apply(ml))).await? {
+        if !self.run_sync(move |topic| topic.state.log.stored_mut().map(|ml| copy.apply(ml))).await? {
             return Err(TopicError::NotReady("another job is copying the same ledger".into()));
         }
         // The check first waits until the record is written.
@@ -105,8 +105,8 @@ impl Handle {
     #[magnetar_common::boxed]
     pub async fn capture(&self) -> Result<(Capture, bool), TopicError> {
         // A commit is confirmed to its client before the topic learns of it.
-        let open =
-            self.run_sync(|topic| Ok((topic.base.env.coordinators.clone(), topic.base.open_transactions())));
+        let open = self
+            .run_sync(|topic| Ok((topic.state.env.coordinators.clone(), topic.state.open_transactions())));
         let (coordinators, open) = open.await?;
         let mut ended = Vec::new();
         for (id, _) in open.into_iter().filter(|(_, outcome)| outcome.is_none()) {
@@ -139,7 +139,7 @@ impl Handle {
 
 impl Topic {
     fn try_capture(&mut self) -> Result<Option<(Capture, bool)>, TopicError> {
-        let captured = self.base.log.stored_mut()?.try_capture();
+        let captured = self.state.log.stored_mut()?.try_capture();
         let Some(mut capture) = captured.map_err(|error| TopicError::NotReady(error.to_string()))? else {
             return Ok(None);
         };
@@ -151,23 +151,23 @@ impl Topic {
         let deduplication =
             self.publishing.deduplication().map(|known| (DEDUPLICATION_CURSOR, known.cursor()));
         let table =
-            self.base.transactions.as_ref().and_then(|known| Some((transactions::CURSOR, known.cursor()?)));
+            self.state.transactions.as_ref().and_then(|known| Some((transactions::CURSOR, known.cursor()?)));
         for (name, cursor) in deduplication.into_iter().chain(table) {
             capture.add_cursor(name, &cursor.snapshot(), Default::default(), None);
         }
         let word = |(id, outcome): (TransactionId, Option<Outcome>)| {
             format!("{}:{}:{}", id.coordinator, id.number, outcome.unwrap_or(Outcome::Aborted))
         };
-        let outcomes = Vec::from_iter(self.base.open_transactions().into_iter().map(word)).join(" ");
+        let outcomes = Vec::from_iter(self.state.open_transactions().into_iter().map(word)).join(" ");
         capture.set_property(OUTCOMES_PROPERTY, Some(outcomes).filter(|outcomes| !outcomes.is_empty()));
-        Ok(Some((capture, self.base.has_open_transactions())))
+        Ok(Some((capture, self.state.has_open_transactions())))
     }
 
     /// Returns a restored topic to its own retention, once the restored messages have had their time.
     pub(crate) fn end_restored_retention(&mut self) {
-        let Some(&(pause, end_ms)) = self.base.retention_pause.as_deref() else { return };
-        if end_ms <= self.base.now_ms() {
-            let mut policies = self.base.policies.clone();
+        let Some(&(pause, end_ms)) = self.state.retention_pause.as_deref() else { return };
+        if end_ms <= self.state.now_ms() {
+            let mut policies = self.state.policies.clone();
             if let Some(time) = retention_time(&mut policies) {
                 *time = time.saturating_sub(pause);
             }
@@ -177,7 +177,7 @@ impl Topic {
 
     /// Applies the outcomes that the topic's backup has decided. It runs at each load until all are durable.
     pub(crate) fn end_restored_transactions(&mut self) {
-        let Some(words) = self.base.log.stored().ok().and_then(|ml| ml.property(OUTCOMES_PROPERTY)) else {
+        let Some(words) = self.state.log.stored().ok().and_then(|ml| ml.property(OUTCOMES_PROPERTY)) else {
             return;
         };
         let parse = |word: &str| {
@@ -194,10 +194,10 @@ impl Topic {
                     .find(|known| known.to_string() == outcome)?,
             ))
         };
-        let open = self.base.open_transactions();
+        let open = self.state.open_transactions();
         let mut outcomes = Vec::from_iter(words.split(' ').filter_map(parse));
         outcomes.retain(|(id, _)| open.binary_search_by_key(id, |(open, _)| *open).is_ok());
-        if let (true, Ok(ml)) = (outcomes.is_empty(), self.base.log.stored_mut()) {
+        if let (true, Ok(ml)) = (outcomes.is_empty(), self.state.log.stored_mut()) {
             ml.set_property_in_background(OUTCOMES_PROPERTY, None);
         }
         for (id, outcome) in outcomes {

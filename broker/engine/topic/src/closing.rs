@@ -72,7 +72,7 @@ impl Topic {
         reply: Reply<()>,
     ) -> Option<CloseRequest> {
         let (upkeep, parts) = self.upkeep_parts();
-        let is_used = parts.is_used() || parts.base.operations.have_clients();
+        let is_used = parts.is_used() || parts.state.operations.have_clients();
         let allowed = match reason {
             CloseReason::Unused | CloseReason::Delete { force: false } if is_used => Err(TopicError::InUse(
                 "topic has producers or consumers connected (`stats` lists them); close them, or use --force"
@@ -83,10 +83,10 @@ impl Topic {
             CloseReason::Unused if parts.compaction.is_some_and(Compaction::is_running) => {
                 Err(TopicError::InUse("the topic is being compacted".into()))
             }
-            CloseReason::Unused if parts.base.log.stored().is_ok_and(|ml| ml.is_copying()) => {
+            CloseReason::Unused if parts.state.log.stored().is_ok_and(|ml| ml.is_copying()) => {
                 Err(TopicError::InUse("the topic is being copied to an object store".into()))
             }
-            CloseReason::Inactive { .. } if parts.base.operations.have_requests() => Err(TopicError::InUse(
+            CloseReason::Inactive { .. } if parts.state.operations.have_requests() => Err(TopicError::InUse(
                 "the topic cannot be deleted as inactive: a request is changing it".into(),
             )),
             CloseReason::Inactive { before } => upkeep.check_deletable(before, &parts, Vec::new()),
@@ -115,18 +115,18 @@ impl Topic {
         ending: Option<CloseRequest>,
         reported: &mut mpsc::UnboundedReceiver<Event>,
     ) {
-        let closing_since = self.base.env.managed_ledgers.clock.now();
+        let closing_since = self.state.env.managed_ledgers.clock.now();
         let is_deleted = matches!(ending, Some(CloseRequest::Deleted(..)));
         let timeout = if is_deleted { OPERATION_TIMEOUT } else { OPERATIONS_DRAIN_TIMEOUT };
         let have_operations_ended = self.finish_operations(reported, timeout).await;
-        self.base.operations = Operations::default();
+        self.state.operations = Operations::default();
         self.publishing.drop_paused();
-        if self.base.failed.is_none() {
+        if self.state.failed.is_none() {
             self.finish_appends().await;
         }
         let (upkeep, parts) = self.upkeep_parts();
         if let (Some(unused), Ok(ml)) =
-            (upkeep.unused_note(&parts).filter(|_| !is_deleted), self.base.log.stored_mut())
+            (upkeep.unused_note(&parts).filter(|_| !is_deleted), self.state.log.stored_mut())
         {
             ml.set_unused(unused);
         }
@@ -153,7 +153,7 @@ impl Topic {
                     let _ = reply.send(Err(error));
                     return;
                 }
-                let storage = self.base.storage.take();
+                let storage = self.state.storage.take();
                 let deleted = self.delete_all().await;
                 if let (Ok(()), Some(storage)) = (&deleted, storage) {
                     storage.set(0);
@@ -185,10 +185,10 @@ impl Topic {
 
     /// Waits up to [`APPEND_DRAIN_TIMEOUT`] for the accepted messages to become durable and get their receipts.
     async fn finish_appends(&mut self) {
-        let limit = self.base.env.environment.clock.sleep(APPEND_DRAIN_TIMEOUT);
+        let limit = self.state.env.environment.clock.sleep(APPEND_DRAIN_TIMEOUT);
         // Lift the publish rate limit, so that throttled messages are stored now.
         self.publishing.set_rate(Default::default(), Vec::new());
-        self.publishing.retry_deferred(&mut self.base);
+        self.publishing.retry_deferred(&mut self.state);
         let is_done = tokio::select! {
             biased;
             () = self.store_all() => true,
@@ -197,7 +197,7 @@ impl Topic {
         if !is_done {
             let error =
                 "in-flight messages did not become durable before the timeout; producers will resend them";
-            CLOSE_FAILURES.failed(self.base.now(), &self.base.name, &error);
+            CLOSE_FAILURES.failed(self.state.now(), &self.state.name, &error);
         }
     }
 
@@ -208,21 +208,21 @@ impl Topic {
         let read_by_all = parts
             .apply_decision()
             .needed_after()
-            .filter(|_| upkeep.is_read_by_all(&parts) && parts.base.may_trim());
+            .filter(|_| upkeep.is_read_by_all(&parts) && parts.state.may_trim());
         // Closing deletes the current ledger only if it is the topic's only ledger.
         let read_by_all = read_by_all.filter(|slowest| {
-            let ml = self.base.log.stored().ok().filter(|ml| ml.ledgers().len() == 1);
+            let ml = self.state.log.stored().ok().filter(|ml| ml.ledgers().len() == 1);
             let last =
                 ml.and_then(|ml| ml.last_confirmed().filter(|_| ml.retention().time == Some(Duration::ZERO)));
             last.filter(|last| slowest.covers(*last))
-                .is_none_or(|last| self.base.save_known_producers(last.ledger_id).is_ok())
+                .is_none_or(|last| self.state.save_known_producers(last.ledger_id).is_ok())
         });
-        self.base.snapshot_transactions();
-        let Topic { base, publishing, subscriptions, compaction, .. } = self;
-        let Log::Stored(ml) = base.log else { return };
-        let clock = base.env.environment.clock;
-        let name = base.name;
-        let has_failed = base.failed.is_some();
+        self.state.snapshot_transactions();
+        let Topic { state, publishing, subscriptions, compaction, .. } = self;
+        let Log::Stored(ml) = state.log else { return };
+        let clock = state.env.environment.clock;
+        let name = state.name;
+        let has_failed = state.failed.is_some();
         let cursors =
             stream::iter(subscriptions.close(closing_since)).buffer_unordered(CURSOR_CLOSE_CONCURRENCY);
         let cursors = cursors.for_each(|(subscription, closed)| {
@@ -237,7 +237,7 @@ impl Topic {
             }
         };
         let transactions =
-            OptionFuture::from(base.transactions.map(|transactions| transactions.close(closing_since)));
+            OptionFuture::from(state.transactions.map(|transactions| transactions.close(closing_since)));
         let ledgers = async { if has_failed { Ok(()) } else { ml.close_read(read_by_all).await } };
         let rest = async {
             let (deduplication, compaction, transactions, ledgers) =
@@ -260,10 +260,10 @@ impl Topic {
     }
 
     async fn write_mark(&mut self, mark: Op) -> Result<(), TopicError> {
-        let written = match &mut self.base.log {
+        let written = match &mut self.state.log {
             Log::Stored(ml) => ml.write_as_owner(mark).await,
             _ => self
-                .base
+                .state
                 .env
                 .managed_ledgers
                 .metadata
@@ -277,30 +277,30 @@ impl Topic {
 
     async fn delete_all(mut self) -> Result<(), TopicError> {
         let failed = |error: CursorError| TopicError::Persistence(error.to_string());
-        let Ok(ml) = self.base.log.stored() else { return Ok(()) };
+        let Ok(ml) = self.state.log.stored() else { return Ok(()) };
         // List the cursors before the ownership check. A broker that takes over after the check creates its
         // own cursors or changes the listed ones, so its cursors are not deleted here.
-        let cursors = CursorStore::list(&self.base.env.managed_ledgers, ml.name()).await.map_err(failed)?;
-        let checked = self.base.log.stored_mut()?.check_owner().await;
-        checked.map_err(|error| self.base.on_owner_error(&error))?;
+        let cursors = CursorStore::list(&self.state.env.managed_ledgers, ml.name()).await.map_err(failed)?;
+        let checked = self.state.log.stored_mut()?.check_owner().await;
+        checked.map_err(|error| self.state.on_owner_error(&error))?;
         let of = self.compacted_options();
         if let Some(deduplication) = self.publishing.deduplication_mut() {
             deduplication.durability_mut().delete().await?;
         }
         if let Some(durability) =
-            self.base.transactions.as_mut().and_then(|transactions| transactions.durability_mut())
+            self.state.transactions.as_mut().and_then(|transactions| transactions.durability_mut())
         {
             durability.delete().await?;
         }
-        let Topic { base, subscriptions, compaction, .. } = self;
+        let Topic { state, subscriptions, compaction, .. } = self;
         if let Some(mut compaction) = compaction {
-            compaction.delete(&base.env.managed_ledgers.ledgers, &of).await?;
+            compaction.delete(&state.env.managed_ledgers.ledgers, &of).await?;
         }
         subscriptions.delete_all().await?;
-        let Log::Stored(ml) = base.log else { return Ok(()) };
+        let Log::Stored(ml) = state.log else { return Ok(()) };
         // The list also has the cursors whose creation got no response and that this topic therefore does not track. A
         // new topic with the same name would otherwise inherit them.
-        delete_log(&base.env, *ml, cursors).await
+        delete_log(&state.env, *ml, cursors).await
     }
 }
 

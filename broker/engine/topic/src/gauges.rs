@@ -162,32 +162,32 @@ impl Topic {
     /// gauges are already stale.
     pub(super) fn watch_gauges(&mut self) {
         if self.meter.due.is_none() && self.sample() != self.meter.last {
-            self.write_gauges(Some(self.base.now() + PERIOD));
+            self.write_gauges(Some(self.state.now() + PERIOD));
         }
     }
 
     /// Writes the gauges and returns them. If `due` is given, they are marked as stale until that time.
     pub(super) fn write_gauges(&mut self, due: Option<Duration>) -> Gauges {
         let sample = self.sample();
-        let base = &self.base;
+        let state = &self.state;
         let time_of = |position| {
-            let list = base.log.ledgers();
-            let now_ms = base.now_ms();
-            match base.cache.get(position) {
-                Some(entry) => base.ages.span(list, position, now_ms).time_of(entry),
+            let list = state.log.ledgers();
+            let now_ms = state.now_ms();
+            match state.cache.get(position) {
+                Some(entry) => state.ages.span(list, position, now_ms).time_of(entry),
                 None => list.estimated_time_ms(position, now_ms).unwrap_or(now_ms),
             }
         };
-        self.meter.write(sample, base.now(), due, time_of)
+        self.meter.write(sample, state.now(), due, time_of)
     }
 
     fn sample(&self) -> Sample {
         let mut sample = Sample::default();
-        sample.gauges.storage_bytes = self.base.log.stored().map_or(0, |ml| ml.size_bytes());
-        sample.gauges.is_over_quota = self.upkeep.breach().is_some() || self.base.storage_breach().is_some();
+        sample.gauges.storage_bytes = self.state.log.stored().map_or(0, |ml| ml.size_bytes());
+        sample.gauges.is_over_quota = self.upkeep.breach().is_some() || self.state.storage_breach().is_some();
         self.publishing.sample(&mut sample);
-        self.subscriptions.sample(&mut sample, self.base.log.ledgers());
-        if let Some(index) = &self.base.index {
+        self.subscriptions.sample(&mut sample, self.state.log.ledgers());
+        if let Some(index) = &self.state.index {
             sample.messages_out += index.messages_out();
             sample.gauges.indexes = index.range_of_messages();
             sample.gauges.consumers += index.readers() as u32;

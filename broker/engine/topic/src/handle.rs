@@ -241,14 +241,14 @@ impl Handle {
             let question = self.run_sync(move |topic| {
                 let (upkeep, parts) = topic.upkeep_parts();
                 upkeep.check_deletable(before, &parts, Vec::new())?;
-                Ok(topic.base.ask_groups())
+                Ok(topic.state.ask_groups())
             });
             if let Some(request) = question.await? {
                 let (record, groups) = request.await.map_err(|error| {
         TopicError::InUse(format!("the topic cannot be deleted as inactive: the offsets of its groups are unknown: {error}"))
     })?;
                 let check = self.run_sync(move |topic| {
-                    topic.base.set_record(record);
+                    topic.state.set_record(record);
                     let (upkeep, parts) = topic.upkeep_parts();
                     upkeep.check_deletable(before, &parts, groups)
                 });

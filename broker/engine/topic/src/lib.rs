@@ -11,7 +11,6 @@
 mod actor;
 mod admin;
 mod backup;
-mod base;
 mod client;
 mod closing;
 mod compaction;
@@ -44,6 +43,7 @@ mod request;
 pub mod retention;
 mod segment;
 mod snapshot;
+mod state;
 mod stats;
 pub mod storage_quota;
 mod subscription;

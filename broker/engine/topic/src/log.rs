@@ -112,7 +112,7 @@ impl Log {
         }
     }
 
-    /// Returns the end of the log. Readers may see entries only up to `Base::readable_up_to`.
+    /// Returns the end of the log. Readers may see entries only up to `TopicState::readable_up_to`.
     pub(super) fn last_confirmed(&self) -> Option<Position> {
         self.ledgers().last_confirmed()
     }

@@ -30,17 +30,17 @@ impl Handle {
             return Err(TopicError::NotAllowed("a system topic is never offloaded".into()));
         }
         self.run_sync(move |topic| {
-            let tier = topic.base.env.tier.clone();
-            let store = topic.base.policies.offload().store.as_deref();
+            let tier = topic.state.env.tier.clone();
+            let store = topic.state.policies.offload().store.as_deref();
             let chosen =
                 tier.ok_or(ObjectError::NoStore).and_then(|tier| tier.for_offloading(store).map(drop));
             chosen.map_err(|error| TopicError::Invalid(error.to_string()))?;
-            let ml = topic.base.log.stored_mut()?;
+            let ml = topic.state.log.stored_mut()?;
             if ml.offload_status().requested.is_some() {
                 return Err(TopicError::Exists("a running offload of the topic".into()));
             }
             ml.request_offload(before);
-            topic.base.due.trim = true;
+            topic.state.due.trim = true;
             Ok(())
         })
         .await
@@ -50,7 +50,7 @@ impl Handle {
     #[magnetar_common::boxed]
     pub async fn released_ledgers(&self) -> Result<BTreeSet<LedgerId>, TopicError> {
         self.run_sync(|topic| {
-            let ledgers = topic.base.log.stored().into_iter().flat_map(|ml| ml.ledgers().iter());
+            let ledgers = topic.state.log.stored().into_iter().flat_map(|ml| ml.ledgers().iter());
             Ok(ledgers.filter(|(_, info)| info.is_released()).map(|(id, _)| id).collect())
         })
         .await
@@ -60,7 +60,7 @@ impl Handle {
     #[magnetar_common::boxed]
     pub async fn offload_status(&self) -> Result<(OffloadStatus, Position), TopicError> {
         self.run_sync(|topic| {
-            let ml = topic.base.log.stored()?;
+            let ml = topic.state.log.stored()?;
             let first =
                 ml.ledgers().iter().find(|(_, info)| !info.is_offloaded() && info.entries() != Some(0));
             let first = first.map_or(ml.latest().next_position(), |(id, _)| Position::new(id, EntryId::ZERO));
@@ -74,8 +74,8 @@ impl Handle {
     #[magnetar_common::boxed]
     pub async fn give_up_ledger(&self, ledger: LedgerId, force: bool) -> Result<(), TopicError> {
         let give_up = self.run_sync(move |topic| {
-            let unreadable = topic.base.env.tier.clone().map(|tier| tier.unreadable()).unwrap_or_default();
-            let ml = topic.base.log.stored_mut()?;
+            let unreadable = topic.state.env.tier.clone().map(|tier| tier.unreadable()).unwrap_or_default();
+            let ml = topic.state.log.stored_mut()?;
             if !ml.ledgers().get(ledger).is_some_and(|info| info.is_released()) {
                 let reason = format!(
                     "ledger {ledger} is not a ledger of the topic that is \
@@ -107,14 +107,15 @@ impl Topic {
     /// Keeps the entries on the bookies that the next owner reads before it accepts a message, so that publishing never
     /// needs the object store. If deduplication delays the release of a ledger, its next snapshot comes early.
     pub(crate) fn keep_log_for_recovery(&mut self) {
-        let base = &mut self.base;
+        let state = &mut self.state;
         let deduplication = self.publishing.deduplication().map(Deduplication::durable_mark_delete);
-        let is_recovering = base.lacks_producers() && base.operations.has(&Subject::Producers);
-        let producers = is_recovering.then(|| base.log.ledgers().earliest());
+        let is_recovering = state.lacks_producers() && state.operations.has(&Subject::Producers);
+        let producers = is_recovering.then(|| state.log.ledgers().earliest());
         let queues = self.subscriptions.slowest_refusing_queue();
-        let needed = [deduplication, base.transactions_mark(), producers, queues].into_iter().flatten().min();
-        let now = base.now();
-        if base.log.stored_mut().is_ok_and(|ml| ml.keep_on_bookies(needed))
+        let needed =
+            [deduplication, state.transactions_mark(), producers, queues].into_iter().flatten().min();
+        let now = state.now();
+        if state.log.stored_mut().is_ok_and(|ml| ml.keep_on_bookies(needed))
             && queues.is_none_or(|queue| deduplication < Some(queue))
             && let Some(deduplication) = self.publishing.deduplication_mut()
         {

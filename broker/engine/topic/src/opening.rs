@@ -18,7 +18,6 @@ use tokio::sync::{Semaphore, mpsc};
 
 use super::accounts::{self, Accounts};
 use super::actor::{TOPIC_FAILURES, Topic, run};
-use super::base::{Base, PendingWork};
 use super::compaction;
 use super::cut_off::find_cut_off;
 use super::delivery::{TailBudget, TailCache};
@@ -33,6 +32,7 @@ use super::operation::Operations;
 use super::publishing::{DEDUPLICATION_CURSOR, DeduplicationRecovery, ProducerNames, Publishing};
 use super::rates::ResourceGroups;
 use super::request::Name;
+use super::state::{PendingWork, TopicState};
 use super::subscription::{DeadLetterWriter, Subscriptions, take_over_cursors};
 use super::upkeep::{StorageTimes, Upkeep};
 use crate::dispatch::Limits;
@@ -237,7 +237,7 @@ async fn start(
     let (events, mut reported) = Events::new();
     let is_sealing =
         log.stored().is_ok_and(|ml| ml.terminated().is_none() && ml.property(SEALED_PROPERTY).is_some());
-    let base = Base {
+    let state = TopicState {
         name: Arc::from(name.as_str()),
         partition: name.partition().and_then(|n| i32::try_from(n).ok()),
         cache: TailCache::new(env.limits.tail_cache_bytes, Arc::clone(&env.tail_budget)),
@@ -274,34 +274,34 @@ async fn start(
             .charge(accounts::Purpose::Topics, TOPIC_BYTES),
         env,
     };
-    let status = SharedStatus::new(base.name.clone());
+    let status = SharedStatus::new(state.name.clone());
     let mut topic = Topic {
         meter: GaugeWriter::new(Arc::clone(&status)),
-        publishing: Publishing::new(&base, mailbox.gate()),
-        subscriptions: Subscriptions::new(&base),
+        publishing: Publishing::new(&state, mailbox.gate()),
+        subscriptions: Subscriptions::new(&state),
         compaction: None,
         is_indexing: false,
-        upkeep: Upkeep::new(&base, purpose),
-        loaded_ms: base.now_ms(),
-        base,
+        upkeep: Upkeep::new(&state, purpose),
+        loaded_ms: state.now_ms(),
+        state,
     };
-    topic.meter.set_terminated(topic.base.terminated);
+    topic.meter.set_terminated(topic.state.terminated);
     topic.set_policies(policies);
     topic.recover(cursors).await?;
     Box::pin(topic.recover_index()).await?;
-    if let Some(search) = topic.base.unlocated_transactions() {
-        topic.base.set_first_indexes(Box::pin(search.run()).await?);
+    if let Some(search) = topic.state.unlocated_transactions() {
+        topic.state.set_first_indexes(Box::pin(search.run()).await?);
     }
     topic.end_restored_transactions();
     topic.keep_log_for_recovery();
     Box::pin(topic.recover_replicators(&mut reported)).await?;
     topic.publish_bounds();
-    if topic.base.terminated && !topic.base.is_sealing {
-        let log = topic.base.log_snapshot()?;
-        topic.base.cut_off = Box::pin(find_cut_off(&log, &topic.base.name)).await;
+    if topic.state.terminated && !topic.state.is_sealing {
+        let log = topic.state.log_snapshot()?;
+        topic.state.cut_off = Box::pin(find_cut_off(&log, &topic.state.name)).await;
     }
     topic.measure_storage();
-    if let Some(storage) = &topic.base.storage {
+    if let Some(storage) = &topic.state.storage {
         storage.note_change();
     }
     topic.write_gauges(None);
@@ -333,20 +333,20 @@ impl Topic {
         let mut of_transactions = None;
         for taken in cursors {
             let name = Name::from(taken.name());
-            let (store, cursor, properties) = taken.restore(self.base.log.ledgers());
+            let (store, cursor, properties) = taken.restore(self.state.log.ledgers());
             match &*name {
                 DEDUPLICATION_CURSOR => {
-                    let recovery = DeduplicationRecovery::new(&self.base)?;
+                    let recovery = DeduplicationRecovery::new(&self.state)?;
                     self.publishing.set_deduplication(Box::pin(recovery.run(store, cursor)).await?);
                 }
                 compaction::CURSOR => self.recover_compaction(store, cursor),
                 transactions::CURSOR => of_transactions = Some((store, cursor)),
                 _ => {
                     let stored = (store, cursor, properties);
-                    self.subscriptions.restore(&name, stored, &mut self.base)?;
+                    self.subscriptions.restore(&name, stored, &mut self.state)?;
                 }
             }
         }
-        Box::pin(self.base.recover_transactions(of_transactions)).await
+        Box::pin(self.state.recover_transactions(of_transactions)).await
     }
 }

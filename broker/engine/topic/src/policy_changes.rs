@@ -11,58 +11,58 @@ use crate::policies::{DeadLetterPolicies, Rate, TopicPolicies};
 impl Topic {
     /// Applies new policies to all parts of the topic.
     pub(super) fn set_policies(&mut self, policies: TopicPolicies) {
-        let base = &mut self.base;
-        let policies = if base.log.is_stored() {
-            base.with_restored_retention(with_timely_snapshots(policies))
-        } else if base.log.keeps_entries() {
+        let state = &mut self.state;
+        let policies = if state.log.is_stored() {
+            state.with_restored_retention(with_timely_snapshots(policies))
+        } else if state.log.keeps_entries() {
             for_memory(policies)
         } else {
             for_non_persistent(policies)
         };
-        if let Log::Stored(ml) = &mut base.log {
+        if let Log::Stored(ml) = &mut state.log {
             ml.set_offload_policy(policies.offload());
         }
-        if base.policies == policies {
+        if state.policies == policies {
             return;
         }
-        let quorums = policies.quorums.unwrap_or(base.quorums);
-        if let Log::Stored(ml) = &mut base.log {
+        let quorums = policies.quorums.unwrap_or(state.quorums);
+        if let Log::Stored(ml) = &mut state.log {
             ml.set_isolation(policies.isolation.clone());
             ml.set_quorums(quorums);
         }
         // These settings apply to cursors created from now on. Existing cursors keep their settings until the
         // topic is reloaded.
-        base.env.config.quorums = quorums;
-        base.env.config.isolation = policies.isolation.clone();
-        let other_dead_letters = base.policies.dead_letters != policies.dead_letters;
-        base.policies = policies;
-        base.plan_replicators();
-        base.due.trim = true;
+        state.env.config.quorums = quorums;
+        state.env.config.isolation = policies.isolation.clone();
+        let other_dead_letters = state.policies.dead_letters != policies.dead_letters;
+        state.policies = policies;
+        state.plan_replicators();
+        state.due.trim = true;
         self.upkeep_parts().1.apply_decision();
         self.set_rates();
         if let Some(deduplication) = self.publishing.deduplication_mut() {
-            deduplication.set_snapshot_after(self.base.policies.deduplication_snapshot);
+            deduplication.set_snapshot_after(self.state.policies.deduplication_snapshot);
         }
-        self.subscriptions.set_policies(&self.base, other_dead_letters);
-        self.upkeep.on_policies(&self.base);
-        self.publishing.close_unencrypted_producers(&self.base.policies);
-        self.publishing.retry_deferred(&mut self.base);
+        self.subscriptions.set_policies(&self.state, other_dead_letters);
+        self.upkeep.on_policies(&self.state);
+        self.publishing.close_unencrypted_producers(&self.state.policies);
+        self.publishing.retry_deferred(&mut self.state);
     }
 
     /// Applies the publish and dispatch rate limits of the policies and resource groups.
     pub(super) fn set_rates(&mut self) {
-        let policies = &self.base.policies;
+        let policies = &self.state.policies;
         let groups: Vec<_> = policies
             .resource_groups
             .iter()
-            .map(|group| crate::rates::Group::join(&self.base.env.groups, group))
+            .map(|group| crate::rates::Group::join(&self.state.env.groups, group))
             .collect();
         self.publishing
             .set_rate(policies.publish_rate, groups.iter().map(|group| group.publishing.clone()).collect());
         // A non-persistent topic is exempt from the groups' dispatch rates, because it would lose throttled
         // messages.
         let delivering =
-            groups.into_iter().filter(|_| self.base.log.keeps_entries()).map(|group| group.delivering);
+            groups.into_iter().filter(|_| self.state.log.keeps_entries()).map(|group| group.delivering);
         self.subscriptions.set_rate(policies.dispatch_rate, delivering.collect());
     }
 }

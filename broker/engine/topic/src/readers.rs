@@ -7,13 +7,13 @@ use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use crate::actor::Topic;
-use crate::base::Base;
 use crate::error::TopicError;
 use crate::event::Event;
 use crate::handle::Handle;
 use crate::operation::Operation;
 use crate::request::Name;
 use crate::retention::{ReaderChange, Role, TopicRecord};
+use crate::state::TopicState;
 use crate::upkeep::FoundGroups;
 
 /// Timeout for a registration, so that a reader with a position is not held up by an outage of the metadata store.
@@ -49,7 +49,7 @@ pub struct GroupsAnswer {
     pub groups: Vec<GroupOffset>,
 }
 
-impl Base {
+impl TopicState {
     /// Takes a copy of the record, unless the topic has a newer one.
     pub(crate) fn set_record(&mut self, record: TopicRecord) {
         // The count of revisions starts again after damage.
@@ -85,35 +85,35 @@ impl Handle {
     /// subscription was created, so that no later subscription of that name is taken for the group.
     #[magnetar_common::boxed]
     pub async fn change_readers(&self, change: ReaderChange) -> Result<(), TopicError> {
-        let begin = self.run_sync(move |Topic { base, subscriptions, .. }| {
+        let begin = self.run_sync(move |Topic { state, subscriptions, .. }| {
             let is_new = match &change {
                 // Consumers repeat their registrations, which must not cost a copy of the record.
-                ReaderChange::Add(kind, name) if base.record.subscriptions.get(name) == Some(kind) => false,
+                ReaderChange::Add(kind, name) if state.record.subscriptions.get(name) == Some(kind) => false,
                 // A Pulsar consumer expects its backlog to outlast the retention.
                 ReaderChange::Add(kind, name)
                     if kind.is_group_with_cursor() && subscriptions.has_pulsar_consumers(name) =>
                 {
                     false
                 }
-                ReaderChange::Add(_, name) if !base.record.has_room_for(name) => {
+                ReaderChange::Add(_, name) if !state.record.has_room_for(name) => {
                     return Err(unregistered("it lists too many groups"));
                 }
-                _ => TopicRecord::clone(&base.record).apply(std::slice::from_ref(&change), 0),
+                _ => TopicRecord::clone(&state.record).apply(std::slice::from_ref(&change), 0),
             };
-            let Some((registry, topic)) = base.registry().filter(|_| is_new) else { return Ok(None) };
+            let Some((registry, topic)) = state.registry().filter(|_| is_new) else { return Ok(None) };
             // The topic learns of a change that outlasts the timeout too.
             let request = registry.change(&topic, change);
-            let events = base.events.clone();
+            let events = state.events.clone();
             let task = tokio::spawn(async move {
                 let record = request.await?;
                 let (applied, is_applied) = tokio::sync::oneshot::channel();
                 events.send(Event::Step(Box::new(move |topic| {
-                    topic.base.set_record(record);
+                    topic.state.set_record(record);
                     let _ = applied.send(());
                 })));
                 is_applied.await.map_err(|_| "the topic has closed".to_owned())
             });
-            Ok(Some((task, base.env.environment.clock.sleep(REGISTRATION_TIMEOUT))))
+            Ok(Some((task, state.env.environment.clock.sleep(REGISTRATION_TIMEOUT))))
         });
         let Some((task, timeout)) = begin.await? else { return Ok(()) };
         tokio::select! {
@@ -125,14 +125,14 @@ impl Handle {
 
     /// Makes the topic read its record again in the background.
     pub async fn refresh_record(&self) -> Result<(), TopicError> {
-        self.run_sync(|Topic { base, .. }| {
-            let Some((registry, topic)) = base.registry() else { return Ok(()) };
+        self.run_sync(|Topic { state, .. }| {
+            let Some((registry, topic)) = state.registry() else { return Ok(()) };
             let request = registry.read(&topic);
-            let events = base.events.clone();
+            let events = state.events.clone();
             tokio::spawn(async move {
                 // After a failure, the topic still reads the record before it deletes what a group may need.
                 if let Ok(record) = request.await {
-                    events.send(Event::Step(Box::new(move |topic| topic.base.set_record(record))));
+                    events.send(Event::Step(Box::new(move |topic| topic.state.set_record(record))));
                 }
             });
             Ok(())
@@ -141,7 +141,7 @@ impl Handle {
     }
 
     pub async fn record(&self) -> Result<TopicRecord, TopicError> {
-        self.run_sync(|topic| Ok(TopicRecord::clone(&topic.base.record))).await
+        self.run_sync(|topic| Ok(TopicRecord::clone(&topic.state.record))).await
     }
 }
 
@@ -152,14 +152,14 @@ impl Operation {
         change: ReaderChange,
         is_due: impl FnOnce(&TopicRecord) -> bool + Send + 'static,
     ) -> Result<(), TopicError> {
-        let begin = self.step(move |Topic { base, .. }| {
-            let found = if is_due(&base.record) { base.registry() } else { None };
+        let begin = self.step(move |Topic { state, .. }| {
+            let found = if is_due(&state.record) { state.registry() } else { None };
             Ok(found.map(|(registry, topic)| registry.change(&topic, change)))
         });
         let Some(request) = begin.await? else { return Ok(()) };
         let record = request.await.map_err(|reason| unregistered(&reason))?;
         self.step(move |topic| {
-            topic.base.set_record(record);
+            topic.state.set_record(record);
             Ok(())
         })
         .await

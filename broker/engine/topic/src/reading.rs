@@ -8,11 +8,11 @@ use magnetar_broker_message::{Entry, Form};
 use magnetar_proto_base::ids::Position;
 
 use crate::actor::Topic;
-use crate::base::Base;
 use crate::delivery::{Finder, peeked};
 use crate::error::TopicError;
 use crate::handle::Handle;
 use crate::request::{ConsumerKey, LastMessageId, PeekedEntry};
+use crate::state::TopicState;
 use crate::transactions::PositionSet;
 
 /// The durable entries of a topic at one moment.
@@ -35,7 +35,7 @@ impl LogSnapshot {
     }
 }
 
-impl Base {
+impl TopicState {
     pub(crate) fn log_snapshot(&self) -> Result<LogSnapshot, TopicError> {
         let ml = self.log.stored()?;
         Ok(LogSnapshot { list: ml.ledgers().clone(), reader: ml.reader(), stable_mark: self.stable_mark() })
@@ -139,10 +139,10 @@ impl Handle {
     /// transaction.
     #[magnetar_common::boxed]
     pub async fn last_position(&self) -> Result<Option<Position>, TopicError> {
-        let begin = self.run_sync(|Topic { base, .. }| {
-            let last = base.readable_up_to().filter(|_| base.log.is_stored());
-            let may_be_hidden = base.transactions.is_some() && last.is_some();
-            Ok((last, may_be_hidden.then(|| base.look_for_last_message(None)).transpose()?))
+        let begin = self.run_sync(|Topic { state, .. }| {
+            let last = state.readable_up_to().filter(|_| state.log.is_stored());
+            let may_be_hidden = state.transactions.is_some() && last.is_some();
+            Ok((last, may_be_hidden.then(|| state.look_for_last_message(None)).transpose()?))
         });
         let (last, search) = begin.await?;
         let Some(search) = search else { return Ok(last) };
@@ -154,14 +154,14 @@ impl Handle {
     #[magnetar_common::boxed]
     pub async fn last_message_id(&self, key: ConsumerKey) -> Result<LastMessageId, TopicError> {
         let begin = self.run_sync(move |topic| {
-            let base = &topic.base;
-            base.log.stored()?;
+            let state = &topic.state;
+            state.log.stored()?;
             let name = topic.subscriptions.of(key).ok_or(TopicError::ConsumerNotFound)?;
             let mark = topic.subscriptions.mark_delete(name).ok_or(TopicError::ConsumerNotFound)?;
             let compacted = topic.compacted().filter(|_| topic.subscriptions.reads_compacted(name));
             let search =
-                base.look_for_last_message(compacted.as_ref().map(|compacted| compacted.horizon()))?;
-            Ok((search, compacted, mark, base.transactions.is_some(), base.partition))
+                state.look_for_last_message(compacted.as_ref().map(|compacted| compacted.horizon()))?;
+            Ok((search, compacted, mark, state.transactions.is_some(), state.partition))
         });
         let (search, compacted, mark, has_transactions, partition) = begin.await?;
         let mut last = search.finish().await?;
@@ -190,9 +190,9 @@ impl Handle {
     /// Returns the entry at `position` like [`Self::read`], converted to the given form.
     #[magnetar_common::boxed]
     pub async fn read_as(&self, position: Position, form: Form) -> Result<Option<Entry>, TopicError> {
-        let begin = self.run_sync(move |Topic { base, .. }| {
-            base.log.stored()?;
-            base.is_readable(position).then(|| base.look_up(position)).transpose()
+        let begin = self.run_sync(move |Topic { state, .. }| {
+            state.log.stored()?;
+            state.is_readable(position).then(|| state.look_up(position)).transpose()
         });
         let Some(lookup) = begin.await? else { return Ok(None) };
         self.converted(lookup.entry().await?.filter(|entry| entry.position == position), form).await
@@ -211,20 +211,20 @@ impl Handle {
         entries: u64,
     ) -> Result<Option<Position>, TopicError> {
         let name = subscription.to_owned();
-        self.run_sync(move |topic| topic.subscriptions.nth_unacked(&name, entries, &topic.base)).await
+        self.run_sync(move |topic| topic.subscriptions.nth_unacked(&name, entries, &topic.state)).await
     }
 
     /// Returns the n-th entry of the backlog like [`Self::peek`], converted to the given form.
     #[magnetar_common::boxed]
     pub async fn peek_as(&self, subscription: &str, n: u64, form: Form) -> Result<Option<Entry>, TopicError> {
         let name = subscription.to_owned();
-        let begin = self.run_sync(move |Topic { base, subscriptions, .. }| {
-            let Some(position) = subscriptions.nth_unacked(&name, n.max(1), base)? else { return Ok(None) };
-            if n > 1 && subscriptions.nth_unacked(&name, n - 1, base)? == Some(position) {
+        let begin = self.run_sync(move |Topic { state, subscriptions, .. }| {
+            let Some(position) = subscriptions.nth_unacked(&name, n.max(1), state)? else { return Ok(None) };
+            if n > 1 && subscriptions.nth_unacked(&name, n - 1, state)? == Some(position) {
                 return Ok(None);
             }
-            base.log.stored()?;
-            base.look_up(position).map(Some)
+            state.log.stored()?;
+            state.look_up(position).map(Some)
         });
         let Some(lookup) = begin.await? else { return Ok(None) };
         self.converted(lookup.entry().await?, form).await
@@ -242,7 +242,7 @@ impl Handle {
     /// Returns the position of the first entry published at or after `unix_ms`, or `None` if there is none.
     #[magnetar_common::boxed]
     pub async fn find_by_time(&self, unix_ms: u64) -> Result<Option<Position>, TopicError> {
-        let log = self.run_sync(|topic| topic.base.log_snapshot()).await?;
+        let log = self.run_sync(|topic| topic.state.log_snapshot()).await?;
         log.finder().find_by_time(unix_ms).await
     }
 }

@@ -13,10 +13,10 @@ use magnetar_proto_base::ids::Position;
 use serde_json::json;
 
 use crate::actor::Topic;
-use crate::base::Base;
 use crate::event::Event;
 use crate::operation::{OPERATION_TIMEOUT, Operation, Subject};
 use crate::request::{Name, SubscriptionType};
+use crate::state::TopicState;
 use crate::subscription::Subscriptions;
 use crate::timestamp::iso8601;
 use crate::{Handle, TopicError, TopicStats, Why};
@@ -80,8 +80,8 @@ impl Handle {
     pub async fn replication(&self) -> Result<Replication, TopicError> {
         self.run_sync(|topic| {
             let clusters =
-                topic.base.replicators.iter().map(|name| name[PREFIX.len()..].to_owned()).collect();
-            let marked = topic.subscriptions.with_property(REPLICATED_PROPERTY, topic.base.log.ledgers());
+                topic.state.replicators.iter().map(|name| name[PREFIX.len()..].to_owned()).collect();
+            let marked = topic.subscriptions.with_property(REPLICATED_PROPERTY, topic.state.log.ledgers());
             Ok(Replication {
                 clusters,
                 subscriptions: marked.map(|(name, first)| (name.to_string(), first)).collect(),
@@ -110,8 +110,8 @@ impl Handle {
                 properties.extend(wanted.then(|| (REPLICATED_PROPERTY.to_owned(), "1".to_owned())));
             };
             operation.edit_properties(name, edit).await?;
-            let report = operation.step(move |Topic { base, .. }| {
-                base.due.replication |= !base.replicators.is_empty();
+            let report = operation.step(move |Topic { state, .. }| {
+                state.due.replication |= !state.replicators.is_empty();
                 Ok(wanted)
             });
             report.await
@@ -120,7 +120,7 @@ impl Handle {
     }
 }
 
-impl Base {
+impl TopicState {
     /// Derives the names of the replicators' subscriptions from the policies.
     pub(crate) fn plan_replicators(&mut self) {
         let Some(own) = self.env.replicators.as_deref().map(Replicators::cluster) else { return };
@@ -194,42 +194,42 @@ impl Base {
 impl Topic {
     /// Returns whether [`Self::tend_replicators`] has work. This is cheap for a topic that is not replicated.
     pub(super) fn needs_replicators(&self) -> bool {
-        let list = self.base.log.ledgers();
-        self.base.due.replication
-            || self.base.replicators.iter().any(|name| self.subscriptions.is_unserved(name, list))
+        let list = self.state.log.ledgers();
+        self.state.due.replication
+            || self.state.replicators.iter().any(|name| self.subscriptions.is_unserved(name, list))
     }
 
     /// Starts to create and delete the replicators' subscriptions. Wakes the broker once they are as the policies say.
     pub(super) fn tend_replicators(&mut self) {
-        let now = self.base.now();
-        self.base.replicators_retry_at.take_if(|at| *at <= now);
-        if self.base.operations.has(&Subject::Replicators) {
+        let now = self.state.now();
+        self.state.replicators_retry_at.take_if(|at| *at <= now);
+        if self.state.operations.has(&Subject::Replicators) {
             return;
         }
         if self.next_replicator_change().is_none() {
-            self.base.replicators_retry_at = None;
-            let has_changed = std::mem::take(&mut self.base.due.replication);
-            if let Some(replicators) = &self.base.env.replicators {
-                replicators.wake(&self.base.name, has_changed);
+            self.state.replicators_retry_at = None;
+            let has_changed = std::mem::take(&mut self.state.due.replication);
+            if let Some(replicators) = &self.state.env.replicators {
+                replicators.wake(&self.state.name, has_changed);
             }
-        } else if self.base.replicators_retry_at.is_none() {
-            self.base.due.replication = true;
-            let properties = own_properties(&self.base);
+        } else if self.state.replicators_retry_at.is_none() {
+            self.state.due.replication = true;
+            let properties = own_properties(&self.state);
             let work = async |operation: Operation| operation.change_replicators(properties).await;
-            self.base.start_operation(Subject::Replicators, work, |Topic { base, .. }, outcome| {
-                base.due.trim = true;
+            self.state.start_operation(Subject::Replicators, work, |Topic { state, .. }, outcome| {
+                state.due.trim = true;
                 if let Err(error) = outcome {
-                    tracing::warn!(topic = %base.name, %error, "could not change the subscriptions of the replicators; retrying");
-                    base.replicators_retry_at = Some(base.now() + RETRY_DELAY);
+                    tracing::warn!(topic = %state.name, %error, "could not change the subscriptions of the replicators; retrying");
+                    state.replicators_retry_at = Some(state.now() + RETRY_DELAY);
                 }
             });
         }
     }
 
     fn next_replicator_change(&self) -> Option<(Name, Change)> {
-        let wanted = &self.base.replicators;
+        let wanted = &self.state.replicators;
         let own =
-            || self.subscriptions.with_property(OWN_PROPERTY, self.base.log.ledgers()).map(|(name, _)| name);
+            || self.subscriptions.with_property(OWN_PROPERTY, self.state.log.ledgers()).map(|(name, _)| name);
         if let Some(name) = own().find(|name| is_replicator(name) && !wanted.contains(name)) {
             return Some((name.clone(), Change::Delete));
         }
@@ -238,8 +238,8 @@ impl Topic {
             return Some((name.clone(), Change::Adopt));
         }
         // Kafka's compaction deletes the log, so the older keys are only in the compacted ledger.
-        let compacted = self.compacted().filter(|_| self.base.policies.cleanup.compaction.is_some());
-        Some((name.clone(), Change::Create(self.base.earliest_mark(compacted.as_ref()))))
+        let compacted = self.compacted().filter(|_| self.state.policies.cleanup.compaction.is_some());
+        Some((name.clone(), Change::Create(self.state.earliest_mark(compacted.as_ref()))))
     }
 
     /// Runs [`Self::tend_replicators`] after a load, if the topic is or was replicated.
@@ -248,17 +248,17 @@ impl Topic {
         reported: &mut UnboundedReceiver<Event>,
     ) -> Result<(), TopicError> {
         let was_replicated =
-            self.subscriptions.with_property(OWN_PROPERTY, self.base.log.ledgers()).next().is_some();
-        if !self.base.due.replication && !was_replicated {
+            self.subscriptions.with_property(OWN_PROPERTY, self.state.log.ledgers()).next().is_some();
+        if !self.state.due.replication && !was_replicated {
             return Ok(());
         }
         self.tend_replicators();
-        if !self.base.operations.is_idle() {
+        if !self.state.operations.is_idle() {
             self.finish_operations(reported, OPERATION_TIMEOUT).await;
             // This wakes the broker, unless the change has failed.
             self.tend_replicators();
         }
-        self.base.failed.clone().map_or(Ok(()), |reason| Err(TopicError::NotReady(reason)))
+        self.state.failed.clone().map_or(Ok(()), |reason| Err(TopicError::NotReady(reason)))
     }
 }
 
@@ -281,7 +281,8 @@ impl Operation {
                 Change::Adopt => _ = self.edit_properties(name, |properties| *properties = own).await?,
                 Change::Delete => {
                     let deleted = name.clone();
-                    let is_unwanted = move |topic: &mut Topic| Ok(!topic.base.replicators.contains(&deleted));
+                    let is_unwanted =
+                        move |topic: &mut Topic| Ok(!topic.state.replicators.contains(&deleted));
                     self.delete_subscription(name, is_unwanted).await?;
                 }
             }
@@ -290,7 +291,7 @@ impl Operation {
     }
 }
 
-fn own_properties(base: &Base) -> BTreeMap<String, String> {
-    let end = base.log.ledgers().latest().next_position();
+fn own_properties(state: &TopicState) -> BTreeMap<String, String> {
+    let end = state.log.ledgers().latest().next_position();
     BTreeMap::from([(OWN_PROPERTY.to_owned(), format!("{}:{}", end.ledger_id.0, end.entry_id.0))])
 }

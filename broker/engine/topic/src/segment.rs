@@ -43,7 +43,7 @@ impl Handle {
     pub async fn traffic(&self) -> Result<(Traffic, Option<Arc<AutoScale>>), TopicError> {
         self.run_sync(|topic| {
             let stats = topic.stats();
-            let age_ms = topic.base.now_ms().saturating_sub(topic.loaded_ms) as f64;
+            let age_ms = topic.state.now_ms().saturating_sub(topic.loaded_ms) as f64;
             let rate = |measured: f64| (measured * (age_ms / RATE_MS_MIN).min(1.0)) as u64;
             let traffic = Traffic {
                 messages_in: rate(stats.msg_rate_in),
@@ -51,7 +51,7 @@ impl Handle {
                 messages_out: rate(stats.msg_rate_out),
                 bytes_out: rate(stats.msg_throughput_out),
             };
-            Ok((traffic, topic.base.policies.auto_scale.clone()))
+            Ok((traffic, topic.state.policies.auto_scale.clone()))
         })
         .await
     }
@@ -63,8 +63,8 @@ impl Handle {
     pub async fn is_drained(&self, subscription: &str) -> Result<bool, TopicError> {
         let name = subscription.to_owned();
         let check = self.run_sync(move |topic| {
-            let is_drained = topic.base.terminated && topic.subscriptions.is_at_end(&name, &topic.base);
-            is_drained.then(|| topic.subscriptions.make_durable(&name, topic.base.now())).transpose()
+            let is_drained = topic.state.terminated && topic.subscriptions.is_at_end(&name, &topic.state);
+            is_drained.then(|| topic.subscriptions.make_durable(&name, topic.state.now())).transpose()
         });
         let Some(write) = check.await? else { return Ok(false) };
         write.wait().await.map(|()| true)
@@ -75,7 +75,7 @@ impl Handle {
     #[magnetar_common::boxed]
     pub async fn silent_for(&self, subscription: &str) -> Result<Option<Duration>, TopicError> {
         let name = subscription.to_owned();
-        self.run_sync(move |topic| Ok(topic.subscriptions.silent_for(&name, &topic.base))).await
+        self.run_sync(move |topic| Ok(topic.subscriptions.silent_for(&name, &topic.state))).await
     }
 
     /// Returns whether the segment is terminated and no subscription or reader needs any of its entries. A
@@ -83,13 +83,13 @@ impl Handle {
     #[magnetar_common::boxed]
     pub async fn is_spent(&self) -> Result<bool, TopicError> {
         self.run_sync(|topic| {
-            let base = &topic.base;
-            let is_read = topic.subscriptions.are_all_at_end(&topic.base);
-            Ok(base.terminated
+            let state = &topic.state;
+            let is_read = topic.subscriptions.are_all_at_end(&topic.state);
+            Ok(state.terminated
                 && is_read
                 && !topic.keeps_unread_messages()
-                && !base.has_open_transactions()
-                && !topic.upkeep.waits_for_readers(base)
+                && !state.has_open_transactions()
+                && !topic.upkeep.waits_for_readers(state)
                 && topic.compacted().is_none())
         })
         .await
@@ -100,10 +100,10 @@ impl crate::actor::Topic {
     /// Returns whether the topic has a ledger with unread messages that is within the unread period.
     fn keeps_unread_messages(&self) -> bool {
         let decision = self.decide();
-        let list = self.base.log.ledgers();
+        let list = self.state.log.ledgers();
         let is_unread = |id: &LedgerId| decision.is_unread(*id) && list.confirmed_count(*id) > 0;
         let Some(newest) = list.iter().rev().map(|(id, _)| id).find(is_unread) else { return false };
-        let now_ms = self.base.now_ms();
+        let now_ms = self.state.now_ms();
         let age_ms = now_ms.saturating_sub(list.span(newest).1.unwrap_or(now_ms));
         decision.keeper == Keeper::UnreadPeriod
             && decision.retention.time.is_none_or(|time| u128::from(age_ms) < time.as_millis())

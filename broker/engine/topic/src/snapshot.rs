@@ -9,28 +9,28 @@ use super::timestamp::iso8601;
 
 impl Topic {
     pub(super) fn stats(&mut self) -> TopicStats {
-        let policies = &self.base.policies;
+        let policies = &self.state.policies;
         let mut stats = TopicStats {
             backlog_quota_limit_size: policies.storage_quota.map_or(-1, |quota| quota.bytes as i64),
             backlog_quota_limit_time: policies.age_quota.map_or(-1, |quota| quota.age.as_secs() as i64),
             oldest_backlog_message_age_seconds: -1,
-            owner_broker: Some(self.base.env.broker.to_string()),
+            owner_broker: Some(self.state.env.broker.to_string()),
             deduplication_status: if policies.deduplication { "Enabled" } else { "Disabled" }.into(),
             topic_creation_time_stamp: self.loaded_ms,
             compaction: self.compaction.as_ref().map(|c| c.counts().clone()).unwrap_or_default(),
             ..TopicStats::default()
         };
-        self.publishing.describe(&mut stats, self.base.now());
-        self.subscriptions.describe(&mut stats, &self.base);
-        self.base.describe_links(&mut stats);
-        if let Some(transactions) = &self.base.transactions {
+        self.publishing.describe(&mut stats, self.state.now());
+        self.subscriptions.describe(&mut stats, &self.state);
+        self.state.describe_links(&mut stats);
+        if let Some(transactions) = &self.state.transactions {
             transactions.table.describe(&mut stats);
         }
-        let now = self.base.now();
-        if let Some(index) = &mut self.base.index {
+        let now = self.state.now();
+        if let Some(index) = &mut self.state.index {
             index.describe(&mut stats, now);
         }
-        let Ok(ml) = self.base.log.stored() else { return stats };
+        let Ok(ml) = self.state.log.stored() else { return stats };
         stats.storage_size = ml.size_bytes();
         crate::offloading::describe(ml, &mut stats);
         if let Some(compaction) = &self.compaction {
@@ -48,7 +48,7 @@ impl Topic {
     }
 
     pub(super) fn internal_stats(&self) -> InternalStats {
-        let Ok(ml) = self.base.log.stored() else { return InternalStats::default() };
+        let Ok(ml) = self.state.log.stored() else { return InternalStats::default() };
         let list = ml.ledgers();
         let last = ml.last_confirmed();
         let ledgers: Vec<LedgerInternalStats> = list
@@ -68,7 +68,7 @@ impl Topic {
             })
             .collect();
         let current = last.filter(|p| list.get(p.ledger_id).is_some_and(|info| info.entries().is_none()));
-        let mut cursors = self.subscriptions.cursors(&self.base);
+        let mut cursors = self.subscriptions.cursors(&self.state);
         if let Some(compaction) = &self.compaction {
             cursors.insert(compaction::CURSOR.to_owned(), of_compaction(compaction, list));
         }
@@ -82,10 +82,10 @@ impl Topic {
             current_ledger_entries: current.map_or(0, |p| p.entry_id.0 + 1),
             current_ledger_size: ml.size_bytes().saturating_sub(closed_size),
             last_ledger_created_timestamp: iso8601(self.loaded_ms),
-            waiting_cursors_count: self.subscriptions.waiting_len(&self.base) as u64,
+            waiting_cursors_count: self.subscriptions.waiting_len(&self.state) as u64,
             pending_add_entries_count: pending as u64,
             last_confirmed_entry: last.map_or_else(|| list.latest().to_string(), |p| p.to_string()),
-            state: if self.base.terminated { "Terminated" } else { "LedgerOpened" }.into(),
+            state: if self.state.terminated { "Terminated" } else { "LedgerOpened" }.into(),
             ledgers,
             cursors,
             compacted_ledger: LedgerInternalStats {

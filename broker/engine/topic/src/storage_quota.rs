@@ -404,14 +404,14 @@ impl Handle {
     /// policies have one.
     pub fn prepare_to_free_space(&self) {
         self.send(Message::Request(Box::new(|topic| {
-            if let Ok(ml) = topic.base.log.stored_mut() {
+            if let Ok(ml) = topic.state.log.stored_mut() {
                 ml.roll_over();
             }
-            if topic.base.policies.compacts() && topic.base.has_current_policies(guards::CLEANING_NEEDS_CURRENT_POLICIES) && !topic.has_compaction_work() {
+            if topic.state.policies.compacts() && topic.state.has_current_policies(guards::CLEANING_NEEDS_CURRENT_POLICIES) && !topic.has_compaction_work() {
                 let work = async |operation: Operation| operation.compact().await;
-                topic.base.start_operation(Subject::Compaction, work, |topic, outcome| {
+                topic.state.start_operation(Subject::Compaction, work, |topic, outcome| {
                     if let Err(error) = outcome {
-                        tracing::warn!(topic = %topic.base.name, %error, "could not start a compaction at the storage quota");
+                        tracing::warn!(topic = %topic.state.name, %error, "could not start a compaction at the storage quota");
                     }
                 });
             }

@@ -33,23 +33,23 @@ impl Operation {
     /// Terminates the topic without notifying its producers, and returns the position of its last entry.
     #[magnetar_common::boxed]
     pub(crate) async fn terminate(&self) -> Result<Option<Position>, TopicError> {
-        let is_final = self.step(|topic| Ok(topic.base.log.stored()?.terminated().is_some()));
+        let is_final = self.step(|topic| Ok(topic.state.log.stored()?.terminated().is_some()));
         if is_final.await? {
-            return self.step(|topic| Ok(topic.base.log.last_confirmed())).await;
+            return self.step(|topic| Ok(topic.state.log.last_confirmed())).await;
         }
         self.pause_for_metadata_write().await?;
         let failure = "the topic's last ledger could not be closed";
         let is_sealing = self.until(OPERATION_TIMEOUT, failure, Topic::try_end_log).await?;
-        let log = self.record(|topic| topic.base.log_snapshot()).await?;
-        let name = self.step(|topic| Ok(topic.base.name.clone())).await?;
+        let log = self.record(|topic| topic.state.log_snapshot()).await?;
+        let name = self.step(|topic| Ok(topic.state.name.clone())).await?;
         let cut_off = if is_sealing { None } else { find_cut_off(&log, &name).await };
         self.step(move |topic| {
-            topic.base.terminated = true;
-            topic.base.is_sealing = is_sealing;
-            topic.base.cut_off = cut_off;
+            topic.state.terminated = true;
+            topic.state.is_sealing = is_sealing;
+            topic.state.cut_off = cut_off;
             topic.meter.set_terminated(true);
             topic.subscriptions.wake();
-            Ok(topic.base.log.last_confirmed())
+            Ok(topic.state.log.last_confirmed())
         })
         .await
     }
@@ -58,8 +58,8 @@ impl Operation {
 impl Topic {
     /// Records the end of the log once its last ledger is closed. Returns whether it stays open for markers instead.
     fn try_end_log(&mut self) -> Result<Option<bool>, TopicError> {
-        let is_sealing = self.base.unstable_from.is_some();
-        let ml = self.base.log.stored_mut()?;
+        let is_sealing = self.state.unstable_from.is_some();
+        let ml = self.state.log.stored_mut()?;
         if is_sealing {
             ml.set_property_in_background(SEALED_PROPERTY, Some("true".to_owned()));
         } else if ml.try_close_ledger().map_err(|error| TopicError::Persistence(error.to_string()))? {
@@ -72,13 +72,13 @@ impl Topic {
 
     /// Terminates the log of a sealed topic after its last marker.
     pub(crate) fn finish_sealing(&mut self) {
-        if self.base.is_sealing
-            && self.base.unstable_from.is_none()
+        if self.state.is_sealing
+            && self.state.unstable_from.is_none()
             && self.publishing.is_settled()
-            && !self.base.operations.has(&Subject::Termination)
+            && !self.state.operations.has(&Subject::Termination)
         {
             let work = async |operation: Operation| operation.terminate().await.map(drop);
-            self.base.start_operation(Subject::Termination, work, Topic::fail_on_error);
+            self.state.start_operation(Subject::Termination, work, Topic::fail_on_error);
         }
     }
 }

@@ -69,8 +69,8 @@ impl Handle {
     #[magnetar_common::boxed]
     pub async fn timeline(&self) -> Result<Timeline, TopicError> {
         let snapshot = self.run_sync(|topic| {
-            let lanes = topic.subscriptions.lanes(topic.base.log.ledgers(), LANES_MAX);
-            Ok((topic.subscriptions.history(None, &topic.base)?, lanes, topic.base.policies.retention))
+            let lanes = topic.subscriptions.lanes(topic.state.log.ledgers(), LANES_MAX);
+            Ok((topic.subscriptions.history(None, &topic.state)?, lanes, topic.state.policies.retention))
         });
         let (history, lanes, retention) = snapshot.await?;
         let list = history.ledgers();

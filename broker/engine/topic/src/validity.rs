@@ -6,8 +6,8 @@ use std::time::Duration;
 use magnetar_common::guards::Guard;
 use tokio::sync::Notify;
 
-use crate::base::Base;
 use crate::guards;
+use crate::state::TopicState;
 
 /// Delay before work that removes messages is retried, after the policies were found to be too old.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -63,7 +63,7 @@ impl Validity {
     }
 }
 
-impl Base {
+impl TopicState {
     /// Returns whether a policy may remove messages or subscriptions now. It may not while a change that was confirmed
     /// through another broker could be missing from the topic's policies.
     pub(crate) fn has_current_policies(&self, guard: Guard) -> bool {

@@ -150,7 +150,7 @@ pub fn follow_records(service: Arc<BrokerService>, stop: Signal) -> impl Future<
         let review_requests = &Scalable::of(&service).review_requests;
         loop {
             let event = tokio::select! {
-                () = stop.given() => return,
+                () = stop.triggered() => return,
                 event = watch.next() => event,
             };
             let (key, is_listed_anew) = match event {

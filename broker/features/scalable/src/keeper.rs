@@ -98,7 +98,7 @@ pub async fn run_maintenance(service: Arc<BrokerService>, stop: Signal) {
         reviews: JoinSet::new(),
     };
     tokio::select! {
-        () = stop.given() => {}
+        () = stop.triggered() => {}
         () = keeper.run() => {}
         () = find_topics(&service) => {}
     }

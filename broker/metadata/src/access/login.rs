@@ -103,7 +103,7 @@ impl Access {
             verified.caller.original = Some(Arc::new(original));
         }
         self.check_proxy(&verified.caller)?;
-        link.admitted.give();
+        link.admitted.trigger();
         Ok(verified)
     }
 

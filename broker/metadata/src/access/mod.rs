@@ -125,14 +125,14 @@ impl Access {
 
     /// Returns whether the broker is still reading its first copies of the stored records.
     pub fn is_loading(&self) -> bool {
-        !self.records.loaded.is_given() && self.has_copies.load(Ordering::Relaxed)
+        !self.records.loaded.is_triggered() && self.has_copies.load(Ordering::Relaxed)
     }
 
     async fn wait_for_copies(&self) -> Result<(), StoreError> {
         if !self.is_loading() {
             return Ok(());
         }
-        let loaded = Box::pin(within(&self.clock, LOADING_TIMEOUT, self.records.loaded.given())).await;
+        let loaded = Box::pin(within(&self.clock, LOADING_TIMEOUT, self.records.loaded.triggered())).await;
         loaded.ok_or_else(|| StoreError::Metadata("the broker has not read the users and rules yet".into()))
     }
 

@@ -169,7 +169,7 @@ impl Follower<'_> {
             let last_key = self.read_page(listing.last_key.as_deref()).await?;
             self.listing = last_key.map(|key| Listing { last_key: Some(key) });
             if self.listing.is_none() {
-                self.store.loaded.give();
+                self.store.loaded.trigger();
             }
         }
         Ok(())

@@ -109,7 +109,7 @@ impl RecordStore {
 
     /// Waits until this broker has a copy of every record.
     pub async fn loaded(&self) {
-        self.loaded.given().await;
+        self.loaded.triggered().await;
     }
 
     /// Returns this broker's copy of a record, which may lag behind another broker's change for a moment.
@@ -151,7 +151,7 @@ impl RecordStore {
     }
 
     fn check_loaded(&self) -> Result<(), StoreError> {
-        if !self.loaded.is_given() {
+        if !self.loaded.is_triggered() {
             return Err(StoreError::Metadata("the broker has not read its records yet".into()));
         }
         Ok(())

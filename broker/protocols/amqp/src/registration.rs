@@ -114,7 +114,7 @@ impl Protocol for AmqpProtocol {
         let amqp = self.on(service);
         async move {
             let shut_down = async {
-                stop.given().await;
+                stop.triggered().await;
                 // Connections outlive the signal, and their exclusive queues are deleted when they close.
                 amqp.within(SHUTDOWN_GRACE, amqp.state.layer.clients.empty()).await;
             };

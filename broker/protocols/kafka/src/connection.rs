@@ -58,17 +58,17 @@ struct Closer(Signal);
 
 impl service::Connection for Closer {
     fn close(&self) {
-        self.0.give();
+        self.0.trigger();
     }
 
     fn abort(&self) {
-        self.0.give();
+        self.0.trigger();
     }
 
     /// Returns whether the connection is closed. The Kafka protocol has no ping, so the client cannot be
     /// probed.
     fn is_gone<'a>(&'a self, _: &'a SharedClock, _: Duration) -> BoxFuture<'a, bool> {
-        Box::pin(std::future::ready(self.0.is_given()))
+        Box::pin(std::future::ready(self.0.is_triggered()))
     }
 }
 
@@ -98,14 +98,14 @@ pub(crate) async fn serve(handler: Arc<KafkaHandler>, stream: Stream, link: Link
         unnamed: Some(id),
         quotas: ClientQuotas::default(),
         buffer: BytesMut::new(),
-        intake: Intake::new(&service.request_memory, move || evicted.give()),
+        intake: Intake::new(&service.request_memory, move || evicted.trigger()),
         large_frame_bytes: None,
         out: BytesMut::new(),
     };
     let login_timeout = service.clock.sleep(deadline.saturating_sub(service.clock.now()));
     let reason = tokio::select! {
         biased;
-        () = closed.given() => return,
+        () = closed.triggered() => return,
         () = link.overdue(login_timeout) => {
             CloseReason::Rejected("the client did not authenticate before the timeout".into())
         }
@@ -225,7 +225,7 @@ impl Connection {
         if let Some(&[a, b, c, d, key, key_low]) = self.buffer.first_chunk() {
             let size = u32::from_be_bytes([a, b, c, d]) as usize;
             let max = match i16::from_be_bytes([key, key_low]) {
-                _ if !self.link.admitted.is_given() && size > UNAUTHENTICATED_BYTES_MAX => {
+                _ if !self.link.admitted.is_triggered() && size > UNAUTHENTICATED_BYTES_MAX => {
                     // A client with a TLS certificate need not use SASL, so the broker tries to authenticate
                     // it before applying the size limit.
                     self.authentication.context().await?;

@@ -206,7 +206,7 @@ impl Authentication {
                     }
                     None => self.start(Session::of_user(None, &service, &known, &self.link)?, None),
                 }
-                self.link.admitted.give();
+                self.link.admitted.trigger();
                 Ok(reply)
             }
         }
@@ -241,7 +241,7 @@ impl Authentication {
         let handler = Arc::clone(&self.handler);
         let closed = self.closed.clone();
         self.context = Some(Arc::new(Context {
-            unsent: session.unsent(move || closed.give()),
+            unsent: session.unsent(move || closed.trigger()),
             handler,
             service,
             link: self.link.clone(),
@@ -262,16 +262,16 @@ impl Authentication {
 impl Drop for Authentication {
     /// Ends the task that watches the session.
     fn drop(&mut self) {
-        self.closed.give();
+        self.closed.trigger();
     }
 }
 
 async fn close_at_end(session: Session, uninterruptible: Gate, closed: Signal) {
     tokio::select! {
-        () = closed.given() => {}
+        () = closed.triggered() => {}
         _ = session.ended(Renewal::ByClient) => {
             uninterruptible.empty().await;
-            closed.give();
+            closed.trigger();
         }
     }
 }

@@ -76,7 +76,7 @@ pub(crate) fn record_type(clients: &Arc<Clients>) -> RecordType {
         if let Some(ended) = update.before.filter(|record| Some(record.token) != token_after) {
             clients.records.lock().remove(&ended.token);
             if let Some((_, close)) = clients.connected.lock().get(&ended.token) {
-                close.give();
+                close.trigger();
             }
         }
         Ok(())
@@ -99,7 +99,7 @@ impl OpenWire {
         }
         if is_reconnect {
             for (_, stale) in self.clients.connected.lock().values().filter(|(other, _)| *other == owner) {
-                stale.give();
+                stale.trigger();
             }
         }
         let token = self.new_id();

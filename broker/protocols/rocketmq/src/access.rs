@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::failure::{Kind, Outcome};
-use crate::{Rocket, names};
+use crate::{RocketMqBroker, names};
 
 /// Maximum number of permissions that are remembered for one client.
 const GRANTED_MAX: usize = 1_000;
@@ -91,7 +91,7 @@ impl AccessKeys {
             match current.get_mut(name) {
                 Some(key) if key.is_same(earlier) => *key = Arc::clone(earlier),
                 changed => {
-                    earlier.removed.give();
+                    earlier.removed.trigger();
                     if let Some(key) = changed.and_then(Arc::get_mut) {
                         key.former_secret = Some(earlier.secret.clone());
                     }
@@ -142,7 +142,7 @@ pub(crate) struct Claimed<'a> {
 
 /// Authenticates the requests of one connection, and lets only those pass that may enter their namespace.
 pub(crate) struct Door {
-    pub(crate) rocket: Rocket,
+    pub(crate) rocketmq: RocketMqBroker,
     pub(crate) link: Link,
     connection: ConnectionId,
     named: Once,
@@ -152,7 +152,7 @@ pub(crate) struct Door {
 
 /// An authenticated client.
 pub(crate) struct Client {
-    pub(crate) rocket: Rocket,
+    pub(crate) rocketmq: RocketMqBroker,
     pub(crate) caller: Caller,
     pub(crate) namespace: NamespaceName,
     pub(crate) peer: String,
@@ -183,13 +183,13 @@ enum Usage {
 }
 
 impl Door {
-    pub(crate) fn new(rocket: Rocket, link: Link, connection: ConnectionId) -> Door {
-        Door { rocket, link, connection, named: Once::new(), clients: watch::Sender::default() }
+    pub(crate) fn new(rocketmq: RocketMqBroker, link: Link, connection: ConnectionId) -> Door {
+        Door { rocketmq, link, connection, named: Once::new(), clients: watch::Sender::default() }
     }
 
     /// Describes the client's library in the list of connections, if this is its first request.
     pub(crate) fn name_client(&self, describe: impl FnOnce() -> String) {
-        self.named.call_once(|| self.rocket.service.clients.set_client(self.connection, &describe()));
+        self.named.call_once(|| self.rocketmq.service.clients.set_client(self.connection, &describe()));
     }
 
     pub(crate) fn latest(&self) -> Option<Arc<Client>> {
@@ -214,7 +214,7 @@ impl Door {
                 } else {
                     Attempt::Guess
                 };
-                let access = &self.rocket.service.access;
+                let access = &self.rocketmq.service.access;
                 Box::pin(access.throttle_login(claimed.access_key, &self.link, attempt)).await?;
             }
             if has_failed {
@@ -222,12 +222,12 @@ impl Door {
                     .because("authentication failed: the signature does not match the access key"));
             }
         }
-        if !self.link.admitted.is_given() {
-            self.link.admitted.give();
+        if !self.link.admitted.is_triggered() {
+            self.link.admitted.trigger();
         }
         if !is_latest {
             self.switch_to(&client)?;
-            self.rocket.service.clients.set_session(
+            self.rocketmq.service.clients.set_session(
                 self.connection,
                 &client.session,
                 Some(&client.namespace),
@@ -258,12 +258,12 @@ impl Door {
 
     /// Returns the client that a request claims to be from, without a check of its signature.
     pub(crate) async fn identify(&self, Claimed { access_key, token }: Claimed<'_>) -> Outcome<Arc<Client>> {
-        let key = self.rocket.state.settings.keys.keys.lock().get(access_key).cloned();
+        let key = self.rocketmq.state.settings.keys.keys.lock().get(access_key).cloned();
         let is_same = |client: &Arc<Client>| {
             client.access_key == access_key
                 && match (&client.proof, &key) {
                     (Proof::Signature(known), Some(key)) => Arc::ptr_eq(known, key),
-                    (Proof::UserSignature(known, _), None) => !known.changed.is_given(),
+                    (Proof::UserSignature(known, _), None) => !known.changed.is_triggered(),
                     (Proof::Login(known), None) => {
                         known == token && client.session.time_left().is_none_or(|left| !left.is_zero())
                     }
@@ -281,7 +281,7 @@ impl Door {
         Claimed { access_key, token }: Claimed<'_>,
         key: Option<Arc<Key>>,
     ) -> Outcome<Client> {
-        let service = &self.rocket.service;
+        let service = &self.rocketmq.service;
         let latest = self.latest();
         let earlier = latest.as_ref().map(|client| &client.session);
         let mut owner = None;
@@ -329,7 +329,7 @@ impl Door {
             }
         };
         Ok(Client {
-            rocket: self.rocket.clone(),
+            rocketmq: self.rocketmq.clone(),
             caller: session.caller().clone(),
             session,
             namespace,
@@ -372,7 +372,7 @@ impl Client {
             Proof::Signature(key) => key.former_secret.clone(),
             Proof::UserSignature(known, _) => {
                 let former = known.former.access_keys.get(&self.access_key)?;
-                former.open(&self.rocket.service.config.secret_keys, &self.access_key).ok()
+                former.open(&self.rocketmq.service.config.secret_keys, &self.access_key).ok()
             }
             Proof::Login(_) => None,
         }
@@ -450,7 +450,7 @@ impl Client {
 
     /// Returns whether the client may read all of a topic. The last answer stands while the grants cannot be read.
     pub(crate) async fn may_read_all(&self, topic: &TopicName) -> bool {
-        let service = &self.rocket.service;
+        let service = &self.rocketmq.service;
         let changes = service.policies.changes().count();
         let known = self.reads_all.lock().get(topic).copied();
         if let Some((at, is_allowed)) = known
@@ -472,7 +472,7 @@ impl Client {
 
     /// Checks a permission once for each change of policies. It stays granted while the grants cannot be read.
     async fn check_often(&self, usage: Usage) -> Outcome {
-        let service = &self.rocket.service;
+        let service = &self.rocketmq.service;
         // The first check also counts the connection for its tenant.
         if !service.access.is_on() && usage != Usage::Enter {
             return Ok(());

@@ -10,7 +10,7 @@ use magnetar_broker_core::scheduler::Release;
 use magnetar_common::topic_name::TopicName;
 use serde::{Deserialize, Serialize};
 
-use crate::Rocket;
+use crate::RocketMqBroker;
 use crate::clients::{ClientCall, Member};
 use crate::failure::{Failure, Kind, Outcome};
 use crate::filter::Expression;
@@ -211,7 +211,7 @@ pub(crate) fn has_moved(failure: &Failure) -> bool {
     failure.kind == Kind::Moved
 }
 
-impl Rocket {
+impl RocketMqBroker {
     /// Has a partition's owner do some work. Work that is repeated after a move may have been done twice.
     pub(crate) async fn call(&self, partition: &TopicName, work: Work, payload: Bytes) -> Outcome<Reply> {
         let attempt = |owner| {

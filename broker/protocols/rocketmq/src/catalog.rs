@@ -9,7 +9,7 @@ use magnetar_common::topic_name::TopicName;
 use serde_json::{Map, Value, json};
 
 use crate::failure::{Failure, Kind, Outcome};
-use crate::{Rocket, names};
+use crate::{RocketMqBroker, names};
 
 /// Maximum age of a description that has the queue of a request.
 const AGE_MAX: Duration = Duration::from_secs(5);
@@ -48,7 +48,7 @@ pub(crate) fn no_topic(topic: &TopicName) -> Failure {
     Kind::NoTopic.because(format_args!("topic {topic} does not exist"))
 }
 
-impl Rocket {
+impl RocketMqBroker {
     pub(crate) async fn describe(&self, topic: &TopicName) -> Outcome<Described> {
         self.describe_within(topic, AGE_MAX).await
     }

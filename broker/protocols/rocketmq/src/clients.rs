@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::Rocket;
+use crate::RocketMqBroker;
 use crate::access::Client;
 use crate::calls::{Answer, Call, Held, Reply};
 use crate::failure::{Kind, Outcome};
@@ -207,7 +207,7 @@ impl Clients {
     }
 }
 
-impl Rocket {
+impl RocketMqBroker {
     /// Records a heartbeat. The group's consumers are told if the client is new or has other topics than before.
     pub(crate) fn join(
         &self,
@@ -275,9 +275,9 @@ impl Rocket {
 
     fn announce(&self, changed: Vec<GroupName>) {
         for group in changed {
-            let rocket = self.clone();
+            let rocketmq = self.clone();
             self.spawn(async move {
-                _ = join_all(rocket.call_all(ClientCall::MembersChanged(group), Bytes::new())).await
+                _ = join_all(rocketmq.call_all(ClientCall::MembersChanged(group), Bytes::new())).await
             });
         }
     }

@@ -15,7 +15,7 @@ use magnetar_proto_rocketmq::message::{Message, NO_HOST};
 use magnetar_proto_rocketmq::properties::{self, KEYS, ORDER_KEY, WAIT};
 use tokio::sync::Semaphore;
 
-use crate::Rocket;
+use crate::RocketMqBroker;
 use crate::failure::{Kind, Outcome};
 
 /// The names of the entry's own properties. They are part of the stored format.
@@ -57,7 +57,7 @@ impl Default for Inflating {
     }
 }
 
-impl Rocket {
+impl RocketMqBroker {
     /// Decompresses a body on a worker thread.
     pub(crate) async fn inflate(&self, packed: Bytes, codec: Codec) -> Outcome<Bytes> {
         let bytes_max = self.service.config.max_message_bytes;

@@ -9,7 +9,7 @@ use magnetar_broker_topic::accounts::Limit;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::{Deserialize, Serialize};
 
-use crate::Rocket;
+use crate::RocketMqBroker;
 use crate::failure::Outcome;
 
 /// Time for which a request waits for a starting broker to read its records.
@@ -53,7 +53,7 @@ impl Record for Settings {
     }
 }
 
-impl Rocket {
+impl RocketMqBroker {
     pub(crate) async fn group_settings(
         &self,
         namespace: &NamespaceName,

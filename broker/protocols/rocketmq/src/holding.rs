@@ -25,7 +25,7 @@ use crate::calls::{Answer, Call, FOLLOW_TIME, Held, Work, has_moved};
 use crate::clients::{ClientCall, group_name};
 use crate::failure::{Failure, Kind, Outcome};
 use crate::names::{Physical, Source};
-use crate::{Rocket, RocketMqProtocol, entries, names};
+use crate::{RocketMqBroker, RocketMqProtocol, entries, names};
 
 /// Interval between checks for holding logs that no broker has open.
 const WAKE_INTERVAL: Duration = Duration::from_secs(3);
@@ -38,7 +38,7 @@ pub(crate) fn position_of((ledger, entry): Held) -> Position {
     Position::new(LedgerId(ledger), EntryId(entry))
 }
 
-impl Host for Rocket {
+impl Host for RocketMqBroker {
     type Error = Failure;
 
     fn service(&self) -> &Arc<BrokerService> {
@@ -106,7 +106,7 @@ impl Host for Rocket {
     }
 }
 
-impl Rocket {
+impl RocketMqBroker {
     /// Durably stores a message for `target` in a holding log, and returns its place there.
     pub(crate) async fn hold(
         &self,
@@ -196,7 +196,7 @@ impl Rocket {
 }
 
 /// Keeps the holding logs of this broker open, so that their messages are released although no client uses them.
-pub(crate) struct OpenLogs(pub(crate) Rocket);
+pub(crate) struct OpenLogs(pub(crate) RocketMqBroker);
 
 impl Job for OpenLogs {
     const STARTS_AT_ONCE: bool = true;

@@ -9,7 +9,7 @@ use magnetar_common::topic_name::TopicName;
 
 use crate::clients::group_name;
 use crate::failure::Outcome;
-use crate::{Rocket, RocketMqProtocol, names};
+use crate::{RocketMqBroker, RocketMqProtocol, names};
 
 impl Inspection for RocketMqProtocol {
     fn clients<'a>(
@@ -44,12 +44,12 @@ impl Inspection for RocketMqProtocol {
 }
 
 /// A group without members and without stored settings cannot be told from any other subscription.
-async fn clients(rocket: &Rocket, topic: &TopicName, group: &str) -> Outcome<Option<Clients>> {
+async fn clients(rocketmq: &RocketMqBroker, topic: &TopicName, group: &str) -> Outcome<Option<Clients>> {
     if names::check_group(group).is_err() {
         return Ok(None);
     }
     let mut members = Vec::new();
-    for mut member in rocket.members(group_name(topic.namespace(), group)).await? {
+    for mut member in rocketmq.members(group_name(topic.namespace(), group)).await? {
         if let Some((filter, _)) = member.filters.remove(topic.local()) {
             let filter = Some(filter.text);
             members.push(Member {
@@ -60,7 +60,7 @@ async fn clients(rocket: &Rocket, topic: &TopicName, group: &str) -> Outcome<Opt
             });
         }
     }
-    if members.is_empty() && rocket.stored_settings(topic.namespace(), group).await?.is_none() {
+    if members.is_empty() && rocketmq.stored_settings(topic.namespace(), group).await?.is_none() {
         return Ok(None);
     }
     Ok(Some(Clients::RocketmqGroup(members)))

@@ -55,7 +55,7 @@ pub use self::timing::Timing;
 
 /// A broker together with its RocketMQ state. Clones share both.
 #[derive(Clone)]
-struct Rocket {
+struct RocketMqBroker {
     service: Arc<BrokerService>,
     state: Arc<State>,
 }
@@ -91,7 +91,7 @@ struct Addresses {
     in_ids: SocketAddrV4,
 }
 
-impl Rocket {
+impl RocketMqBroker {
     /// Runs `work` in a task of its own, until it ends or the broker shuts down.
     fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         jobs::spawn_until(&self.state.stopped, work);

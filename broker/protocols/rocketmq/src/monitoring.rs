@@ -23,13 +23,13 @@ impl Monitoring for RocketMqProtocol {
         subscription: Option<&'a str>,
         why: &'a mut Why,
     ) -> BoxFuture<'a, ()> {
-        let rocket = self.on(service);
-        let activity = rocket
+        let rocketmq = self.on(service);
+        let activity = rocketmq
             .state
             .partitions
             .get(topic)
             .zip(subscription)
-            .and_then(|(partition, group)| partition.activity(group, rocket.now()));
+            .and_then(|(partition, group)| partition.activity(group, rocketmq.now()));
         if let Some(Activity { is_consumed, lock_holder }) = activity {
             let invisible = why.evidence["unackedMessages"].as_u64().unwrap_or(0);
             why.evidence["rocketmq"] = json!({ "consuming": is_consumed, "invisibleMessages": invisible, "lockHolder": lock_holder });

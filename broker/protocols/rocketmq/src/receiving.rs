@@ -83,9 +83,9 @@ impl Receiver {
         mut pull: Pull,
         wait: Duration,
     ) -> Outcome<(PullResult, Turn)> {
-        let rocket = &client.rocket;
+        let rocketmq = &client.rocketmq;
         let topic = partition.without_partition();
-        let deadline = rocket.now() + wait.min(WAIT_MAX);
+        let deadline = rocketmq.now() + wait.min(WAIT_MAX);
         loop {
             let turn = self.turn(client).await;
             client.check_puller(&topic, group).await?;
@@ -94,13 +94,13 @@ impl Receiver {
                 // The consumer also commits with a request of its own, which is checked.
                 pull.commit = None;
             }
-            if rocket.state.draining.is_given() {
+            if rocketmq.state.draining.is_triggered() {
                 // The other brokers no longer count this broker's consumers, and give their queues to others.
                 return Err(Kind::Unavailable.because("the broker is shutting down"));
             }
-            let reply = rocket.ask_for(partition, group, GroupWork::Pull(pull.clone())).await?;
+            let reply = rocketmq.ask_for(partition, group, GroupWork::Pull(pull.clone())).await?;
             let Answer::Pulled { status, next, bounds } = reply.answer else { return reply.unexpected() };
-            if status != Pulled::NothingNew || rocket.now() >= deadline || self.closing.is_given() {
+            if status != Pulled::NothingNew || rocketmq.now() >= deadline || self.closing.is_triggered() {
                 if is_limited {
                     client.check_pulled(&topic, reply.payload.clone()).await?;
                 }
@@ -122,10 +122,10 @@ impl Receiver {
         pop: Pop,
         wait: Duration,
     ) -> Outcome<(Bytes, Turn)> {
-        let rocket = &client.rocket;
+        let rocketmq = &client.rocketmq;
         let topic = partitions[0].without_partition();
-        let deadline = rocket.now() + wait.min(WAIT_MAX);
-        let first = rocket.service.random.next_u64() as usize % partitions.len();
+        let deadline = rocketmq.now() + wait.min(WAIT_MAX);
+        let first = rocketmq.service.random.next_u64() as usize % partitions.len();
         partitions.rotate_left(first);
         if !pop.starts_at_oldest && partitions.len() > 1 {
             Box::pin(self.start_everywhere(client, &partitions, group)).await?;
@@ -136,7 +136,7 @@ impl Receiver {
             // A partition that is unavailable must not keep the consumer from the others.
             let mut failure = None;
             for partition in &partitions {
-                match rocket.ask_for(partition, group, GroupWork::Pop(pop.clone())).await {
+                match rocketmq.ask_for(partition, group, GroupWork::Pop(pop.clone())).await {
                     Ok(reply) if !reply.payload.is_empty() => return Ok((reply.payload, turn)),
                     Ok(_) => {}
                     Err(error) => failure = Some(error),
@@ -145,7 +145,7 @@ impl Receiver {
             if let Some(failure) = failure {
                 return Err(failure);
             }
-            if rocket.now() >= deadline || self.closing.is_given() {
+            if rocketmq.now() >= deadline || self.closing.is_triggered() {
                 return Ok((Bytes::new(), turn));
             }
             drop(turn);
@@ -165,7 +165,8 @@ impl Receiver {
         let mut is_complete = true;
         for some in partitions.chunks(STARTS_AT_A_TIME) {
             let start = GroupWork::Wait { offset: None, timeout: Duration::ZERO };
-            let starts = some.iter().map(|partition| client.rocket.ask_for(partition, group, start.clone()));
+            let starts =
+                some.iter().map(|partition| client.rocketmq.ask_for(partition, group, start.clone()));
             is_complete &= join_all(starts).await.iter().all(Result::is_ok);
         }
         if !is_complete {
@@ -189,14 +190,14 @@ impl Receiver {
         offset: Option<u64>,
         deadline: Duration,
     ) -> Outcome<usize> {
-        let timeout = deadline.saturating_sub(client.rocket.now());
+        let timeout = deadline.saturating_sub(client.rocketmq.now());
         let waits = Vec::from_iter(partitions.iter().map(|partition| {
-            Box::pin(client.rocket.ask_for(partition, group, GroupWork::Wait { offset, timeout }))
+            Box::pin(client.rocketmq.ask_for(partition, group, GroupWork::Wait { offset, timeout }))
         }));
         tokio::select! {
             biased;
             (waited, index, _) = select_all(waits) => waited.map(|_| index),
-            () = self.closing.given() => Ok(0),
+            () = self.closing.triggered() => Ok(0),
         }
     }
 }

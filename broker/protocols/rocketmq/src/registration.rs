@@ -34,7 +34,7 @@ use crate::access::Door;
 use crate::holding::OpenLogs;
 use crate::timing::Timing;
 use crate::tunnel::Calls;
-use crate::{AccessKeys, Addresses, KeysError, Rocket, State, groups, grpc, remoting};
+use crate::{AccessKeys, Addresses, KeysError, RocketMqBroker, State, groups, grpc, remoting};
 
 /// Time for which the partitions go on after the broker has begun to shut down, so that they report their last receipts.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(4);
@@ -72,8 +72,8 @@ impl RocketMqProtocol {
         RocketMqProtocol { state: Arc::new(State { settings, ..State::default() }) }
     }
 
-    pub(crate) fn on(&self, service: &Arc<BrokerService>) -> Rocket {
-        Rocket { service: Arc::clone(service), state: Arc::clone(&self.state) }
+    pub(crate) fn on(&self, service: &Arc<BrokerService>) -> RocketMqBroker {
+        RocketMqBroker { service: Arc::clone(service), state: Arc::clone(&self.state) }
     }
 
     fn is_on(&self) -> bool {
@@ -139,51 +139,51 @@ impl Protocol for RocketMqProtocol {
     }
 
     fn run<'a>(&'a self, service: &'a Arc<BrokerService>, stop: &'a Signal) -> BoxFuture<'a, ()> {
-        let rocket = self.on(service);
+        let rocketmq = self.on(service);
         async move {
-            jobs::spawn(service, stop, OpenLogs(rocket.clone()));
-            if rocket.state.settings.keys.has_file() {
+            jobs::spawn(service, stop, OpenLogs(rocketmq.clone()));
+            if rocketmq.state.settings.keys.has_file() {
                 jobs::spawn(
                     service,
                     stop,
-                    ReloadKeys { keys: rocket.state.settings.keys.clone(), logged: None },
+                    ReloadKeys { keys: rocketmq.state.settings.keys.clone(), logged: None },
                 );
             }
-            stop.given().await;
-            rocket.within(SHUTDOWN_GRACE, rocket.state.connections.empty()).await;
-            rocket.state.stopped.give();
-            rocket.state.partitions.clear();
+            stop.triggered().await;
+            rocketmq.within(SHUTDOWN_GRACE, rocketmq.state.connections.empty()).await;
+            rocketmq.state.stopped.trigger();
+            rocketmq.state.partitions.clear();
         }
         .boxed()
     }
 
     /// A producer that chooses its queue does not try another broker, and cannot be told to ask for a new route.
     fn drain<'a>(&'a self, service: &'a Arc<BrokerService>) -> BoxFuture<'a, ()> {
-        let rocket = self.on(service);
+        let rocketmq = self.on(service);
         async move {
-            let state = &rocket.state;
+            let state = &rocketmq.state;
             let has_successor = || {
-                let mut own = [false, true].into_iter().zip(&rocket.addresses().advertised);
+                let mut own = [false, true].into_iter().zip(&rocketmq.addresses().advertised);
                 own.any(|(is_tls, own)| {
-                    own.as_ref().is_some_and(|own| rocket.standby_address(is_tls, own).is_some())
+                    own.as_ref().is_some_and(|own| rocketmq.standby_address(is_tls, own).is_some())
                 })
             };
-            let timeout = rocket.timing().drain_timeout;
+            let timeout = rocketmq.timing().drain_timeout;
             if state.producers.inside() == 0 || timeout.is_zero() || !has_successor() {
                 return;
             }
-            state.draining.give();
+            state.draining.trigger();
             tracing::info!(
                 ?timeout,
                 "waiting for RocketMQ's producers to learn their new routes; see --rocketmq-drain-timeout"
             );
             let producers_gone = async {
                 while has_successor()
-                    && rocket.within(DRAIN_INTERVAL, state.producers.empty()).await.is_none()
+                    && rocketmq.within(DRAIN_INTERVAL, state.producers.empty()).await.is_none()
                 {
                 }
             };
-            rocket.within(timeout, producers_gone).await;
+            rocketmq.within(timeout, producers_gone).await;
         }
         .boxed()
     }
@@ -236,7 +236,7 @@ async fn peek(mut stream: Stream) -> Option<(u8, Stream)> {
     Some((first, Stream { reader: Box::new(Cursor::new([first]).chain(stream.reader)), ..stream }))
 }
 
-impl Rocket {
+impl RocketMqBroker {
     /// Works like [`peek`], after a TLS handshake if the client begins one on the port without TLS. The gRPC clients do
     /// that by default, and accept any certificate. Such a link does not count as encrypted.
     async fn open_stream(&self, stream: Stream, link: &Link) -> Option<(u8, Stream)> {
@@ -262,7 +262,7 @@ impl Rocket {
     }
 }
 
-impl ConnectionHandler for Rocket {
+impl ConnectionHandler for RocketMqBroker {
     /// Serves either protocol. A remoting frame starts with a zero, and HTTP/2 with a letter.
     fn serve(
         self: Arc<Self>,
@@ -278,11 +278,11 @@ impl ConnectionHandler for Rocket {
             let _registered = service.connections.register(id, closer.clone());
             let listed = service.list_connection(id, RocketMqProtocol::NAME, &link);
             let stream = listed.metered_stream(stream);
-            let door = Arc::new(Door::new(Rocket::clone(&self), link, id));
+            let door = Arc::new(Door::new(RocketMqBroker::clone(&self), link, id));
             let serve = async {
                 let opened = tokio::select! {
                     biased;
-                    () = closer.closed.given() => None,
+                    () = closer.closed.triggered() => None,
                     opened = self.open_stream(stream, &door.link) => opened,
                 };
                 let Some((first, stream)) = opened else { return };
@@ -291,7 +291,7 @@ impl ConnectionHandler for Rocket {
             let ended = async {
                 tokio::select! {
                     biased;
-                    () = closer.aborted.given() => {}
+                    () = closer.aborted.triggered() => {}
                     () = door.link.overdue(service.clock.sleep(login_deadline.saturating_sub(self.now()))) => {}
                     _ = door.ended() => {}
                 }

@@ -21,7 +21,7 @@ use crate::sending::first_topic;
 impl Client {
     /// Returns whether the topic is a retry topic, of which the client may use only some messages.
     pub(crate) async fn is_limited_in(&self, topic: &TopicName) -> bool {
-        self.rocket.service.access.is_on()
+        self.rocketmq.service.access.is_on()
             && names::group_of_retries(topic).is_some()
             && !self.may_read_all(topic).await
     }
@@ -60,18 +60,18 @@ impl Client {
     /// Checks the messages that a group would skip by committing `offset` in a retry topic.
     #[magnetar_common::boxed]
     pub(crate) async fn check_commit(&self, topic: &TopicName, group: &str, offset: u64) -> Outcome {
-        let rocket = &self.rocket;
+        let rocketmq = &self.rocketmq;
         if !self.is_limited_in(topic).await {
             return Ok(());
         }
-        let from = match rocket.ask_for(topic, group, GroupWork::Offset { starts_young: false }).await {
+        let from = match rocketmq.ask_for(topic, group, GroupWork::Offset { starts_young: false }).await {
             Err(failure) if failure.kind == Kind::NotFound => 0,
             reply => reply?.offset()?,
         };
         if offset <= from {
             return Ok(());
         }
-        let names = rocket.ask(topic, Work::FirstTopics { from, until: offset }).await?.names()?;
+        let names = rocketmq.ask(topic, Work::FirstTopics { from, until: offset }).await?.names()?;
         self.check_first_topics(topic, names.iter().map(|name| self.topic(name)).collect::<Outcome<_>>()?)
             .await
     }

@@ -19,7 +19,7 @@ use crate::calls::{Answer, Held, Work};
 use crate::entries::{self, Codec};
 use crate::failure::{Kind, Outcome};
 use crate::names::{self, Physical, Source};
-use crate::{Rocket, Timing};
+use crate::{RocketMqBroker, Timing};
 
 const DELAY_MS_MAX: u64 = 366 * 86_400_000;
 
@@ -41,39 +41,39 @@ impl Client {
         queue: Option<u32>,
         new_queues: Option<u32>,
     ) -> Outcome<TopicName> {
-        let rocket = &self.rocket;
+        let rocketmq = &self.rocketmq;
         self.check_producer(topic).await?;
-        let described = match (rocket.describe(topic).await, new_queues) {
+        let described = match (rocketmq.describe(topic).await, new_queues) {
             (Err(failure), Some(queues)) if failure.kind == Kind::NoTopic => {
                 // The producer has chosen its queue before the topic had any.
-                rocket.service.check_creation(&self.caller, topic).await?;
-                let created = Box::pin(rocket.create_by_use(topic, queues)).await?;
+                rocketmq.service.check_creation(&self.caller, topic).await?;
+                let created = Box::pin(rocketmq.create_by_use(topic, queues)).await?;
                 return Ok(created
                     .partition(queue.unwrap_or(0) % created.queues())
                     .expect("the queue exists"));
             }
             (described, _) => described?,
         };
-        let queue = queue.unwrap_or_else(|| rocket.service.random.next_u64() as u32 % described.queues());
+        let queue = queue.unwrap_or_else(|| rocketmq.service.random.next_u64() as u32 % described.queues());
         match described.partition(queue) {
             Some(partition) => Ok(partition),
-            None => Box::pin(rocket.partition_of(topic, queue)).await,
+            None => Box::pin(rocketmq.partition_of(topic, queue)).await,
         }
     }
 
     /// Logs and counts a message of this client that is refused for its size.
     pub(crate) fn note_too_large(&self, bytes: usize) {
-        self.rocket.service.note_above_limit(crate::RocketMqProtocol::NAME, &self.peer, bytes);
+        self.rocketmq.service.note_above_limit(crate::RocketMqProtocol::NAME, &self.peer, bytes);
     }
 
     fn check_entry_size(&self, metadata: &MessageMetadata, body: &[u8]) -> Outcome {
-        let checked = entries::check_size(metadata, body, self.rocket.service.config.max_message_bytes);
+        let checked = entries::check_size(metadata, body, self.rocketmq.service.config.max_message_bytes);
         checked.inspect_err(|_| self.note_too_large(prost::Message::encoded_len(metadata) + body.len()))
     }
 
     /// Checks a message's size, and gives it an id if it has none.
     fn admit(&self, message: &mut Message) -> Outcome<String> {
-        let service = &self.rocket.service;
+        let service = &self.rocketmq.service;
         let properties = &mut message.properties;
         if message.body.len() > service.config.max_message_bytes {
             self.note_too_large(message.body.len());
@@ -102,38 +102,38 @@ impl Client {
         codec: Option<Codec>,
         half_of: Option<&str>,
     ) -> Outcome<Receipt> {
-        let rocket = &self.rocket;
+        let rocketmq = &self.rocketmq;
         let id = self.admit(&mut message)?;
         if names::group_of_retries(partition).is_some() {
             self.check_sent(partition, std::slice::from_ref(&message)).await?;
         }
         let compression = match codec {
             Some(codec) => {
-                let checked = Box::pin(rocket.check_compressed(&mut message.body, codec)).await;
+                let checked = Box::pin(rocketmq.check_compressed(&mut message.body, codec)).await;
                 if checked.as_ref().is_err_and(|failure| failure.kind == Kind::TooLarge) {
                     // Decompression has stopped one byte after the limit.
-                    self.note_too_large(rocket.service.config.max_message_bytes + 1);
+                    self.note_too_large(rocketmq.service.config.max_message_bytes + 1);
                 }
                 checked?
             }
             None => None,
         };
-        let now_ms = rocket.service.clock.unix_ms();
-        let due_ms = take_due_ms(&mut message, rocket.timing(), now_ms)?;
+        let now_ms = rocketmq.service.clock.unix_ms();
+        let due_ms = take_due_ms(&mut message, rocketmq.timing(), now_ms)?;
         message.properties.remove(IS_HALF);
         let (log, source, due_ms) = match (half_of, due_ms) {
             (None, None) => {
                 let (metadata, body) = entries::parts(message, compression, now_ms);
                 self.check_entry_size(&metadata, &body)?;
-                return append(rocket, partition, entry::build(&metadata, &body), id).await;
+                return append(rocketmq, partition, entry::build(&metadata, &body), id).await;
             }
             (None, Some(due_ms)) => (Log::Delayed, Source::Delayed, due_ms),
             (Some(group), None) => {
                 message.properties.set(PRODUCER_GROUP, group);
                 let own =
                     message.properties.get(FIRST_CHECK_SECONDS).and_then(|text| text.parse::<u32>().ok());
-                let delay =
-                    own.map_or(rocket.timing().check_interval, |seconds| Duration::from_secs(seconds.into()));
+                let delay = own
+                    .map_or(rocketmq.timing().check_interval, |seconds| Duration::from_secs(seconds.into()));
                 (Log::Half, Source::Half, now_ms + DELAY_MS_MAX.min(delay.as_millis() as u64))
             }
             (Some(_), Some(_)) => {
@@ -145,7 +145,8 @@ impl Client {
         // A half message is checked at its commit. A retry belongs to its group, whichever member has sent it back.
         let needs_check = log == Log::Delayed && names::group_of_retries(partition).is_none();
         let sender = needs_check.then_some(&self.caller);
-        let (ledger, entry) = Box::pin(rocket.hold(log, partition, sender, (metadata, body), due_ms)).await?;
+        let (ledger, entry) =
+            Box::pin(rocketmq.hold(log, partition, sender, (metadata, body), due_ms)).await?;
         // The Java client reads the broker's name from the handle.
         let handle = || {
             BASE64_URL_SAFE.encode(format!(
@@ -168,41 +169,41 @@ impl Client {
         partition: &TopicName,
         mut messages: Vec<Message>,
     ) -> Outcome<Receipt> {
-        let now_ms = self.rocket.service.clock.unix_ms();
+        let now_ms = self.rocketmq.service.clock.unix_ms();
         self.check_sent(partition, &messages).await?;
         let mut first_id = None;
         for message in &mut messages {
             first_id.get_or_insert(self.admit(message)?);
-            if take_due_ms(message, self.rocket.timing(), now_ms)?.is_some() {
+            if take_due_ms(message, self.rocketmq.timing(), now_ms)?.is_some() {
                 return Err(Kind::IllegalMessage.because("a message of a batch cannot be delayed"));
             }
         }
         let id = first_id.ok_or_else(|| Kind::IllegalMessage.because("the batch is empty"))?;
         let entry = entries::of_batch(messages, now_ms);
-        if entry.len() > self.rocket.service.config.max_message_bytes {
+        if entry.len() > self.rocketmq.service.config.max_message_bytes {
             self.note_too_large(entry.len());
             return Err(Kind::TooLarge.because(format_args!(
                 "the batch is larger than {} bytes",
-                self.rocket.service.config.max_message_bytes
+                self.rocketmq.service.config.max_message_bytes
             )));
         }
-        append(&self.rocket, partition, entry, id).await
+        append(&self.rocketmq, partition, entry, id).await
     }
 
     /// Commits or rolls back a half message, or recalls a delayed one. Returns false if it was decided or due before.
     pub(crate) async fn decide(&self, log: Log, held: Held, id: &str, releases: bool) -> Outcome<bool> {
-        let rocket = &self.rocket;
+        let rocketmq = &self.rocketmq;
         let topic = log.topic(&self.namespace);
         let mut id = id;
-        if rocket.service.access.is_on() {
-            match rocket.ask(&topic, Work::TargetOf(held)).await {
+        if rocketmq.service.access.is_on() {
+            match rocketmq.ask(&topic, Work::TargetOf(held)).await {
                 Ok(reply) => self.check_producer(&self.topic(&reply.names()?.concat())?).await?,
                 // The owner must learn of a contradicting outcome. No message has an empty id, so none is decided unchecked.
                 Err(failure) if failure.kind == Kind::NotFound => id = "",
                 Err(failure) => return Err(failure),
             }
         }
-        match rocket.ask(&topic, Work::Decide { held, id: id.to_owned(), releases }).await {
+        match rocketmq.ask(&topic, Work::Decide { held, id: id.to_owned(), releases }).await {
             Err(failure) if failure.kind == Kind::NotFound => Ok(false),
             decided => Ok(decided?.is_true()),
         }
@@ -230,16 +231,16 @@ impl Client {
         mut message: Message,
         delay: Option<Duration>,
     ) -> Outcome {
-        let rocket = &self.rocket;
+        let rocketmq = &self.rocketmq;
         let source = self.topic(&place.topic)?;
         message.retries += 1;
         message.properties.set_if_missing(FIRST_ID, || message::id(place.host, place.physical_offset));
-        let Some(delay) = delay else { return store_dead_letter(rocket, &source, group, message).await };
+        let Some(delay) = delay else { return store_dead_letter(rocketmq, &source, group, message).await };
         // A producer must not choose under which topic's permissions its message is retried.
         message.properties.set(FIRST_TOPIC, first_topic(&message, &source).local());
-        let now_ms = rocket.service.clock.unix_ms();
+        let now_ms = rocketmq.service.clock.unix_ms();
         let retries = names::retries_of(&self.namespace, group)?;
-        rocket
+        rocketmq
             .hold(
                 Log::Delayed,
                 &retries,
@@ -267,7 +268,7 @@ pub(crate) fn first_topic(message: &Message, current: &TopicName) -> TopicName {
 
 /// Stores a message in its group's dead letters, with the notes by which an operator can replay it.
 pub(crate) async fn store_dead_letter(
-    rocket: &Rocket,
+    rocketmq: &RocketMqBroker,
     source: &TopicName,
     group: &str,
     mut message: Message,
@@ -276,8 +277,8 @@ pub(crate) async fn store_dead_letter(
     message.properties.set(notes::REAL_TOPIC, first_topic(&message, source));
     message.properties.set(notes::REAL_SUBSCRIPTION, group);
     message.properties.set(notes::REASON, format_args!("delivered {} times", message.retries));
-    let (metadata, body) = entries::parts(message, None, rocket.service.clock.unix_ms());
-    rocket
+    let (metadata, body) = entries::parts(message, None, rocketmq.service.clock.unix_ms());
+    rocketmq
         .call(
             &names::dead_letters_of(source.namespace(), group)?,
             Work::Append,
@@ -287,8 +288,13 @@ pub(crate) async fn store_dead_letter(
         .map(drop)
 }
 
-async fn append(rocket: &Rocket, partition: &TopicName, entry: bytes::Bytes, id: String) -> Outcome<Receipt> {
-    let reply = rocket.call(partition, Work::Append, entry).await?;
+async fn append(
+    rocketmq: &RocketMqBroker,
+    partition: &TopicName,
+    entry: bytes::Bytes,
+    id: String,
+) -> Outcome<Receipt> {
+    let reply = rocketmq.call(partition, Work::Append, entry).await?;
     let Answer::Stored { offset, .. } = reply.answer else { return reply.unexpected() };
     Ok(Receipt { physical: Physical::in_queue(partition, offset), offset, id, recall_handle: None })
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::calls::{Answer, Call, Reply, Work};
 use crate::failure::{Kind, Outcome};
-use crate::{Rocket, RocketMqProtocol};
+use crate::{RocketMqBroker, RocketMqProtocol};
 
 pub(crate) struct Calls;
 
@@ -82,7 +82,7 @@ impl calls::Message for Carried<Outcome<Answer>> {
     }
 }
 
-impl Rocket {
+impl RocketMqBroker {
     pub(crate) async fn call_broker(&self, broker: &Owner, call: Call, payload: Bytes) -> Outcome<Reply> {
         let is_append = matches!(call, Call::Partition(_, Work::Append));
         let tunnel = self.state.tunnels.to(&self.service.calls, &self.state.stopped, broker);
@@ -100,9 +100,9 @@ impl Rocket {
     /// Serves the calls of another broker until the tunnel breaks.
     pub(crate) async fn serve_tunnel(self, stream: Stream) {
         let answer = |Carried(call, payload), _| {
-            let rocket = self.clone();
+            let rocketmq = self.clone();
             let answered = async move {
-                match rocket.serve_call(call, payload).await {
+                match rocketmq.serve_call(call, payload).await {
                     Ok(Reply { answer, payload }) => Carried(Ok(answer), payload),
                     Err(failure) => Carried(Err(failure), Bytes::new()),
                 }
@@ -112,7 +112,7 @@ impl Rocket {
         tokio::select! {
             biased;
             () = calls::serve::<Calls>(stream, &self.service.clock, answer) => {}
-            () = self.state.stopped.given() => {}
+            () = self.state.stopped.triggered() => {}
         }
     }
 }

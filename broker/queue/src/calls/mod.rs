@@ -169,7 +169,7 @@ impl QueueLayer {
 
     /// Serves a tunnel until it breaks. Its links then leave their queues.
     pub async fn serve_tunnel(self, stream: Stream) {
-        self.state.started.given().await;
+        self.state.started.triggered().await;
         calls::serve(stream, &self.service.clock, |request, events| self.serve_request(request, events))
             .await;
     }

@@ -51,7 +51,7 @@ pub(super) async fn run(
             log.answer(std::mem::take(&mut waiting)).await;
         }
     };
-    log.layer.state.started.given().await;
+    log.layer.state.started.triggered().await;
     tokio::select! {
         biased;
         () = log.topic.closed() => {}
@@ -144,7 +144,7 @@ async fn release_when_due(log: &Log) -> Result<Infallible, QueueError> {
                 tracing::warn!(topic = %log.name, count, "postponed messages are long overdue; later ones may now overtake them");
             }
         }
-        // Each message is there as it was stored, as its copy and as its successor.
+        // Charge three copies: stored, outgoing and rescheduled.
         charge.set(3 * lanes.loaded_bytes() + postponed.bytes());
         attempts.extend(lanes.start_attempts(&postponed, now_ms).into_iter().map(carry_out));
     }

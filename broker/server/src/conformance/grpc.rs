@@ -128,7 +128,7 @@ impl Transport for Http2 {
             if let Some(connection) = connection {
                 let _ = connection.await;
             }
-            signal.give();
+            signal.trigger();
         });
         Self { requests, closed, token: Some(String::new()), namespace: String::new(), sending: None }
     }
@@ -141,7 +141,7 @@ impl Transport for Http2 {
     }
 
     async fn closed(&mut self) {
-        self.closed.given().await;
+        self.closed.triggered().await;
     }
 }
 

@@ -53,7 +53,7 @@ pub(super) async fn grant(
     let revoked = Signal::new();
     let keeper = LeaseRenewer { link, id: granted.id(), ttl, renewed: sent, known };
     runtime.spawn(keeper.run(revoked.clone(), ended));
-    Ok(Lease::new(LeaseId(granted.id()), lost, move || revoked.give()))
+    Ok(Lease::new(LeaseId(granted.id()), lost, move || revoked.trigger()))
 }
 
 /// The background task that renews one lease.
@@ -71,11 +71,11 @@ impl LeaseRenewer {
     async fn run(mut self, revoked: Signal, ended: watch::Sender<bool>) {
         let history = self.link.history().clone();
         tokio::select! {
-            () = revoked.given() => self.revoke().await,
+            () = revoked.triggered() => self.revoke().await,
             // After a restore, the lease may be missing or may lack keys that were written after the backup.
             // Its holder must write all keys again under a new lease.
             () = history.restored_since(self.known) => self.revoke().await,
-            () = self.keep_renewing() => if revoked.is_given() {
+            () = self.keep_renewing() => if revoked.is_triggered() {
                 self.revoke().await;
             }
         }

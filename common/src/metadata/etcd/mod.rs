@@ -80,7 +80,7 @@ impl EtcdStore {
             tokio::select! {
                 () = space::watch(watched) => {}
                 () = checks => {}
-                () = end.given() => {}
+                () = end.triggered() => {}
             }
         });
         let reads = Combiner::start(link.clone(), Retry::Always);
@@ -143,7 +143,7 @@ impl EtcdStore {
 
 impl Drop for EtcdStore {
     fn drop(&mut self) {
-        self.closed.give();
+        self.closed.trigger();
     }
 }
 

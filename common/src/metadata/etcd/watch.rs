@@ -96,7 +96,7 @@ impl Task {
         tokio::select! {
             () = self.follow() => {}
             () = dropped => {}
-            () = closed.given() => {}
+            () = closed.triggered() => {}
         }
     }
 

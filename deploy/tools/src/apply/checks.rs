@@ -44,7 +44,7 @@ impl Checks<'_> {
             "the cluster has it in a form that a file cannot describe, such as a scalable topic or an auto-delete queue"
         );
         ensure!(
-            name.kind <= Kind::Topic || self.cluster.has_amqp,
+            !name.kind.needs_amqp() || self.cluster.has_amqp,
             "the broker has no AMQP listener; start it with --amqp-port"
         );
         if let Some(parent) = name.parent() {

@@ -47,6 +47,10 @@ impl Kind {
         Kind::QueuePolicy,
     ];
 
+    pub(super) fn needs_amqp(self) -> bool {
+        matches!(self, Kind::Exchange | Kind::Queue | Kind::QueuePolicy)
+    }
+
     /// Returns the name of the file's table for this kind.
     pub(super) fn table(self) -> &'static str {
         match self {

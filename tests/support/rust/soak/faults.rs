@@ -48,7 +48,7 @@ pub(super) fn inject(
     for number in 0.. {
         let begin = world.clock.now() + pause;
         while world.clock.now() < begin {
-            if world.stop.is_given() {
+            if world.stop.is_triggered() {
                 return Ok(Outcome { number, more_keys: key_counts.more_than(&earlier) });
             }
             wait::pause(POLL_INTERVAL);

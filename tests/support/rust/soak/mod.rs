@@ -137,7 +137,7 @@ pub fn run(etcd: PathBuf, python: &Path, plan: &Plan) -> Result<()> {
                 }
             }
         }
-        world.stop.give();
+        world.stop.trigger();
         match faults.join() {
             Ok(Ok(outcome)) => report::print_faults(&outcome),
             Ok(Err(error)) => world.problem(format!("{error:#}")),

@@ -147,7 +147,7 @@ impl Session<'_> {
             let next = stream.sent.load(Ordering::Acquire);
             let is_done = match self.pace.total {
                 Some(total) => next >= total,
-                None => self.world.stop.is_given(),
+                None => self.world.stop.is_triggered(),
             };
             let is_leaving = is_done || clock.now() > leave;
             if is_leaving && self.pending.is_empty() {

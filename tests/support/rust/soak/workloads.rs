@@ -138,7 +138,7 @@ async fn long_lived_topic(world: Arc<World>, number: u64, rate: f64) -> Result<(
 /// Creates, uses and deletes topics one after another. Topic names are reused.
 async fn short_lived_topics(world: Arc<World>, number: u64) -> Result<()> {
     for round in 0.. {
-        if world.stop.is_given() {
+        if world.stop.is_triggered() {
             break;
         }
         let topic = format!("persistent://soak/day/visitor-{number}-{}", round % 3);
@@ -169,7 +169,7 @@ async fn idle_topics(world: Arc<World>, idle: Duration) -> Result<()> {
     let topics: Vec<_> = (0..IDLE_TOPICS).map(make).collect();
     for total in (3..).step_by(3) {
         for (stream, subscriptions) in &topics {
-            if world.stop.is_given() {
+            if world.stop.is_triggered() {
                 return Ok(());
             }
             subscriptions[0].create(&world, stream).await;
@@ -184,7 +184,7 @@ async fn idle_topics(world: Arc<World>, idle: Duration) -> Result<()> {
 /// Creates, uses and deletes namespaces one after another.
 async fn short_lived_namespaces(world: Arc<World>) -> Result<()> {
     for number in 0.. {
-        if world.stop.is_given() {
+        if world.stop.is_triggered() {
             break;
         }
         let namespace = format!("soak/night-{number}");

@@ -18,13 +18,13 @@ use super::options::options;
 use super::state::{CURSOR, Compaction, CompactionState, CompactionStatus, RunningJob, Stage};
 use super::summary::Summary;
 use crate::actor::Topic;
-use crate::base::Base;
 use crate::delivery::after;
 use crate::error::TopicError;
 use crate::guards;
 use crate::index::Locator;
 use crate::operation::{Operation, Subject};
 use crate::request::Name;
+use crate::state::TopicState;
 use crate::stats::CompactionStats;
 use crate::subscription::{Durability, PendingWrite};
 
@@ -64,10 +64,10 @@ impl Compaction {
         &mut self.durability
     }
 
-    pub(crate) fn write_if_due(&mut self, base: &Base) {
-        let now = base.now();
+    pub(crate) fn write_if_due(&mut self, state: &TopicState) {
+        let now = state.now();
         if self.durability.deadline().is_some_and(|at| at <= now) {
-            self.durability.write_if_due(&self.cursor, &Name::from(CURSOR), &base.events, now);
+            self.durability.write_if_due(&self.cursor, &Name::from(CURSOR), &state.events, now);
         }
     }
 
@@ -77,8 +77,8 @@ impl Compaction {
 
     /// Returns whether the compacted ledger must be rewritten with indexes. The log stays until then, because it gives
     /// its entries their indexes.
-    pub(crate) fn needs_indexes(&self, base: &Base) -> bool {
-        base.index.is_some() && self.compacted.as_ref().is_some_and(|compacted| !compacted.has_indexes())
+    pub(crate) fn needs_indexes(&self, state: &TopicState) -> bool {
+        state.index.is_some() && self.compacted.as_ref().is_some_and(|compacted| !compacted.has_indexes())
     }
 
     pub(crate) fn counts(&self) -> &CompactionStats {
@@ -130,11 +130,11 @@ impl Topic {
     }
 
     fn compacted_at(&self, ledger: LedgerId, horizon: Position, summary: Summary) -> Compacted {
-        let client = self.base.env.managed_ledgers.ledgers.clone();
+        let client = self.state.env.managed_ledgers.ledgers.clone();
         let compacted =
-            Compacted::new(client, self.base.env.config.password.clone(), ledger, horizon, summary);
+            Compacted::new(client, self.state.env.config.password.clone(), ledger, horizon, summary);
         let expired =
-            self.base.log.stored().ok().and_then(|ml| parse_position(ml.property(EXPIRED_PROPERTY)?));
+            self.state.log.stored().ok().and_then(|ml| parse_position(ml.property(EXPIRED_PROPERTY)?));
         if let Some(last) = expired {
             compacted.expire(last);
         }
@@ -144,7 +144,7 @@ impl Topic {
     /// Hides the compacted entries up to `last`, also in a new compacted ledger that is about to be
     /// published.
     pub(crate) fn expire_compacted(&mut self, last: Position) {
-        let (Some(compaction), Ok(ml)) = (self.compaction.as_deref(), self.base.log.stored_mut()) else {
+        let (Some(compaction), Ok(ml)) = (self.compaction.as_deref(), self.state.log.stored_mut()) else {
             return;
         };
         ml.set_property_in_background(EXPIRED_PROPERTY, Some(last.to_string()));
@@ -160,14 +160,14 @@ impl Topic {
     /// owns a ledger.
     pub(crate) fn compacted_options(&self) -> LedgerOptions {
         let anywhere = Position { ledger_id: LedgerId(0), entry_id: EntryId::ZERO };
-        options(&self.base.env.config, &self.base.name, anywhere, self.base.partition)
+        options(&self.state.env.config, &self.state.name, anywhere, self.state.partition)
     }
 
     /// Deletes a compacted ledger in the background. If that fails, the cursor still lists the ledger as a
     /// leftover.
     pub(super) fn spawn_delete(&self, ledger: LedgerId) {
-        let client = self.base.env.managed_ledgers.ledgers.clone();
-        let topic = self.base.name.clone();
+        let client = self.state.env.managed_ledgers.ledgers.clone();
+        let topic = self.state.name.clone();
         let of = self.compacted_options();
         tokio::spawn(async move {
             if let Err(error) = job::delete(&client, ledger, &of).await {
@@ -180,16 +180,16 @@ impl Topic {
     /// Starts a compaction of the log up to `to`. With `None` it only rewrites the compacted ledger. No other
     /// compaction may be running.
     pub(super) fn start_compaction(&mut self, to: Option<Position>) -> Result<(), TopicError> {
-        let to = to.min(self.base.readable_up_to());
-        let cleanup = self.base.policies.cleanup;
-        let now_ms = self.base.now_ms();
-        if cleanup.compaction.is_some() && self.base.index.is_none() {
+        let to = to.min(self.state.readable_up_to());
+        let cleanup = self.state.policies.cleanup;
+        let now_ms = self.state.now_ms();
+        if cleanup.compaction.is_some() && self.state.index.is_none() {
             return Err(TopicError::NotReady("the topic's cleanup policy has changed; retry".into()));
         }
         if self.compacted().is_none() {
             self.pin_start_index();
         }
-        let ml = self.base.log.stored()?;
+        let ml = self.state.log.stored()?;
         let former = self.compacted();
         let list = ml.ledgers();
         let horizon = former.as_ref().map(Compacted::horizon);
@@ -209,18 +209,18 @@ impl Topic {
             None if new.is_none() => (u64::MAX, replaced_ms),
             None => (0, None),
         };
-        let env = self.base.env.clone();
-        let aborted = self.base.aborted().cloned();
+        let env = self.state.env.clone();
+        let aborted = self.state.aborted().cloned();
         let Some(compaction) = self.compaction.as_deref_mut() else { return Err(TopicError::closed()) };
         assert!(compaction.running.is_none(), "a topic must run at most one compaction at a time");
         compaction.next_serial += 1;
         let job = Job {
             serial: compaction.next_serial,
-            options: options(&env.config, &self.base.name, to, self.base.partition),
+            options: options(&env.config, &self.state.name, to, self.state.partition),
             client: env.managed_ledgers.ledgers,
             clock: env.environment.clock,
             topic: ml.reader(),
-            converter: self.base.converter().clone(),
+            converter: self.state.converter().clone(),
             expired: former.as_ref().and_then(Compacted::expired),
             former,
             from: if new.is_some() { from } else { after(to) },
@@ -233,13 +233,13 @@ impl Topic {
                 .and_then(|text| text.parse().ok())
                 .unwrap_or(0),
             aborted,
-            ages: self.base.ages.clone(),
+            ages: self.state.ages.clone(),
             now_ms,
-            partition: self.base.partition,
+            partition: self.state.partition,
             leftovers: compaction.leftovers.clone(),
             slots: env.compactions,
             keys_bytes_max: KEYS_BYTES_MAX,
-            events: self.base.events.clone(),
+            events: self.state.events.clone(),
             stop: Arc::default(),
         };
         let serial = job.serial;
@@ -252,14 +252,14 @@ impl Topic {
     /// Keeps the start index from moving back when the first compacted ledger appears, which reaches back to index 0.
     /// A trim can advance the start while that ledger is being written.
     pub(crate) fn pin_start_index(&mut self) {
-        if let (Some(index), Ok(ml)) = (&mut self.base.index, self.base.log.stored_mut()) {
+        if let (Some(index), Ok(ml)) = (&mut self.state.index, self.state.log.stored_mut()) {
             index.move_start(ml, None, Some(index.start()));
         }
     }
 
     pub(crate) fn on_compaction(&mut self, Event { serial, progress }: Event) {
-        let now = self.base.now();
-        let now_ms = self.base.now_ms();
+        let now = self.state.now();
+        let now_ms = self.state.now_ms();
         let compaction = self.compaction.as_deref_mut();
         let ours = |compaction: &&mut Compaction| {
             compaction.running.as_ref().is_some_and(|running| running.serial == serial)
@@ -274,9 +274,9 @@ impl Topic {
             JobProgress::Ended(Ok(done)) => self.publish_compacted(*done, now),
             JobProgress::Ended(Err(error)) => {
                 let error = error.to_string();
-                tracing::warn!(topic = %self.base.name, error, "compaction failed; the topic's data is unchanged");
+                tracing::warn!(topic = %self.state.name, error, "compaction failed; the topic's data is unchanged");
                 compaction.running = None;
-                self.upkeep.retry_compaction(&self.base);
+                self.upkeep.retry_compaction(&self.state);
                 compaction.counts.last_compaction_failed_timestamp = now_ms;
                 compaction.last = CompactionStatus { status: CompactionState::Error, last_error: error };
                 self.on_compaction_failed();
@@ -287,7 +287,7 @@ impl Topic {
     /// Records the new compacted ledger in the cursor, and lists the previous one as a leftover.
     fn publish_compacted(&mut self, done: JobOutput, now: Duration) {
         let next = self.compacted_at(done.ledger, done.horizon, done.summary);
-        let list = self.base.log.ledgers();
+        let list = self.state.log.ledgers();
         let Some(compaction) = self.compaction.as_deref_mut() else { return };
         compaction.cursor.ack_cumulative(done.horizon, None, list);
         assert!(
@@ -305,7 +305,7 @@ impl Topic {
     /// Handles a completed write of the compaction cursor: lets the job continue, or switches readers to the
     /// new compacted ledger.
     pub(crate) fn on_compaction_stored(&mut self) {
-        let now_ms = self.base.now_ms();
+        let now_ms = self.state.now_ms();
         let Some(compaction) = self.compaction.as_deref_mut() else { return };
         let durable = compaction.durability.durable_version();
         let Some(running) = &mut compaction.running else { return };
@@ -323,7 +323,7 @@ impl Topic {
                     self.spawn_delete(former.ledger());
                 }
                 self.subscriptions.wake();
-                self.base.due.trim = true;
+                self.state.due.trim = true;
                 self.on_compacted();
             }
             waiting => running.stage = waiting,
@@ -333,21 +333,21 @@ impl Topic {
     /// Starts a compaction if the policies or a new index require one. Runs after each batch of events.
     pub(crate) fn maintain_compaction(&mut self) {
         let needs_indexes =
-            self.compaction.as_ref().is_some_and(|compaction| compaction.needs_indexes(&self.base))
+            self.compaction.as_ref().is_some_and(|compaction| compaction.needs_indexes(&self.state))
                 && !self.has_compaction_work();
         if needs_indexes {
             self.upkeep.request_compaction_check();
         }
-        if !self.upkeep.take_compaction_check(&self.base) {
+        if !self.upkeep.take_compaction_check(&self.state) {
             return;
         }
         let is_wanted =
-            self.base.policies.compacts() && (self.compaction.is_none() || self.exceeds_threshold());
+            self.state.policies.compacts() && (self.compaction.is_none() || self.exceeds_threshold());
         if !needs_indexes && !is_wanted {
             return;
         }
-        if !self.base.has_current_policies(guards::CLEANING_NEEDS_CURRENT_POLICIES)
-            || self.base.operations.has(&Subject::Compaction)
+        if !self.state.has_current_policies(guards::CLEANING_NEEDS_CURRENT_POLICIES)
+            || self.state.operations.has(&Subject::Compaction)
         {
             self.upkeep.request_compaction_check();
             return;
@@ -359,10 +359,10 @@ impl Topic {
                 operation.compact_above_threshold().await
             }
         };
-        self.base.start_operation(Subject::Compaction, work, |topic, outcome| {
+        self.state.start_operation(Subject::Compaction, work, |topic, outcome| {
             if let Err(error) = outcome {
-                tracing::warn!(topic = %topic.base.name, %error, "could not start a compaction; retrying later");
-                topic.upkeep.retry_compaction(&topic.base);
+                tracing::warn!(topic = %topic.state.name, %error, "could not start a compaction; retrying later");
+                topic.upkeep.retry_compaction(&topic.state);
             }
         });
     }
@@ -370,17 +370,17 @@ impl Topic {
     /// Returns whether the uncompacted log exceeds the compaction threshold. Always returns false for a topic
     /// with Kafka's compaction rules, which check the threshold themselves.
     pub(super) fn exceeds_threshold(&self) -> bool {
-        let policies = &self.base.policies;
+        let policies = &self.state.policies;
         let Some(threshold) = policies.compaction_threshold.filter(|_| policies.cleanup.compaction.is_none())
         else {
             return false;
         };
         let idle = self.compaction.as_ref().filter(|compaction| compaction.running.is_none());
-        let (Some(compaction), Ok(ml)) = (idle, self.base.log.stored()) else { return false };
+        let (Some(compaction), Ok(ml)) = (idle, self.state.log.stored()) else { return false };
         let mark = compaction.cursor.mark_delete();
         let bytes = ml.bytes_after(mark);
         let is_own =
-            self.base.name.parse::<TopicName>().is_ok_and(|name| name.namespace().tenant() == SYSTEM_TENANT);
+            self.state.name.parse::<TopicName>().is_ok_and(|name| name.namespace().tenant() == SYSTEM_TENANT);
         if is_own && bytes > 0 {
             let later = ml.ledgers().iter().filter(|(id, _)| *id > mark.ledger_id);
             if later.count() > OWN_LEDGERS_MAX {
@@ -398,11 +398,11 @@ impl Topic {
     /// uses [`Operation::delete_forgotten`].
     pub(crate) fn forget_compacted(&mut self) -> PendingWrite {
         let Some(compaction) = self.compaction.as_deref_mut() else { return PendingWrite::NONE };
-        let now = self.base.now();
+        let now = self.state.now();
         compaction.stop();
         // A load takes the cursor's position as the horizon, so the cursor must not pass an open transaction.
-        if let Some(last) = self.base.readable_up_to() {
-            compaction.cursor.ack_cumulative(last, None, self.base.log.ledgers());
+        if let Some(last) = self.state.readable_up_to() {
+            compaction.cursor.ack_cumulative(last, None, self.state.log.ledgers());
         }
         let former = compaction.compacted.take();
         compaction.leftovers.extend(former.iter().map(Compacted::ledger));

@@ -16,13 +16,13 @@ impl Operation {
     /// Creates the compaction cursor if it is missing, so that no entry is trimmed before it is compacted.
     async fn ensure_compaction(&self) -> Result<(), TopicError> {
         let plan = self.step(|topic| {
-            let earliest = topic.base.log.stored()?.ledgers().earliest();
+            let earliest = topic.state.log.stored()?.ledgers().earliest();
             Ok(topic.compaction.is_none().then_some(earliest))
         });
         let Some(mark) = plan.await? else { return Ok(()) };
         let added = self.add_cursor(CURSOR, &Cursor::new(mark), Default::default()).await?;
         self.step(|topic| {
-            let (store, cursor, _) = added.cursor.restore(topic.base.log.ledgers());
+            let (store, cursor, _) = added.cursor.restore(topic.state.log.ledgers());
             topic.recover_compaction(store, cursor);
             Ok(())
         })
@@ -30,13 +30,13 @@ impl Operation {
     }
 
     pub(super) async fn compact_above_threshold(&self) -> Result<(), TopicError> {
-        if !self.step(|topic| Ok(topic.base.policies.compacts())).await? {
+        if !self.step(|topic| Ok(topic.state.policies.compacts())).await? {
             return Ok(());
         }
         self.ensure_compaction().await?;
         let is_due = self.step(|topic| {
             Ok(topic.exceeds_threshold()
-                && topic.base.has_current_policies(guards::CLEANING_NEEDS_CURRENT_POLICIES))
+                && topic.state.has_current_policies(guards::CLEANING_NEEDS_CURRENT_POLICIES))
         });
         if is_due.await? { self.compact().await } else { Ok(()) }
     }
@@ -49,9 +49,9 @@ impl Operation {
     /// Starts a compaction of all durable entries that are older than the minimum compaction lag.
     #[magnetar_common::boxed]
     pub(crate) async fn compact(&self) -> Result<(), TopicError> {
-        let snapshot = self.step(|Topic { base, .. }| {
-            let lag_ms = base.policies.cleanup.compaction.map_or(0, |rules| rules.lag_ms_min);
-            Ok((base.age_search()?, lag_ms, base.readable_up_to()))
+        let snapshot = self.step(|Topic { state, .. }| {
+            let lag_ms = state.policies.cleanup.compaction.map_or(0, |rules| rules.lag_ms_min);
+            Ok((state.age_search()?, lag_ms, state.readable_up_to()))
         });
         let (log, lag_ms, readable) = snapshot.await?;
         let to = log.last_older(log.list.next_after(log.list.earliest()), lag_ms).await?.min(readable);
@@ -75,7 +75,7 @@ impl Operation {
     /// Starts a compaction like [`Topic::start_compaction`], after creating the index and the cursor that it needs.
     #[magnetar_common::boxed]
     pub(crate) async fn compact_up_to(&self, to: Option<Position>) -> Result<(), TopicError> {
-        if self.step(|topic| Ok(topic.base.policies.cleanup.compaction.is_some())).await? {
+        if self.step(|topic| Ok(topic.state.policies.cleanup.compaction.is_some())).await? {
             // Index the topic first, so that a message keeps the offset that it has in the log.
             self.index_now().await?;
         }
@@ -89,7 +89,7 @@ impl Operation {
     #[magnetar_common::boxed]
     pub(crate) async fn end_compaction(&self) -> Result<(), TopicError> {
         let check = |topic: &mut Topic| {
-            if topic.base.policies.compacts() {
+            if topic.state.policies.compacts() {
                 let reason = "cannot delete the compaction cursor while the compaction threshold or cleanup.policy \
                      requires compaction; remove that policy first";
                 return Err(TopicError::NotAllowed(reason.into()));
@@ -102,7 +102,7 @@ impl Operation {
         self.delete_forgotten(write).await?;
         let list = self.step(|topic| {
             let leftovers = topic.compaction.as_ref().map(|compaction| compaction.leftovers.clone());
-            let client = topic.base.env.managed_ledgers.ledgers.clone();
+            let client = topic.state.env.managed_ledgers.ledgers.clone();
             Ok((leftovers.unwrap_or_default(), client, topic.compacted_options()))
         });
         let (leftovers, client, of) = list.await?;
@@ -118,8 +118,8 @@ impl Operation {
         delete.await?.wait().await?;
         self.step(|topic| {
             topic.compaction = None;
-            topic.base.log.stored_mut()?.set_property_in_background(EXPIRED_PROPERTY, None);
-            topic.base.due.trim = true;
+            topic.state.log.stored_mut()?.set_property_in_background(EXPIRED_PROPERTY, None);
+            topic.state.due.trim = true;
             Ok(())
         })
         .await

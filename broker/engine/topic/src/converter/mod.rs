@@ -48,9 +48,9 @@ struct Tenant {
 
 /// Converts the entries of one topic. Clones share the converted entries.
 #[derive(Clone)]
-pub struct Converter(Arc<TopicState>);
+pub struct Converter(Arc<ConverterState>);
 
-struct TopicState {
+struct ConverterState {
     tenant: Arc<Tenant>,
     cache: Cache,
     /// Lock that is held during a conversion, so that a second reader of the same entry waits and finds it in
@@ -75,7 +75,7 @@ impl Converters {
             tenant
         });
         let cache = Cache::new(Arc::clone(&tenant.cache));
-        Converter(Arc::new(TopicState { tenant, cache, converting: Arc::default() }))
+        Converter(Arc::new(ConverterState { tenant, cache, converting: Arc::default() }))
     }
 }
 

@@ -19,9 +19,9 @@ use tokio::sync::Mutex;
 pub(crate) use self::ranges::Selection;
 pub(crate) use self::scan::read_tally;
 use self::scan::{Checkpoints, Scan};
-use crate::base::Base;
 use crate::error::TopicError;
 use crate::event::Events;
+use crate::state::TopicState;
 
 /// Maximum number of entries per read. `READ_BYTES` limits their size.
 const READ_ENTRIES: u64 = 4_000;
@@ -63,7 +63,7 @@ pub(crate) struct Counter {
     clock: SharedClock,
 }
 
-impl Base {
+impl TopicState {
     pub(crate) fn counter(&self) -> Result<Counter, TopicError> {
         Ok(Counter {
             reader: self.log.stored()?.reader().with_expired(),

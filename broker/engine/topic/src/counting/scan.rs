@@ -31,7 +31,7 @@ impl Scan {
     pub(crate) async fn tally(&mut self, id: LedgerId, entries: u64) -> Result<Tally, TopicError> {
         let tally = read_tally(&self.reader, Position::new(id, EntryId(entries - 1))).await?;
         self.events.send(Event::Step(Box::new(move |topic| {
-            if let Ok(ml) = topic.base.log.stored_mut() {
+            if let Ok(ml) = topic.state.log.stored_mut() {
                 ml.record_tally(id, tally);
             }
         })));

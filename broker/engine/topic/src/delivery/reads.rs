@@ -18,12 +18,12 @@ use magnetar_proto_base::ids::{EntryId, Position};
 use super::footprint::{ENTRY_BYTES, Slack, cost, detach_sparse};
 use super::shared_reads::{CatchUp, ReadRange};
 use super::tail_cache::TailBudget;
-use crate::base::Base;
 use crate::compaction::Compacted;
 use crate::error::TopicError;
 use crate::log::Log;
 use crate::memory_log::MemoryLog;
 use crate::request::Name;
+use crate::state::TopicState;
 
 /// Maximum number of entries per read, so that a subscription with tiny messages does not occupy the reader
 /// for long.
@@ -100,7 +100,7 @@ impl Entries {
 
 /// The parameters of reads from bookies, which are the same for all subscriptions of a topic.
 pub(crate) struct Source<'a> {
-    pub topic: &'a Base,
+    pub topic: &'a TopicState,
     /// The compacted ledger, if it is read instead of the log.
     pub compacted: Option<&'a Compacted>,
     /// The last position that may be read: the last readable entry, or the horizon of the compacted ledger.

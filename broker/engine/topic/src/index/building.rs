@@ -9,12 +9,12 @@ use super::ledger_view::LedgerView;
 use super::tail::Tail;
 use super::{Bounds, Index, Locator};
 use crate::actor::Topic;
-use crate::base::Base;
 use crate::compaction::{Compacted, RESERVED_INDEXES_PROPERTY};
 use crate::counting::{Counter, read_tally};
 use crate::error::TopicError;
 use crate::handle::Handle;
 use crate::operation::{OPERATION_TIMEOUT, Operation, Subject};
+use crate::state::TopicState;
 
 /// The reads that must precede a topic's first index. Publishing goes on meanwhile.
 struct Preparation {
@@ -73,7 +73,7 @@ impl Operation {
     /// later call, and returns `NotReady`.
     #[magnetar_common::boxed]
     pub(crate) async fn index_now(&self) -> Result<(), TopicError> {
-        let look = self.step(|topic| topic.base.index.is_none().then(|| topic.prepare_index()).transpose());
+        let look = self.step(|topic| topic.state.index.is_none().then(|| topic.prepare_index()).transpose());
         let Some(preparation) = look.await? else { return Ok(()) };
         if preparation.has_offloaded {
             tokio::spawn(preparation.run());
@@ -93,7 +93,7 @@ impl Operation {
         self.pause_for_metadata_write().await?;
         let failure = "could not close the topic's ledger to assign offsets";
         let close = self.until(OPERATION_TIMEOUT, failure, |topic| {
-            let ml = topic.base.log.stored_mut()?;
+            let ml = topic.state.log.stored_mut()?;
             Ok((ml.uncounted().is_empty() || ml.try_close_ledger().map_err(not_ready)?).then_some(()))
         });
         close.await?;
@@ -118,7 +118,7 @@ impl Operation {
 
     async fn store_index(&self, first: u64) -> Result<(), TopicError> {
         let begin = self.record(move |topic| {
-            let ml = topic.base.log.stored_mut()?;
+            let ml = topic.state.log.stored_mut()?;
             let mut placed = Vec::new();
             let mut next = first;
             for id in ml.uncounted() {
@@ -131,19 +131,19 @@ impl Operation {
             }
             ml.record_indexes(first, placed);
             // The cached entries have no indexes.
-            topic.base.cache.clear();
-            topic.upkeep.on_indexed(&topic.base);
+            topic.state.cache.clear();
+            topic.upkeep.on_indexed(&topic.state);
             topic.take_up_index()?.producers = Some(Producers::default());
             topic.is_indexing = true;
-            let ml = topic.base.log.stored()?;
+            let ml = topic.state.log.stored()?;
             let expired = ml.ledgers().expired().and_then(|last| Some((last, Locator::new(ml)?)));
-            Ok((topic.base.unlocated_transactions(), expired, topic.first_review()))
+            Ok((topic.state.unlocated_transactions(), expired, topic.first_review()))
         });
         let (transactions, expired, review) = begin.await?;
         if let Some(search) = transactions {
             let found = search.run().await?;
             let note = self.step(|topic| {
-                topic.base.set_first_indexes(found);
+                topic.state.set_first_indexes(found);
                 Ok(())
             });
             note.await?;
@@ -151,9 +151,9 @@ impl Operation {
         // The entries that expired before the topic was indexed have indexes, but must not be read.
         if let Some((last, locator)) = expired {
             let end_index = locator.locate(last, None).await?.end_index;
-            let skip = self.step(move |Topic { base, .. }| {
-                let index = base.index.as_mut().ok_or_else(TopicError::closed)?;
-                index.move_start(base.log.stored_mut()?, Some(end_index), None);
+            let skip = self.step(move |Topic { state, .. }| {
+                let index = state.index.as_mut().ok_or_else(TopicError::closed)?;
+                index.move_start(state.log.stored_mut()?, Some(end_index), None);
                 Ok(())
             });
             skip.await?;
@@ -172,16 +172,16 @@ impl Operation {
 
 impl Topic {
     fn bounds(&self) -> Option<watch::Receiver<Bounds>> {
-        self.base.index.as_ref().filter(|_| !self.is_indexing).map(|index| index.bounds.subscribe())
+        self.state.index.as_ref().filter(|_| !self.is_indexing).map(|index| index.bounds.subscribe())
     }
 
     fn prepare_index(&self) -> Result<Preparation, TopicError> {
-        let list = self.base.log.stored()?.ledgers();
+        let list = self.state.log.stored()?.ledgers();
         let without_tally =
             || list.iter().filter(|(id, info)| info.tally.is_none() && list.confirmed_count(*id) > 0);
-        let is_indexed = self.base.index.is_some();
+        let is_indexed = self.state.index.is_some();
         Ok(Preparation {
-            counter: self.base.counter()?,
+            counter: self.state.counter()?,
             uncounted: Vec::from_iter(
                 without_tally().filter(|_| !is_indexed).map(|(id, _)| (id, list.confirmed_count(id))),
             ),
@@ -193,7 +193,7 @@ impl Topic {
     /// Restores the index when a topic is opened. Finds the index ranges of the ledgers that were recovered
     /// or that another system wrote.
     pub(crate) async fn recover_index(&mut self) -> Result<(), TopicError> {
-        let Ok(ml) = self.base.log.stored_mut() else { return Ok(()) };
+        let Ok(ml) = self.state.log.stored_mut() else { return Ok(()) };
         let Some(mut next) = ml.ledgers().next_index() else { return Ok(()) };
         let mut found = Vec::new();
         for view in Vec::from_iter(ml.uncounted().into_iter().filter_map(|id| LedgerView::of(ml, id))) {
@@ -218,14 +218,14 @@ impl Topic {
     }
 
     fn take_up_index(&mut self) -> Result<&mut Index, TopicError> {
-        assert!(self.base.index.is_none(), "a topic must not replace the index that its readers watch");
-        let ml = self.base.log.stored()?;
+        assert!(self.state.index.is_none(), "a topic must not replace the index that its readers watch");
+        let ml = self.state.log.stored()?;
         let is_compacted = self.compacted().is_some();
-        let mut index = Index::new(ml, Tail::new(&self.base));
+        let mut index = Index::new(ml, Tail::new(&self.state));
         // Readers see nothing until the open transactions are located.
-        index.set_unstable_from(self.base.unstable_from.map(|_| 0));
+        index.set_unstable_from(self.state.unstable_from.map(|_| 0));
         index.publish(index.current_bounds(ml.ledgers(), is_compacted));
-        Ok(self.base.index.insert(Box::new(index)))
+        Ok(self.state.index.insert(Box::new(index)))
     }
 }
 
@@ -239,7 +239,7 @@ fn not_ready(error: MlError) -> TopicError {
     TopicError::NotReady(format!("could not index the topic: {error}"))
 }
 
-impl Base {
+impl TopicState {
     /// Makes `first` the index of the first message of an indexed topic that has never had one.
     pub(crate) fn start_index_at(&mut self, first: u64) -> Result<(), TopicError> {
         let ml = self.log.stored_mut()?;

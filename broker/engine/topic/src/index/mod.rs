@@ -295,13 +295,13 @@ impl Index {
 impl Topic {
     /// Lets the readers by index see the current bounds and the newest entries. Runs after each batch of events.
     pub(super) fn publish_bounds(&mut self) {
-        let Some(index) = &self.base.index else { return };
+        let Some(index) = &self.state.index else { return };
         let is_compacted =
             self.compaction.as_ref().is_some_and(|compaction| compaction.compacted().is_some());
-        let bounds = index.current_bounds(self.base.log.ledgers(), is_compacted);
+        let bounds = index.current_bounds(self.state.log.ledgers(), is_compacted);
         // The tail comes first, so that a woken reader finds its entries there.
         self.update_tail(bounds.start.max(index.log_start), bounds.stable);
-        if let Some(index) = &self.base.index {
+        if let Some(index) = &self.state.index {
             index.publish(bounds);
         }
         if !is_compacted && self.is_compacting() {

@@ -276,7 +276,7 @@ impl IndexReader {
                 let visible = topic.visible(isolation)?;
                 let mut plan = topic.plan(from, bytes_max.max(1), is_delivery, &visible)?;
                 if let Plan::Ledger(view, ..) = &mut plan {
-                    view.catch_up = catch_up.or_else(|| Some(topic.base.shared_reads().join()));
+                    view.catch_up = catch_up.or_else(|| Some(topic.state.shared_reads().join()));
                 }
                 Ok((plan, visible))
             });
@@ -392,7 +392,7 @@ pub(super) fn totals(entries: &[Entry]) -> (u64, usize) {
 
 impl Topic {
     pub(super) fn index(&mut self) -> Result<&mut Index, TopicError> {
-        self.base.index.as_deref_mut().ok_or_else(TopicError::closed)
+        self.state.index.as_deref_mut().ok_or_else(TopicError::closed)
     }
 
     /// Returns the first index at or after `index` that the log still contains, or the end index if there is
@@ -400,7 +400,7 @@ impl Topic {
     pub(super) fn log_from(&mut self, index: u64) -> Result<u64, TopicError> {
         let Index { end, log_start, .. } = *self.index()?;
         let index = index.max(log_start);
-        let mut ledgers = self.base.log.ledgers().iter().filter_map(|(_, info)| info.indexes);
+        let mut ledgers = self.state.log.ledgers().iter().filter_map(|(_, info)| info.indexes);
         Ok(ledgers
             .find(|indexes| indexes.end > index)
             .map_or(end, |indexes| indexes.first.max(index))
@@ -411,7 +411,7 @@ impl Topic {
         let end = self.index()?.bounds.borrow().end_for(isolation);
         Ok(Visible {
             end,
-            aborted: self.base.aborted().filter(|_| isolation == Isolation::Committed).cloned(),
+            aborted: self.state.aborted().filter(|_| isolation == Isolation::Committed).cloned(),
         })
     }
 
@@ -434,7 +434,7 @@ impl Topic {
         let mut amount = ReadLimit { messages: u64::MAX, bytes: bytes_max };
         let rate = self.subscriptions.rate();
         if is_delivery && rate.is_limited() {
-            let allowed = rate.allows(self.base.now());
+            let allowed = rate.allows(self.state.now());
             if allowed.is_spent() {
                 return Ok(Plan::Done(Read::Wait(rate.opens_at())));
             }
@@ -443,7 +443,7 @@ impl Topic {
         }
         let is_in_log = from >= self.index()?.log_start;
         let cached =
-            self.base.cache.at_index(from).take_while(|entry| is_in_log && entry.index < visible.end);
+            self.state.cache.at_index(from).take_while(|entry| is_in_log && entry.index < visible.end);
         let cached = visible.filter(amount.of(cached.cloned()));
         if !cached.is_empty() {
             if is_delivery {
@@ -451,10 +451,10 @@ impl Topic {
             }
             return Ok(Plan::Done(Read::Entries(cached)));
         }
-        Ok(match (LedgerView::at(self.base.log.stored()?, from).filter(|_| is_in_log), self.compacted()) {
+        Ok(match (LedgerView::at(self.state.log.stored()?, from).filter(|_| is_in_log), self.compacted()) {
             (Some((view, indexes)), _) if from < indexes.end => {
-                if self.base.log.ledgers().get(view.id).is_some_and(LedgerInfo::is_released) {
-                    Plan::Offloaded(view, indexes, amount, self.base.now())
+                if self.state.log.ledgers().get(view.id).is_some_and(LedgerInfo::is_released) {
+                    Plan::Offloaded(view, indexes, amount, self.state.now())
                 } else {
                     Plan::Ledger(view, indexes, amount)
                 }
@@ -468,10 +468,10 @@ impl Topic {
     fn delivered_entries(&mut self, entries: &[Entry]) -> Result<(), TopicError> {
         let totals = totals(entries);
         if let Some(first) = entries.first() {
-            self.base.note_delivery(first.position, totals.0, self.base.now_ms());
+            self.state.note_delivery(first.position, totals.0, self.state.now_ms());
         }
         for entry in entries {
-            self.base.trace_delivery(entry, None);
+            self.state.trace_delivery(entry, None);
         }
         self.delivered(totals)
     }
@@ -480,7 +480,7 @@ impl Topic {
         self.index()?.tail.outgoing().add(messages, bytes);
         let rate = self.subscriptions.rate();
         if rate.is_limited() {
-            rate.spend(messages, bytes as u64, self.base.now());
+            rate.spend(messages, bytes as u64, self.state.now());
         }
         Ok(())
     }
@@ -489,14 +489,14 @@ impl Topic {
         if start <= self.index()?.deleted_before {
             return Ok(());
         }
-        let ml = self.base.log.stored_mut()?;
-        if let Some(index) = &mut self.base.index {
+        let ml = self.state.log.stored_mut()?;
+        if let Some(index) = &mut self.state.index {
             index.move_start(ml, None, Some(start));
         }
         if let Some(last) = self.last_deleted_record() {
             self.upkeep.truncate(last);
-            self.base.due.trim = true;
-            self.base.due.expire_groups = true;
+            self.state.due.trim = true;
+            self.state.due.expire_groups = true;
         }
         Ok(())
     }
@@ -504,8 +504,8 @@ impl Topic {
     /// Returns the end of the last ledger that has only messages before the start index. The current ledger never counts,
     /// because more entries may be appended before it could be closed.
     pub(crate) fn last_deleted_record(&self) -> Option<Position> {
-        let start = self.base.index.as_ref()?.deleted_before;
-        self.base.log.ledgers().iter().rev().find_map(|(id, info)| {
+        let start = self.state.index.as_ref()?.deleted_before;
+        self.state.log.ledgers().iter().rev().find_map(|(id, info)| {
             let entries =
                 info.entries().filter(|_| info.indexes.is_some_and(|indexes| indexes.end <= start))?;
             Some(Position::new(id, magnetar_proto_base::ids::EntryId(entries.checked_sub(1)?)))

@@ -6,9 +6,9 @@ use super::ledger_view::LedgerView;
 use super::replay::{Replay, Span};
 use super::saved::{self, Saved};
 use crate::actor::Topic;
-use crate::base::Base;
 use crate::error::TopicError;
 use crate::operation::Operation;
+use crate::state::TopicState;
 
 /// The stored state from which a recovery starts.
 struct Sources {
@@ -19,7 +19,7 @@ struct Sources {
     last_ledger: Option<(LedgerView, Indexes)>,
 }
 
-impl Base {
+impl TopicState {
     /// Returns whether the producers have not been recovered yet. Nothing is appended until they are.
     pub(crate) fn lacks_producers(&self) -> bool {
         self.index.as_ref().is_some_and(|index| !index.can_append())
@@ -45,7 +45,7 @@ impl Operation {
     /// Recovers the idempotent producers if that has not been done since the load.
     #[magnetar_common::boxed]
     pub(crate) async fn recover_producers(&self) -> Result<(), TopicError> {
-        let Some(sources) = self.step(|topic| Ok(topic.base.sources_of_producers())).await? else {
+        let Some(sources) = self.step(|topic| Ok(topic.state.sources_of_producers())).await? else {
             return Ok(());
         };
         let Sources { first, end, saved, last_ledger } = sources;
@@ -53,7 +53,7 @@ impl Operation {
         let from = snapshot_at.map_or(end, |at| at.max(first));
         let saved_at = saved.at;
         let spans = self.step(move |topic| {
-            let ml = topic.base.log.stored()?;
+            let ml = topic.state.log.stored()?;
             Ok((Span::of(ml, from..saved_at), Span::of(ml, from.max(saved_at)..end)))
         });
         let (before_saved, after_saved) = spans.await?;
@@ -67,19 +67,19 @@ impl Operation {
         }
         replay.producers.update_from(saved.producers);
         replay.read(after_saved).await?;
-        self.step(move |Topic { base, publishing, .. }| {
+        self.step(move |Topic { state, publishing, .. }| {
             // A producer numbers its batches for each topic, so those of the original say nothing about a copy.
-            let restored_end = base.log.stored()?.property(RESTORED_END_PROPERTY);
+            let restored_end = state.log.stored()?.property(RESTORED_END_PROPERTY);
             if let Some(end) = restored_end.and_then(|text| text.strip_suffix(" copy")?.parse().ok()) {
                 replay.producers.forget_before(end);
             }
-            let index = base.index.as_mut().ok_or_else(TopicError::closed)?;
+            let index = state.index.as_mut().ok_or_else(TopicError::closed)?;
             assert_eq!(index.end, end, "no batch may be appended before its producer's state is known");
             index.snapshot_at = snapshot_at;
             index.since_snapshot = (replay.entries, replay.bytes);
             index.producers = Some(replay.producers);
-            publishing.append_markers(base);
-            base.due.trim = true;
+            publishing.append_markers(state);
+            state.due.trim = true;
             Ok(())
         })
         .await

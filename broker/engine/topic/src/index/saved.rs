@@ -11,8 +11,8 @@ use prost::Message;
 
 use super::idempotence::Producers;
 use super::packed;
-use crate::base::Base;
 use crate::error::TopicError;
+use crate::state::TopicState;
 
 /// The topic property that every release reads. Its value is `<index> <base64>`: a snapshot of the producers before the
 /// message with that index.
@@ -86,7 +86,7 @@ fn has_ledgers_for(ml: &ManagedLedger, wanted: Range<u64>) -> bool {
     next >= wanted.end
 }
 
-impl Base {
+impl TopicState {
     /// Returns the newest ledger that the bookies may give up to an object store, if the topic offloads at all.
     fn last_offloadable(&self) -> Option<LedgerId> {
         let ml = self.log.stored().ok()?;

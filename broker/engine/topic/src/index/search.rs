@@ -132,7 +132,7 @@ impl IndexReader {
 impl Topic {
     /// Returns the highest timestamp that any ledger has recorded, in ms since 1970.
     fn time_max_ms(&self) -> u64 {
-        let ledgers = self.base.log.ledgers().iter().filter_map(|(_, info)| Some(info.indexes?.time_max_ms));
+        let ledgers = self.state.log.ledgers().iter().filter_map(|(_, info)| Some(info.indexes?.time_max_ms));
         ledgers
             .chain(self.compacted().and_then(|compacted| compacted.summary().time_max_ms))
             .max()
@@ -142,7 +142,7 @@ impl Topic {
     fn hints(&mut self, unix_ms: u64) -> Result<SearchHints, TopicError> {
         let log_start = self.log_from(0)?;
         let exact_from = self.index()?.exact_times_from;
-        let ml = self.base.log.stored()?;
+        let ml = self.state.log.stored()?;
         let indexed = || ml.ledgers().iter().filter_map(|(id, info)| Some((id, info.indexes?)));
         let found = indexed().find(|(_, indexes)| indexes.end > log_start && indexes.time_max_ms >= unix_ms);
         let messages: u64 = indexed().map(|(_, indexes)| indexes.end - indexes.first).sum();

@@ -52,28 +52,30 @@ impl Handle {
         }
         let used = name.clone();
         let look = move |topic: &mut Topic| {
-            let Some(first) = topic.subscriptions.use_without_consumer(&used, &topic.base) else {
+            let Some(first) = topic.subscriptions.use_without_consumer(&used, &topic.state) else {
                 return Ok(None);
             };
-            let last = topic.base.log.ledgers().previous(first);
+            let last = topic.state.log.ledgers().previous(first);
             let known = match last {
                 None => Some(topic.log_from(0)?),
                 // Ledgers between the two entries may have been deleted.
                 Some(last) if last.ledger_id != first.ledger_id => {
                     let end = topic.index()?.range().1;
-                    let mut later = topic.base.log.ledgers().iter().filter(|(id, _)| *id >= first.ledger_id);
+                    let mut later = topic.state.log.ledgers().iter().filter(|(id, _)| *id >= first.ledger_id);
                     Some(later.find_map(|(_, info)| info.indexes).map_or(end, |indexes| indexes.first))
                 }
-                Some(last) => topic.base.cache.get(last).map(|entry| entry.end_index()),
+                Some(last) => topic.state.cache.get(last).map(|entry| entry.end_index()),
             };
-            let locator = if known.is_none() { Locator::new(topic.base.log.stored()?) } else { None };
+            let locator = if known.is_none() { Locator::new(topic.state.log.stored()?) } else { None };
             let left = topic.subscriptions.unacknowledged(&used, &[first])?.pop().flatten();
             Ok(Some((known, locator.zip(last), first_of(&left.unwrap_or_default()))))
         };
         let checked = name.clone();
         let look_at_once = look.clone();
         let at_once = self.run_sync(move |topic| {
-            (!topic.subscriptions.is_changing(&checked, &topic.base)).then(|| look_at_once(topic)).transpose()
+            (!topic.subscriptions.is_changing(&checked, &topic.state))
+                .then(|| look_at_once(topic))
+                .transpose()
         });
         let found = match at_once.await? {
             Some(found) => found,
@@ -96,16 +98,16 @@ impl Handle {
     /// Returns the index of a share group's next message, if only the compacted ledger has it.
     async fn index_in_compacted(&self, name: Name) -> Result<Option<u64>, TopicError> {
         let look = self.run_sync(move |topic| {
-            let is_share_group = topic.base.record.kind_of(&name) == ReaderKind::ShareGroup;
+            let is_share_group = topic.state.record.kind_of(&name) == ReaderKind::ShareGroup;
             let from = topic.subscriptions.mark_delete(&name).map(|mark| mark.next_position());
-            let list = topic.base.log.ledgers();
+            let list = topic.state.log.ledgers();
             let first_in_log = list.next_after(list.earliest());
             let from = from.filter(|from| is_share_group && *from < first_in_log);
             let Some((from, compacted)) = from.zip(topic.compacted()) else { return Ok(None) };
             if !compacted.has_indexes() {
                 return Err(Compacted::lacks_indexes());
             }
-            topic.subscriptions.use_without_consumer(&name, &topic.base);
+            topic.subscriptions.use_without_consumer(&name, &topic.state);
             Ok(Some((compacted, from, first_in_log)))
         });
         let Some((compacted, from, first_in_log)) = look.await? else { return Ok(None) };
@@ -134,7 +136,7 @@ impl Handle {
     /// Returns whether an entry was read from the compacted ledger, in which every entry has its index.
     async fn is_compacted_only(&self, position: Position) -> Result<bool, TopicError> {
         self.run_sync(move |topic| {
-            let list = topic.base.log.ledgers();
+            let list = topic.state.log.ledgers();
             match topic.compacted().filter(|_| position < list.next_after(list.earliest())) {
                 Some(compacted) if !compacted.has_indexes() => Err(Compacted::lacks_indexes()),
                 found => Ok(found.is_some()),
@@ -150,7 +152,7 @@ impl Handle {
         earlier: Option<(Position, u64)>,
     ) -> Result<u64, TopicError> {
         let locator =
-            self.run_sync(|topic| Locator::new(topic.base.log.stored()?).ok_or_else(not_indexed)).await?;
+            self.run_sync(|topic| Locator::new(topic.state.log.stored()?).ok_or_else(not_indexed)).await?;
         let earlier = earlier.map(|(position, end_index)| EntryIndex { position, end_index });
         Ok(locator.locate(position, earlier).await?.end_index)
     }
@@ -160,8 +162,8 @@ impl Handle {
     #[magnetar_common::boxed]
     pub async fn index_stored_since(&self, unix_ms: u64) -> Result<u64, TopicError> {
         let snapshot = self.run_sync(|topic| {
-            let locator = Locator::new(topic.base.log.stored()?).ok_or_else(not_indexed)?;
-            Ok((topic.base.age_search()?, locator, topic.index()?.range()))
+            let locator = Locator::new(topic.state.log.stored()?).ok_or_else(not_indexed)?;
+            Ok((topic.state.age_search()?, locator, topic.index()?.range()))
         });
         let (search, locator, (start, end)) = snapshot.await?;
         let list = locator.ledgers();
@@ -175,7 +177,7 @@ impl Handle {
 
     /// Returns the number that distinguishes the partition from earlier ones of its name, if it has one.
     pub async fn incarnation(&self) -> Result<Option<u64>, TopicError> {
-        self.run_sync(|topic| topic.base.log.stored().map(incarnation_of)).await
+        self.run_sync(|topic| topic.state.log.stored().map(incarnation_of)).await
     }
 
     /// Returns the first index that the log has, if some messages from `index` on lie before it. They exist
@@ -201,8 +203,8 @@ impl Handle {
         let choose = self.run_sync(move |topic| {
             let is_all = topic.index()?.stable_end() <= start;
             Ok(match first_kept {
-                Some(first) => topic.base.log.ledgers().previous(first),
-                None => topic.base.readable_up_to().filter(|_| is_all),
+                Some(first) => topic.state.log.ledgers().previous(first),
+                None => topic.state.readable_up_to().filter(|_| is_all),
             })
         });
         let last = choose.await?.map(|position| Acked { position, remaining: Vec::new(), batch_size: None });
@@ -233,7 +235,7 @@ impl Handle {
     pub async fn clear_pending_reset(&self, subscription: &str, epoch: ResetEpoch) -> Result<(), TopicError> {
         let name = subscription.to_owned();
         self.run_sync(move |topic| {
-            topic.subscriptions.clear_pending_reset(&name, epoch, &topic.base.context(None));
+            topic.subscriptions.clear_pending_reset(&name, epoch, &topic.state.context(None));
             Ok(())
         })
         .await
@@ -249,7 +251,7 @@ impl Handle {
         self.run_sync(move |topic| {
             Ok(Screening {
                 is_paused: topic.subscriptions.is_paused(&name),
-                expired: topic.subscriptions.expired(&name, &entries, &topic.base.context(None)),
+                expired: topic.subscriptions.expired(&name, &entries, &topic.state.context(None)),
             })
         })
         .await
@@ -317,7 +319,7 @@ impl Handle {
         let waiter = AckWaiter::with_callback(move |outcome| drop(sender.send(outcome)));
         self.run_sync(move |topic| {
             let acks = choose(&mut topic.subscriptions, &name);
-            topic.subscriptions.acknowledge_without_consumer(&name, acks, waiter, &topic.base.context(None))
+            topic.subscriptions.acknowledge_without_consumer(&name, acks, waiter, &topic.state.context(None))
         })
         .await?;
         Ok(outcome.await.unwrap_or(Err(AckError::Gone))?)
@@ -347,7 +349,7 @@ impl IndexReader {
         let topic = self.topic();
         let name = Arc::<str>::from(subscription);
         let target = start.clone();
-        let way = topic.run_sync(move |topic| Ok(topic.subscriptions.way_to(&name, &target, &topic.base)));
+        let way = topic.run_sync(move |topic| Ok(topic.subscriptions.way_to(&name, &target, &topic.state)));
         let way = way.await?;
         let acknowledge = |cumulative, mut entries: Vec<Acked>| {
             topic.acknowledge_with(subscription, move |subscriptions, name| {

@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 pub use self::histogram::{BOUNDS_MICROS, Histogram, Latencies};
 pub use self::oversized::Oversized;
 pub use self::tracing::{Step, Traced};
-use crate::base::Base;
+use crate::state::TopicState;
 
 /// Number of topics whose skipped ledgers are remembered, and the time for which they are reported.
 const SKIPPED_TOPICS_MAX: usize = 100;
@@ -104,7 +104,7 @@ impl Meters {
     }
 }
 
-impl Base {
+impl TopicState {
     pub(crate) fn is_traced(&self) -> bool {
         self.meters.as_ref().is_some_and(|meters| meters.traces.get().is_some())
     }

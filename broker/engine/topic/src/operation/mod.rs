@@ -16,12 +16,12 @@ use tokio::sync::oneshot;
 
 pub(crate) use self::queue::{OPERATION_TIMEOUT, Operations, Requester, Subject};
 use crate::actor::Topic;
-use crate::base::Base;
 use crate::closing::APPEND_DRAIN_TIMEOUT;
 use crate::error::TopicError;
 use crate::event::{Event, Events};
 use crate::handle::Handle;
 use crate::mailbox::Message;
+use crate::state::TopicState;
 
 /// A check of the owner that fails after at least this time marks the metadata store as silent.
 const SILENCE_MIN: Duration = Duration::from_secs(2);
@@ -52,7 +52,7 @@ impl Operation {
         &self,
         change: impl FnOnce(&mut Topic) -> Result<T, TopicError> + Send + 'static,
     ) -> Result<T, TopicError> {
-        let (value, mut owner) = self.step(move |topic| Ok((change(topic)?, topic.base.owner()?))).await?;
+        let (value, mut owner) = self.step(move |topic| Ok((change(topic)?, topic.state.owner()?))).await?;
         owner.recorded().await.map_err(|error| TopicError::Metadata(error.to_string()))?;
         Ok(value)
     }
@@ -68,7 +68,7 @@ impl Operation {
         loop {
             let attempt = self.step(move |topic| {
                 topic.handle_pending_log_events();
-                Ok((step(topic)?, topic.base.owner()?))
+                Ok((step(topic)?, topic.state.owner()?))
             });
             let (found, mut owner) = attempt.await?;
             if let Some(found) = found {
@@ -86,8 +86,8 @@ impl Operation {
     /// so that it fails without effect during an outage of the metadata store.
     #[magnetar_common::boxed]
     pub(crate) async fn check_owner(&self) -> Result<(), TopicError> {
-        let begin =
-            self.step(|topic| Ok((topic.base.owner()?, topic.base.now() < topic.base.metadata_silent_until)));
+        let begin = self
+            .step(|topic| Ok((topic.state.owner()?, topic.state.now() < topic.state.metadata_silent_until)));
         let (mut owner, was_silent) = begin.await?;
         let events = self.events.clone();
         let clock = self.clock.clone();
@@ -97,7 +97,7 @@ impl Operation {
             let is_silent = outcome.is_err() && clock.now() >= began_at + SILENCE_MIN;
             if is_silent || was_silent {
                 let until = if is_silent { clock.now() + SILENCE_DURATION } else { Duration::ZERO };
-                events.send(Event::Step(Box::new(move |topic| topic.base.metadata_silent_until = until)));
+                events.send(Event::Step(Box::new(move |topic| topic.state.metadata_silent_until = until)));
             }
             outcome
         };
@@ -114,7 +114,7 @@ impl Operation {
             check.await
         };
         let Err(error) = outcome else { return Ok(()) };
-        self.step(move |topic| Err(topic.base.on_owner_error(&error))).await
+        self.step(move |topic| Err(topic.state.on_owner_error(&error))).await
     }
 
     /// Waits until the log has a ledger that accepts entries.
@@ -122,17 +122,19 @@ impl Operation {
     pub(crate) async fn open_ledger(&self) -> Result<(), TopicError> {
         const FAILURE: &str = "could not open a ledger for writing";
         let start = self.step(|topic| {
-            if let Ok(ml) = topic.base.log.stored_mut() {
+            if let Ok(ml) = topic.state.log.stored_mut() {
                 ml.start_writing();
             }
-            Ok(topic.base.log.is_writable())
+            Ok(topic.state.log.is_writable())
         });
         if start.await? {
             return Ok(());
         }
-        self.until(OPERATION_TIMEOUT, FAILURE, |topic| match topic.base.log.stored_mut()?.try_open_ledger() {
-            Ok(is_open) => Ok(is_open.then_some(())),
-            Err(error) => Err(TopicError::NotReady(format!("{FAILURE}: {error}"))),
+        self.until(OPERATION_TIMEOUT, FAILURE, |topic| {
+            match topic.state.log.stored_mut()?.try_open_ledger() {
+                Ok(is_open) => Ok(is_open.then_some(())),
+                Err(error) => Err(TopicError::NotReady(format!("{FAILURE}: {error}"))),
+            }
         })
         .await
     }
@@ -159,14 +161,14 @@ impl Operation {
 
     pub(crate) async fn resume_publishing(&self) -> Result<(), TopicError> {
         self.step(|topic| {
-            topic.publishing.resume(&mut topic.base);
+            topic.publishing.resume(&mut topic.state);
             Ok(())
         })
         .await
     }
 }
 
-impl Base {
+impl TopicState {
     pub(crate) fn owner(&mut self) -> Result<Owner, TopicError> {
         self.log.stored_mut().map(Owner::of)
     }
@@ -210,8 +212,8 @@ impl Handle {
     /// the topic closes. The earlier changes of the topic's record are durable on success.
     #[magnetar_common::boxed]
     pub(crate) async fn check_owner(&self) -> Result<(), TopicError> {
-        let mut owner = self.run_sync(|topic| topic.base.owner()).await?;
+        let mut owner = self.run_sync(|topic| topic.state.owner()).await?;
         let Err(error) = owner.check().await else { return Ok(()) };
-        self.run_sync(move |topic| Err(topic.base.on_owner_error(&error))).await
+        self.run_sync(move |topic| Err(topic.state.on_owner_error(&error))).await
     }
 }

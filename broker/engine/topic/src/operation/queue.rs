@@ -9,10 +9,10 @@ use futures::future::BoxFuture;
 
 use super::Operation;
 use crate::actor::Topic;
-use crate::base::Base;
 use crate::client::ConnectionId;
 use crate::error::TopicError;
 use crate::request::{ConsumerKey, Name, ProducerKey};
+use crate::state::TopicState;
 
 /// Time after which the requester of an operation gets an error. It is below the clients' request timeout of 30 s.
 pub(crate) const OPERATION_TIMEOUT: Duration = Duration::from_secs(20);
@@ -156,7 +156,7 @@ impl Operations {
     }
 }
 
-impl Base {
+impl TopicState {
     /// Queues maintenance. `finish` gets its outcome before the next operation begins.
     pub(crate) fn start_operation<F: Future<Output = Result<(), TopicError>> + Send + 'static>(
         &mut self,
@@ -195,17 +195,17 @@ impl Topic {
         work: impl FnOnce(Operation) -> F + Send + 'static,
         finish: impl FnOnce(&mut Topic, Result<(), TopicError>) + Send + 'static,
     ) {
-        if self.base.operations.0.as_ref().is_some_and(|queue| queue.waiting.len() >= QUEUED_MAX) {
+        if self.state.operations.0.as_ref().is_some_and(|queue| queue.waiting.len() >= QUEUED_MAX) {
             let reason = format!("{QUEUED_MAX} requests are waiting to change the topic; retry later");
             return finish(self, Err(TopicError::NotReady(reason)));
         }
-        let deadline = Some(self.base.now() + OPERATION_TIMEOUT);
+        let deadline = Some(self.state.now() + OPERATION_TIMEOUT);
         let turn = Turn { subject, requester, deadline, finish: Some(Box::new(finish)) };
-        self.base.enqueue(turn, Box::new(|operation| work(operation).boxed()));
+        self.state.enqueue(turn, Box::new(|operation| work(operation).boxed()));
     }
 
     pub(crate) fn on_operation_ended(&mut self, outcome: Result<(), TopicError>) {
-        let mut queue = self.base.operations.0.take().expect("only a running operation ends");
+        let mut queue = self.state.operations.0.take().expect("only a running operation ends");
         let finish = queue.current.take_finish();
         let subject = queue.current.subject.clone();
         queue.forget(&subject);
@@ -215,21 +215,21 @@ impl Topic {
         // The next operation does nothing before it is polled.
         if let Some((turn, work)) = queue.waiting.pop_front() {
             queue.current = turn;
-            queue.running = work(self.base.new_operation());
-            self.base.operations.0 = Some(queue);
+            queue.running = work(self.state.new_operation());
+            self.state.operations.0 = Some(queue);
         }
-        self.publishing.resume(&mut self.base);
+        self.publishing.resume(&mut self.state);
         if let Some(finish) = finish {
             finish(self, outcome);
         }
     }
 
     pub(crate) fn refuse_overdue_operations(&mut self) {
-        let now = self.base.now();
-        if self.base.operations.deadline().is_none_or(|at| at > now) {
+        let now = self.state.now();
+        if self.state.operations.deadline().is_none_or(|at| at > now) {
             return;
         }
-        for finish in self.base.operations.withdraw(|turn| turn.deadline.is_some_and(|at| at <= now)) {
+        for finish in self.state.operations.withdraw(|turn| turn.deadline.is_some_and(|at| at <= now)) {
             let reason = format!(
                 "the request did not finish within {OPERATION_TIMEOUT:?}, and may still take effect; check \
                  the metadata store and the bookies, and retry"
@@ -240,7 +240,7 @@ impl Topic {
 
     /// Makes sure that a client which has left is not added to the topic afterwards.
     pub(crate) fn withdraw_requests(&mut self, has_left: impl Fn(Requester) -> bool) {
-        for finish in self.base.operations.withdraw(|turn| has_left(turn.requester)) {
+        for finish in self.state.operations.withdraw(|turn| has_left(turn.requester)) {
             finish(self, Err(TopicError::NotReady("the client has left before it was added".into())));
         }
     }

@@ -26,7 +26,6 @@ use super::interruption::Interruption;
 use super::sequences::{SendInfo, Verdict};
 use super::{NewEntry, Publishing};
 use super::{delays, sizes};
-use crate::base::Base;
 use crate::client::{Client, Receipt};
 use crate::error::TopicError;
 use crate::index::SequenceError;
@@ -35,6 +34,7 @@ use crate::mailbox::Reply;
 use crate::meters::{Latencies, Step};
 use crate::replication;
 use crate::request::{ProducerKey, Publish};
+use crate::state::TopicState;
 use crate::transactions::{Fingerprint, FirstEntry, Outcome, ProducerEpoch, TransactionId};
 
 /// The dummy position in the receipts of a non-persistent topic.
@@ -92,19 +92,19 @@ enum Arrival {
 const AHEAD_BYTES_MAX: usize = 2 << 20;
 
 impl Publishing {
-    pub(crate) fn publish(&mut self, publish: Publish, base: &mut Base) {
-        if base.transactions.is_some() || publish.transaction.is_some() {
-            self.publish_among_transactions(publish, base);
+    pub(crate) fn publish(&mut self, publish: Publish, state: &mut TopicState) {
+        if state.transactions.is_some() || publish.transaction.is_some() {
+            self.publish_among_transactions(publish, state);
         } else {
-            self.enqueue(Queued { publish, membership: Membership::Plain, arrived: base.now() }, base);
+            self.enqueue(Queued { publish, membership: Membership::Plain, arrived: state.now() }, state);
         }
     }
 
-    pub(super) fn enqueue(&mut self, queued: Queued, base: &mut Base) {
+    pub(super) fn enqueue(&mut self, queued: Queued, state: &mut TopicState) {
         if self.deferred.is_empty() && !self.is_paused {
             self.is_throttled = !self.may_publish(queued.arrived);
             if !self.is_throttled {
-                return self.append(queued, Arrival::Now, base);
+                return self.append(queued, Arrival::Now, state);
             }
         }
         if self.producers.get(queued.publish.key).is_some_and(|producer| producer.closing.is_none()) {
@@ -118,7 +118,7 @@ impl Publishing {
     /// exceed [`AHEAD_BYTES_MAX`] or the broker's publish budget is low.
     pub(super) fn update_gate(&self) {
         let is_ahead =
-            |last: &Queued| self.deferred_bytes > AHEAD_BYTES_MAX || last.publish.ticket.is_of_scarce();
+            |last: &Queued| self.deferred_bytes > AHEAD_BYTES_MAX || last.publish.ticket.is_budget_low();
         self.gate.hold(self.throttle.is_limited() && self.deferred.back().is_some_and(is_ahead));
     }
 
@@ -127,11 +127,11 @@ impl Publishing {
     }
 
     /// Retries the messages that the log or the rate limit deferred, in order.
-    pub(crate) fn retry_deferred(&mut self, base: &mut Base) {
+    pub(crate) fn retry_deferred(&mut self, state: &mut TopicState) {
         if self.deferred.is_empty() || self.is_paused {
             return;
         }
-        self.is_throttled = !self.may_publish(base.now());
+        self.is_throttled = !self.may_publish(state.now());
         if self.is_throttled {
             return;
         }
@@ -140,10 +140,10 @@ impl Publishing {
         let closing: HashSet<_> = waiting.iter().map(|queued| queued.publish.key).filter(closing).collect();
         for queued in waiting {
             if self.deferred.is_empty() {
-                self.is_throttled = !self.may_publish(base.now());
+                self.is_throttled = !self.may_publish(state.now());
             }
             if self.deferred.is_empty() && !self.is_throttled {
-                self.append(queued, Arrival::Deferred, base)
+                self.append(queued, Arrival::Deferred, state)
             } else {
                 self.deferred.push_back(queued)
             }
@@ -154,7 +154,7 @@ impl Publishing {
         self.deferred_bytes = self.deferred.iter().map(cost).sum();
         self.update_gate();
         for key in closing {
-            self.finish_closing(key, base);
+            self.finish_closing(key, state);
         }
     }
 
@@ -166,11 +166,11 @@ impl Publishing {
         self.is_paused
     }
 
-    pub(crate) fn resume(&mut self, base: &mut Base) {
-        if std::mem::take(&mut self.is_paused) && base.failed.is_none() {
-            base.due.trim = true;
-            self.append_markers(base);
-            self.retry_deferred(base);
+    pub(crate) fn resume(&mut self, state: &mut TopicState) {
+        if std::mem::take(&mut self.is_paused) && state.failed.is_none() {
+            state.due.trim = true;
+            self.append_markers(state);
+            self.retry_deferred(state);
         }
     }
 
@@ -193,11 +193,11 @@ impl Publishing {
     }
 
     /// Appends one producer's deferred messages, ignoring the rate limit.
-    fn append_deferred_of(&mut self, key: ProducerKey, base: &mut Base) {
+    fn append_deferred_of(&mut self, key: ProducerKey, state: &mut TopicState) {
         let (own, others): (VecDeque<_>, VecDeque<_>) =
             std::mem::take(&mut self.deferred).into_iter().partition(|queued| queued.publish.key == key);
         for queued in own {
-            self.append(queued, Arrival::Deferred, base);
+            self.append(queued, Arrival::Deferred, state);
         }
         self.deferred = others;
         self.deferred_bytes = self.deferred.iter().map(cost).sum();
@@ -218,7 +218,49 @@ impl Publishing {
         }
     }
 
-    fn append(&mut self, queued: Queued, arrival: Arrival, base: &mut Base) {
+    /// Reports that a message is not stored, in the way that keeps its producer's other messages in order.
+    fn reject(&mut self, publish: Publish, error: TopicError, arrived: Duration, is_deduplicated: bool) {
+        let Some(producer) = self.producers.get_mut(publish.key) else { return };
+        let last = publish.highest_sequence_id.unwrap_or(0).max(publish.sequence_id);
+        if is_deduplicated && publish.format == Format::Pulsar {
+            return self.interrupt(publish.key, Interruption::Refused { sequence_id: last, error });
+        }
+        // Pulsar's clients take an error only for their oldest pending message. For any other, they
+        // reconnect and resend the messages behind it.
+        let must_wait = publish.format == Format::Pulsar && producer.in_flight > 0;
+        let Some(position) = self.in_flight.back().map(|entry| entry.position).filter(|_| must_wait) else {
+            return producer.client.refuse(publish.key.producer_id, last, &error);
+        };
+        producer.in_flight += 1;
+        let sender = Sender {
+            producer: publish.key,
+            serial: producer.serial,
+            client: Arc::clone(&producer.client),
+            sequence_id: last,
+            highest_sequence_id: None,
+            arrived,
+            appended: arrived,
+            _ticket: publish.ticket,
+        };
+        self.in_flight.push_back(InFlight::refused(position, sender, error));
+    }
+
+    /// Keeps a message that the log cannot take now, or fails the topic if it never will.
+    fn defer(&mut self, queued: Queued, refused: AppendRefused, state: &mut TopicState) {
+        match refused.reason {
+            AppendErrorKind::QueueFull => {}
+            // The last ledger was closed because it was fully consumed and idle, so a new one must be opened.
+            AppendErrorKind::NotWritable => {
+                if let Ok(ml) = state.log.stored_mut() {
+                    ml.start_writing();
+                }
+            }
+            _ => return state.fail(&refused.to_string()),
+        }
+        self.deferred.push_back(queued);
+    }
+
+    fn append(&mut self, queued: Queued, arrival: Arrival, state: &mut TopicState) {
         let Queued { mut publish, membership, arrived } = queued;
         assert!(self.deferred.is_empty(), "a message must not overtake deferred messages");
         assert!(
@@ -239,38 +281,14 @@ impl Publishing {
             publish.headers_and_payload = with_checksum(unstamped);
         }
         let deduplication = self.deduplication.as_ref().filter(|known| known.covers(&producer.name));
-        let checked = check(&publish, &producer.name, producer.encryption, base)
-            .and_then(|checked| Ok((check_membership(&membership, &publish, &checked, base)?, checked)));
+        let checked = check(&publish, &producer.name, producer.encryption, state)
+            .and_then(|checked| Ok((check_membership(&membership, &publish, &checked, state)?, checked)));
         let (transaction, ValidatedMessage { summary, batch, repeats }) = match checked {
             Ok(checked) => checked,
             // Send no response. The producer of a sealed segment keeps the message pending until it closes or
             // is disconnected.
             Err(TopicError::Terminated) if publish.format == Format::Pulsar => return,
-            Err(error) => {
-                let last = publish.highest_sequence_id.unwrap_or(0).max(publish.sequence_id);
-                if deduplication.is_some() && publish.format == Format::Pulsar {
-                    return self.interrupt(publish.key, Interruption::Refused { sequence_id: last, error });
-                }
-                // Pulsar's clients take an error only for their oldest pending message. For any other, they
-                // reconnect and resend the messages behind it.
-                let must_wait = publish.format == Format::Pulsar && producer.in_flight > 0;
-                let Some(position) = self.in_flight.back().map(|entry| entry.position).filter(|_| must_wait)
-                else {
-                    return producer.client.refuse(publish.key.producer_id, last, &error);
-                };
-                producer.in_flight += 1;
-                let sender = Sender {
-                    producer: publish.key,
-                    serial: producer.serial,
-                    client: Arc::clone(&producer.client),
-                    sequence_id: last,
-                    highest_sequence_id: None,
-                    arrived,
-                    appended: arrived,
-                    _ticket: publish.ticket,
-                };
-                return self.in_flight.push_back(InFlight::refused(position, sender, error));
-            }
+            Err(error) => return self.reject(publish, error, arrived, deduplication.is_some()),
         };
         let send =
             SendInfo { producer: &producer.name, sequence_id: publish.sequence_id, client: producer.traits };
@@ -278,7 +296,7 @@ impl Publishing {
         let is_resent = producer.traits.is_reconnected
             && transaction
                 .zip(fingerprint)
-                .is_some_and(|(id, fingerprint)| base.transactions().table.has_fingerprint(id, fingerprint));
+                .is_some_and(|(id, fingerprint)| state.transactions().table.has_fingerprint(id, fingerprint));
         let verdict = match deduplication {
             _ if repeats.is_some() || is_resent => Verdict::Duplicate,
             Some(known) => known.sequences.classify(&send, &publish.headers_and_payload, &summary),
@@ -290,7 +308,7 @@ impl Publishing {
                 None => return producer.client.receipt(duplicate_receipt(&publish, repeats)),
             },
             // The client resends the message, and learns the reason when it reconnects.
-            Verdict::Store(..) if let Some(breach) = base.storage_breach_of(&producer.metadata) => {
+            Verdict::Store(..) if let Some(breach) = state.storage_breach_of(&producer.metadata) => {
                 // A closing producer must not be told that all its messages are stored.
                 producer.closing = None;
                 // A producer that waits for exclusive access must not take the place of this one.
@@ -298,7 +316,7 @@ impl Publishing {
                 return self.interrupt(publish.key, Interruption::Forbidden);
             }
             Verdict::Store(entry, identity) => {
-                match store(&entry, &summary, batch.as_ref(), transaction.map(|id| stamp_of(id, None)), base)
+                match store(&entry, &summary, batch.as_ref(), transaction.map(|id| stamp_of(id, None)), state)
                 {
                     Ok((position, index)) => {
                         assert!(
@@ -306,39 +324,30 @@ impl Publishing {
                             "positions must ascend in publish order, so that receipts leave in order"
                         );
                         if let Some((known, identity)) = self.deduplication.as_mut().zip(identity.as_ref()) {
-                            known.sequences.push(identity, base.now_ms());
+                            known.sequences.push(identity, state.now_ms());
                         }
                         if let Some(id) = transaction {
                             let producer = batch.as_ref().and_then(ProducerEpoch::of);
-                            let table = &mut base.transactions().table;
-                            table.note_entry(id, FirstEntry { position, index, producer });
-                            if let Some(fingerprint) = fingerprint {
-                                table.note_fingerprint(id, position, fingerprint);
-                            }
-                            base.update_stable_position();
+                            note_in_transaction(
+                                id,
+                                FirstEntry { position, index, producer },
+                                fingerprint,
+                                state,
+                            );
                         }
                         publish.headers_and_payload = entry;
                         (position, index, Kind::Entry(identity, transaction))
                     }
-                    Err(AppendRefused { reason: AppendErrorKind::QueueFull, .. }) => {
-                        return self.deferred.push_back(Queued { publish, membership, arrived });
+                    Err(refused) => {
+                        return self.defer(Queued { publish, membership, arrived }, refused, state);
                     }
-                    // The last ledger was closed because it was fully consumed and idle, so a new one must be
-                    // opened.
-                    Err(AppendRefused { reason: AppendErrorKind::NotWritable, .. }) => {
-                        if let Ok(ml) = base.log.stored_mut() {
-                            ml.start_writing();
-                        }
-                        return self.deferred.push_back(Queued { publish, membership, arrived });
-                    }
-                    Err(refused) => return base.fail(&refused.to_string()),
                 }
             }
         };
         let messages = u64::from(summary.num_messages);
         let size = publish.headers_and_payload.len();
         if self.throttle.is_limited() {
-            self.throttle.spend(messages, size as u64, base.now());
+            self.throttle.spend(messages, size as u64, state.now());
         }
         producer.incoming.add(messages, size);
         if publish.is_chunk {
@@ -353,7 +362,7 @@ impl Publishing {
             sequence_id: publish.sequence_id,
             highest_sequence_id: publish.highest_sequence_id,
             arrived,
-            appended: if arrival == Arrival::Now { arrived } else { base.now() },
+            appended: if arrival == Arrival::Now { arrived } else { state.now() },
             _ticket: publish.ticket,
         };
         self.in_flight.push_back(InFlight {
@@ -369,42 +378,42 @@ impl Publishing {
 
     /// Handles the confirmation that all entries up to `up_to` are durable: sends their receipts and adds
     /// them to the tail cache.
-    pub(crate) fn on_confirmed(&mut self, up_to: Position, base: &mut Base) {
-        let now = base.now();
-        let now_ms = base.now_ms();
+    pub(crate) fn on_confirmed(&mut self, up_to: Position, state: &mut TopicState) {
+        let now = state.now();
+        let now_ms = state.now_ms();
         let mut latencies = Latencies::default();
         while self.in_flight.front().is_some_and(|entry| entry.position <= up_to) {
             let Some(entry) = self.in_flight.pop_front() else { break };
-            entry.receipt(base.log.is_stored());
+            entry.receipt(state.log.is_stored());
             let counted = match entry.kind {
                 Kind::Entry(counted, transaction) => {
                     if let Some(id) = transaction {
-                        base.transactions().table.confirm_entry(id, entry.position);
+                        state.transactions().table.confirm_entry(id, entry.position);
                     }
                     self.incoming.add(u64::from(entry.summary.num_messages), entry.bytes.len());
                     self.last_publish_ms = now_ms;
                     counted
                 }
                 Kind::Marker(id, outcome) => {
-                    base.transactions().table.confirm_marker(id, outcome, Some(entry.position));
-                    base.update_stable_position();
+                    state.transactions().table.confirm_marker(id, outcome, Some(entry.position));
+                    state.update_stable_position();
                     None
                 }
                 Kind::Duplicate | Kind::Refused(_) => {
-                    self.settle(entry.sender, base);
+                    self.settle(entry.sender, state);
                     continue;
                 }
             };
-            if let Some(transactions) = &mut base.transactions {
+            if let Some(transactions) = &mut state.transactions {
                 transactions.note_applied(entry.position, entry.bytes.len(), now);
             }
             if let Some(known) = &mut self.deduplication {
                 known.confirm(counted.as_ref(), now);
             }
-            if let Some((first, index)) = entry.index.zip(base.index.as_mut()) {
+            if let Some((first, index)) = entry.index.zip(state.index.as_mut()) {
                 index.confirm(first, entry.summary.num_messages);
             }
-            base.counts.confirm(entry.position, &entry.summary);
+            state.counts.confirm(entry.position, &entry.summary);
             self.entries_added += 1;
             let stored = Entry {
                 position: entry.position,
@@ -416,14 +425,14 @@ impl Publishing {
             };
             if let Some(Sender { arrived, appended, .. }) = entry.sender {
                 latencies.add(now.saturating_sub(appended), stored.summary.num_messages.into());
-                base.trace(&stored, || Step::Published { arrived, appended });
+                state.trace(&stored, || Step::Published { arrived, appended });
             }
-            base.cache.push(stored);
-            self.settle(entry.sender, base);
+            state.cache.push(stored);
+            self.settle(entry.sender, state);
         }
         release_spare(&mut self.in_flight);
         self.latency_micros = self.latency_micros.wrapping_add(latencies.sum_micros);
-        if let Some(meters) = &base.meters {
+        if let Some(meters) = &state.meters {
             meters.publish_latency.add(&latencies);
         }
         if let Some(known) = &mut self.deduplication {
@@ -431,7 +440,7 @@ impl Publishing {
         }
     }
 
-    fn settle(&mut self, sender: Option<Sender>, base: &Base) {
+    fn settle(&mut self, sender: Option<Sender>, state: &TopicState) {
         let Some(Sender { producer: key, serial, .. }) = sender else { return };
         let Some(producer) = self.producers.get_mut(key).filter(|p| p.serial == serial) else { return };
         assert!(producer.in_flight > 0, "a producer must get at most one receipt for each message");
@@ -439,7 +448,7 @@ impl Publishing {
         if producer.interruption.is_some() {
             self.finish_interruption(key);
         } else if producer.closing.is_some() {
-            self.finish_closing(key, base);
+            self.finish_closing(key, state);
         }
     }
 
@@ -460,15 +469,15 @@ impl Publishing {
     }
 
     /// Starts closing a producer. The reply is sent when all its messages are durable.
-    pub(crate) fn close_producer(&mut self, key: ProducerKey, reply: Reply<()>, base: &mut Base) {
+    pub(crate) fn close_producer(&mut self, key: ProducerKey, reply: Reply<()>, state: &mut TopicState) {
         if let Some(producer) = self.producers.get_mut(key) {
             producer.closing = Some(reply);
             // A non-persistent topic appends the producer's throttled messages now, because they would
             // otherwise be lost.
-            if !base.log.is_stored() {
-                self.append_deferred_of(key, base);
+            if !state.log.is_stored() {
+                self.append_deferred_of(key, state);
             }
-            return self.finish_closing(key, base);
+            return self.finish_closing(key, state);
         }
         // The producer is not connected, but it may be waiting for exclusive access.
         self.producer_left |= self.producers.remove(key).is_some();
@@ -477,10 +486,10 @@ impl Publishing {
     }
 
     /// Removes a closing producer and replies to it, once none of its messages is in flight or deferred.
-    fn finish_closing(&mut self, key: ProducerKey, base: &Base) {
+    fn finish_closing(&mut self, key: ProducerKey, state: &TopicState) {
         // A failed topic does not know which of the producer's messages are stored, so it must not report
         // success.
-        if base.failed.is_some() {
+        if state.failed.is_some() {
             return;
         }
         let Some(producer) = self.producers.get_mut(key).filter(|producer| producer.in_flight == 0) else {
@@ -504,21 +513,37 @@ pub(super) fn store(
     summary: &Summary,
     batch: Option<&Header>,
     transaction: Option<TransactionStamp>,
-    base: &mut Base,
+    state: &mut TopicState,
 ) -> Result<(Position, Option<u64>), AppendRefused> {
-    let new = NewEntry { bytes: entry, summary, batch, transaction, now_ms: base.now_ms() };
-    let appended = match (&mut base.log, &mut base.index) {
+    let new = NewEntry { bytes: entry, summary, batch, transaction, now_ms: state.now_ms() };
+    let appended = match (&mut state.log, &mut state.index) {
         (Log::Stored(ml), Some(index)) => {
             index.append(ml, &new).map(|(position, first)| (position, Some(first)))
         }
         (Log::Stored(ml), None) => new.append(ml, |_| {}),
         (Log::Nothing(log), _) => Ok((log.append(entry.clone()), None)),
     };
-    if let (Ok((position, _)), Some(storage), Log::Stored(ml)) = (&appended, &base.storage, &mut base.log) {
+    if let (Ok((position, _)), Some(storage), Log::Stored(ml)) = (&appended, &state.storage, &mut state.log) {
         let copies = ml.apply_quota(position.ledger_id, storage.lowest_quota());
         storage.spend(entry.len() as u64 * copies);
     }
     appended
+}
+
+/// Records an appended entry in its transaction.
+fn note_in_transaction(
+    id: TransactionId,
+    entry: FirstEntry,
+    fingerprint: Option<Fingerprint>,
+    state: &mut TopicState,
+) {
+    let position = entry.position;
+    let table = &mut state.transactions().table;
+    table.note_entry(id, entry);
+    if let Some(fingerprint) = fingerprint {
+        table.note_fingerprint(id, position, fingerprint);
+    }
+    state.update_stable_position();
 }
 
 /// Returns the stamp of a transaction's entry or, with an outcome, of its marker.
@@ -532,7 +557,7 @@ fn check_membership(
     membership: &Membership,
     publish: &Publish,
     checked: &ValidatedMessage,
-    base: &Base,
+    state: &TopicState,
 ) -> Result<Option<TransactionId>, TopicError> {
     let (id, starts_at_zero) = match membership {
         Membership::Plain if checked.batch.is_some() && is_transactional(&publish.headers_and_payload) => {
@@ -545,7 +570,7 @@ fn check_membership(
         Membership::Of { id, starts_at_zero } => (*id, *starts_at_zero),
     };
     let table =
-        base.transactions.as_ref().map(|transactions| &transactions.table).filter(|table| table.accepts(id));
+        state.transactions.as_ref().map(|transactions| &transactions.table).filter(|table| table.accepts(id));
     let table = table.ok_or_else(|| {
         TopicError::NotAllowed(format!("transaction {id} ended before the message could be stored"))
     })?;
@@ -572,16 +597,16 @@ fn check(
     publish: &Publish,
     producer: &str,
     encryption: Encryption,
-    base: &Base,
+    state: &TopicState,
 ) -> Result<ValidatedMessage, TopicError> {
-    if base.terminated {
+    if state.terminated {
         return Err(TopicError::Terminated);
     }
     let size = publish.headers_and_payload.len();
-    sizes::check_storable(size, base)?;
+    sizes::check_storable(size, state)?;
     if publish.format == Format::Kafka {
-        encryption.check_entry(false, &base.policies)?;
-        let index = base.index.as_ref().ok_or_else(|| {
+        encryption.check_entry(false, &state.policies)?;
+        let index = state.index.as_ref().ok_or_else(|| {
             TopicError::NotReady(
                 "the topic cannot accept a Kafka batch before its offsets are assigned".into(),
             )
@@ -590,7 +615,7 @@ fn check(
             .map_err(|error| TopicError::Invalid(error.to_string()))?;
         let repeats = index.check(&header).map_err(TopicError::Sequence)?;
         return Ok(ValidatedMessage {
-            summary: conversion::summary(&header, base.now_ms()),
+            summary: conversion::summary(&header, state.now_ms()),
             batch: Some(header),
             repeats,
         });
@@ -617,15 +642,15 @@ fn check(
             ))
         };
     }
-    encryption.check_entry(summary.is_encrypted, &base.policies)?;
-    sizes::check_readable(size, &summary, base)?;
+    encryption.check_entry(summary.is_encrypted, &state.policies)?;
+    sizes::check_readable(size, &summary, state)?;
     // Chunks are exempt, because clients size them by the connection's limit and not by the topic's.
-    if let Some(max) = base.policies.message_bytes_max.filter(|max| size > *max && !publish.is_chunk) {
-        return Err(sizes::refuse(size, max, "the topic's maxMessageSize policy", base));
+    if let Some(max) = state.policies.message_bytes_max.filter(|max| size > *max && !publish.is_chunk) {
+        return Err(sizes::refuse(size, max, "the topic's maxMessageSize policy", state));
     }
     // Another cluster has accepted a replicated message, and a refusal would stop the topic's replication.
     if !replication::is_replicator(producer) {
-        delays::check(&summary, base)?;
+        delays::check(&summary, state)?;
     }
     Ok(ValidatedMessage { summary, batch: None, repeats: None })
 }

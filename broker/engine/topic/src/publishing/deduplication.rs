@@ -17,12 +17,12 @@ use super::Publishing;
 use super::identity::Identity;
 use super::sequences::Sequences;
 use crate::actor::Topic;
-use crate::base::Base;
 use crate::error::TopicError;
 use crate::operation::Operation;
 use crate::reading::LogSnapshot;
 use crate::replication::is_replicator;
 use crate::request::Name;
+use crate::state::TopicState;
 use crate::subscription::{Durability, PendingWrite, RecordChange};
 
 /// Name of the deduplication cursor, the same as in Pulsar.
@@ -145,14 +145,14 @@ pub(crate) struct DeduplicationRecovery {
 }
 
 impl DeduplicationRecovery {
-    pub(crate) fn new(base: &Base) -> Result<Self, TopicError> {
+    pub(crate) fn new(state: &TopicState) -> Result<Self, TopicError> {
         Ok(DeduplicationRecovery {
-            topic: base.name.clone(),
-            log: base.log_snapshot()?,
-            is_for_all: base.policies.deduplication,
-            snapshot_after: base.policies.deduplication_snapshot.unwrap_or(SNAPSHOT_AFTER),
-            now: base.now(),
-            now_ms: base.now_ms(),
+            topic: state.name.clone(),
+            log: state.log_snapshot()?,
+            is_for_all: state.policies.deduplication,
+            snapshot_after: state.policies.deduplication_snapshot.unwrap_or(SNAPSHOT_AFTER),
+            now: state.now(),
+            now_ms: state.now_ms(),
         })
     }
 
@@ -219,7 +219,7 @@ impl Operation {
     #[magnetar_common::boxed]
     pub(super) async fn settle_deduplication(&self, is_replicator: bool) -> Result<(), TopicError> {
         let next = move |topic: &mut Topic| {
-            Ok(topic.publishing.next_deduplication_change(is_replicator, &topic.base))
+            Ok(topic.publishing.next_deduplication_change(is_replicator, &topic.state))
         };
         while let Some(change) = self.step(next).await? {
             match change {
@@ -233,11 +233,11 @@ impl Operation {
     async fn begin_deduplication(&self) -> Result<(), TopicError> {
         // The new table would not track the entries in flight.
         self.pause_for_metadata_write().await?;
-        let begin = self.step(|Topic { publishing, base, .. }| {
+        let begin = self.step(|Topic { publishing, state, .. }| {
             let Some(running) = &mut publishing.deduplication else {
-                return DeduplicationRecovery::new(base).map(Some);
+                return DeduplicationRecovery::new(state).map(Some);
             };
-            running.is_for_all |= base.policies.deduplication;
+            running.is_for_all |= state.policies.deduplication;
             Ok(None)
         });
         let Some(recovery) = begin.await? else { return Ok(()) };
@@ -258,8 +258,8 @@ impl Operation {
 
     async fn end_deduplication(&self) -> Result<(), TopicError> {
         self.check_owner().await?;
-        let begin = self.step(|Topic { publishing, base, .. }| {
-            let is_unneeded = matches!(publishing.next_deduplication_change(false, base), Some(Change::End));
+        let begin = self.step(|Topic { publishing, state, .. }| {
+            let is_unneeded = matches!(publishing.next_deduplication_change(false, state), Some(Change::End));
             let ending = publishing.deduplication.as_mut().filter(|_| is_unneeded);
             Ok(ending.map(|ending| ending.durability.change_record(RecordChange::Delete)))
         });
@@ -267,7 +267,7 @@ impl Operation {
         deletion.wait().await?;
         self.step(|topic| {
             topic.publishing.set_deduplication(None);
-            topic.base.due.trim = true;
+            topic.state.due.trim = true;
             Ok(())
         })
         .await
@@ -277,8 +277,12 @@ impl Operation {
 impl Publishing {
     /// Returns the change that needs an operation. A table that the policy no longer needs is first reduced to the
     /// entries from other clusters.
-    pub(super) fn next_deduplication_change(&mut self, is_replicator: bool, base: &Base) -> Option<Change> {
-        let is_for_all = base.policies.deduplication;
+    pub(super) fn next_deduplication_change(
+        &mut self,
+        is_replicator: bool,
+        state: &TopicState,
+    ) -> Option<Change> {
+        let is_for_all = state.policies.deduplication;
         let Some(running) = &mut self.deduplication else {
             return (is_for_all || is_replicator).then_some(Change::Begin);
         };
@@ -308,20 +312,20 @@ impl Publishing {
     }
 
     /// Takes a snapshot of the deduplication table if one is due, and starts writing it.
-    pub(crate) fn maintain_deduplication(&mut self, base: &Base) {
-        let now = base.now();
-        let now_ms = base.now_ms();
+    pub(crate) fn maintain_deduplication(&mut self, state: &TopicState) {
+        let now = state.now();
+        let now_ms = state.now_ms();
         let Some(deduplication) = &mut self.deduplication else { return };
         let due = deduplication.entries >= ENTRIES_PER_SNAPSHOT
             || deduplication.snapshot_at.is_some_and(|at| at <= now);
         if due {
             let producers = &self.producers;
             deduplication.sequences.evict_idle(now_ms, |name| producers.is_connected(name));
-            deduplication.take_snapshot(base.log.ledgers());
+            deduplication.take_snapshot(state.log.ledgers());
             deduplication.durability.changed(None, now);
         }
         let name = Name::from(CURSOR);
-        deduplication.durability.write_if_due(&deduplication.cursor, &name, &base.events, now);
+        deduplication.durability.write_if_due(&deduplication.cursor, &name, &state.events, now);
     }
 
     /// Takes a final snapshot, so that the next load has nothing to replay. The returned future writes it.

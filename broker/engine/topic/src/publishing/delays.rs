@@ -2,17 +2,17 @@
 
 use magnetar_proto_pulsar::message::Summary;
 
-use crate::base::Base;
 use crate::error::TopicError;
+use crate::state::TopicState;
 use crate::upkeep::{CLIENT_DELAY_TOLERANCE_MS, millis};
 
 /// Minimum time between the end of a message's delay and its expiry, in which it can be delivered.
 const DELIVERY_TIME_MS: u64 = 1_000;
 
-pub(super) fn check(summary: &Summary, base: &Base) -> Result<(), TopicError> {
+pub(super) fn check(summary: &Summary, state: &TopicState) -> Result<(), TopicError> {
     let Some(due_ms) = summary.deliver_at_time.and_then(|at| u64::try_from(at).ok()) else { return Ok(()) };
-    let now_ms = base.now_ms();
-    if let Some(max) = base.policies.delay_max
+    let now_ms = state.now_ms();
+    if let Some(max) = state.policies.delay_max
         && due_ms > now_ms.saturating_add(millis(max))
     {
         return Err(TopicError::NotAllowed(format!(
@@ -20,8 +20,8 @@ pub(super) fn check(summary: &Summary, base: &Base) -> Result<(), TopicError> {
             max.as_secs_f64()
         )));
     }
-    let is_held = base.policies.delayed_delivery && due_ms > now_ms;
-    let Some(age) = base.policies.expiry().filter(|_| is_held) else { return Ok(()) };
+    let is_held = state.policies.delayed_delivery && due_ms > now_ms;
+    let Some(age) = state.policies.expiry().filter(|_| is_held) else { return Ok(()) };
     let published_ms = summary.publish_time.clamp(now_ms.saturating_sub(CLIENT_DELAY_TOLERANCE_MS), now_ms);
     if due_ms + DELIVERY_TIME_MS > published_ms.saturating_add(millis(age)) {
         return Err(TopicError::NotAllowed(format!(

@@ -5,11 +5,11 @@ use magnetar_proto_pulsar::message::summarize_entry;
 use super::Publishing;
 use super::appending::cost;
 use super::interruption::Interruption;
-use crate::base::Base;
 use crate::client::ConnectionId;
 use crate::error::TopicError;
 use crate::index::SequenceError;
 use crate::request::{ProducerKey, Publish};
+use crate::state::TopicState;
 use crate::transactions::{Claim, TransactionError, TransactionId};
 
 /// A message whose relation to a transaction is settled.
@@ -35,29 +35,29 @@ pub(super) enum Membership {
 pub(super) struct Held {
     publish: Publish,
     /// The message's membership, or the claim that the coordinator has yet to verify.
-    state: Result<Membership, Claim>,
+    verified: Result<Membership, Claim>,
 }
 
 impl Publishing {
     /// Publishes a message of a topic that has transactions. `claim` is `None` for a message outside them.
-    pub(super) fn publish_among_transactions(&mut self, mut publish: Publish, base: &mut Base) {
+    pub(super) fn publish_among_transactions(&mut self, mut publish: Publish, state: &mut TopicState) {
         let claim = publish.transaction.take().map(|claim| *claim);
         let key = publish.key;
         let Some(producer) = self.producers.get_mut(key) else { return };
         if producer.closing.is_some() || producer.interruption.is_some() {
             return;
         }
-        let state = match claim {
+        let verified = match claim {
             Some(claim) if producer.stale_claim.as_deref() != Some(&claim) || names_transaction(&publish) => {
-                verify(claim, key, base)
+                verify(claim, key, state)
             }
             _ => Ok(Membership::Plain),
         };
-        match state {
+        match verified {
             Ok(membership) if producer.held.is_empty() => {
-                self.enqueue(Queued { publish, membership, arrived: base.now() }, base)
+                self.enqueue(Queued { publish, membership, arrived: state.now() }, state)
             }
-            state => producer.held.push_back(Held { publish, state }),
+            verified => producer.held.push_back(Held { publish, verified }),
         }
     }
 
@@ -67,7 +67,7 @@ impl Publishing {
         key: ProducerKey,
         claim: &Claim,
         error: Option<&TransactionError>,
-        base: &mut Base,
+        state: &mut TopicState,
     ) {
         if error.is_some_and(TransactionError::is_transient) {
             // The client reconnects, and resends its messages in order.
@@ -80,9 +80,9 @@ impl Publishing {
                     (claim, error),
                     (Claim::Id { .. }, TransactionError::Ended { by_client: true, .. })
                 );
-            for held in producer.held.iter_mut().filter(|held| held.state.as_ref().err() == Some(claim)) {
+            for held in producer.held.iter_mut().filter(|held| held.verified.as_ref().err() == Some(claim)) {
                 // The Go client keeps a transaction's id in the commands of its later, plain batches.
-                held.state = Ok(if is_stale && !names_transaction(&held.publish) {
+                held.verified = Ok(if is_stale && !names_transaction(&held.publish) {
                     Membership::Plain
                 } else {
                     refusal(error)
@@ -92,15 +92,15 @@ impl Publishing {
                 producer.stale_claim = Some(Box::new(claim.clone()));
             }
         }
-        while let Some(Held { publish, state }) = producer.held.pop_front() {
-            match state.or_else(|claim| verify(claim, key, base)) {
+        while let Some(Held { publish, verified }) = producer.held.pop_front() {
+            match verified.or_else(|claim| verify(claim, key, state)) {
                 Ok(membership) => {
-                    let queued = Queued { publish, membership, arrived: base.now() };
+                    let queued = Queued { publish, membership, arrived: state.now() };
                     self.deferred_bytes += cost(&queued);
                     self.deferred.push_back(queued);
                 }
-                state => {
-                    producer.held.push_front(Held { publish, state });
+                verified => {
+                    producer.held.push_front(Held { publish, verified });
                     break;
                 }
             }
@@ -108,7 +108,7 @@ impl Publishing {
         if error.is_none() {
             self.producers.transactional.insert(key.connection);
         }
-        self.retry_deferred(base);
+        self.retry_deferred(state);
     }
 
     /// Returns whether a producer of this connection has written in a transaction, and is still connected.
@@ -118,20 +118,20 @@ impl Publishing {
 }
 
 /// Returns the membership of a claim that is already verified. Otherwise starts a join, and returns the claim.
-fn verify(claim: Claim, producer: ProducerKey, base: &mut Base) -> Result<Membership, Claim> {
-    if let Err(error) = base.log.stored() {
+fn verify(claim: Claim, producer: ProducerKey, state: &mut TopicState) -> Result<Membership, Claim> {
+    if let Err(error) = state.log.stored() {
         return Ok(Membership::Refused(Box::new(error)));
     }
-    if base.terminated {
+    if state.terminated {
         return Ok(Membership::Refused(Box::new(TopicError::Terminated)));
     }
-    if let Some(id) = base.transactions().writable(&claim) {
+    if let Some(id) = state.transactions().writable(&claim) {
         return Ok(Membership::Of {
             id,
             starts_at_zero: matches!(claim, Claim::Producer { is_implicit: true, .. }),
         });
     }
-    base.join_for_producer(&claim, producer);
+    state.join_for_producer(&claim, producer);
     Err(claim)
 }
 

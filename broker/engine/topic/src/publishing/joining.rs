@@ -8,12 +8,12 @@ use super::Publishing;
 use super::encryption::{Encryption, encryption_required};
 use super::producers::{Admission, Producer};
 use crate::actor::Topic;
-use crate::base::Base;
 use crate::error::TopicError;
 use crate::mailbox::AdmissionReply;
 use crate::operation::{Operation, Requester, Subject};
 use crate::replication::is_replicator;
 use crate::request::{AccessMode, AddProducer, Name, Origin, ProducerKey, ProducerReady};
+use crate::state::TopicState;
 
 /// Returns the topic epoch that earlier owners stored.
 pub(super) fn stored_epoch(ml: &ManagedLedger) -> Option<u64> {
@@ -31,14 +31,14 @@ impl Topic {
         if let Err(error) = self.check_producer(&request, origin) {
             return asked.answer(Err(error));
         }
-        let base = &self.base;
-        let is_needed = |name: &String| !name.is_empty() && base.log.is_stored();
+        let state = &self.state;
+        let is_needed = |name: &String| !name.is_empty() && state.log.is_stored();
         let subscription = request.initial_subscription.take().filter(is_needed).map(Name::from);
-        let is_replicator = request.name.as_deref().is_some_and(is_replicator) && base.log.is_stored();
+        let is_replicator = request.name.as_deref().is_some_and(is_replicator) && state.log.is_stored();
         let is_ready = subscription.as_ref().is_none_or(|name| self.subscriptions.contains(name))
-            && !base.lacks_producers()
-            && base.log.is_writable()
-            && self.publishing.next_deduplication_change(is_replicator, base).is_none();
+            && !state.lacks_producers()
+            && state.log.is_writable()
+            && self.publishing.next_deduplication_change(is_replicator, state).is_none();
         if is_ready {
             return self.admit_producer(*request, origin, asked);
         }
@@ -62,24 +62,24 @@ impl Topic {
     }
 
     fn check_producer(&self, request: &AddProducer, origin: Origin) -> Result<(), TopicError> {
-        if self.base.terminated {
+        if self.state.terminated {
             return Err(TopicError::Terminated);
         }
-        if self.base.policies.is_mirror {
+        if self.state.policies.is_mirror {
             let reason =
                 "the topic mirrors a Kafka topic, and accepts no messages before `magnetar migrate finish`";
             return Err(TopicError::NotAllowed(reason.into()));
         }
-        if let Some(breach) = self.upkeep.breach().or_else(|| self.base.storage_breach_of(&request.metadata))
+        if let Some(breach) = self.upkeep.breach().or_else(|| self.state.storage_breach_of(&request.metadata))
         {
             return Err(breach);
         }
-        self.publishing.check_policies(request, origin, &self.base)
+        self.publishing.check_policies(request, origin, &self.state)
     }
 
     fn admit_producer(&mut self, request: AddProducer, origin: Origin, asked: AdmissionReply<ProducerReady>) {
         let key = request.key;
-        let admitted = self.publishing.add_producer(request, origin, &mut self.base);
+        let admitted = self.publishing.add_producer(request, origin, &mut self.state);
         self.answer_producer(key, admitted, |outcome| asked.answer(outcome));
     }
 
@@ -92,7 +92,7 @@ impl Topic {
         let request_id = producer.request_id();
         let client = Arc::clone(&producer.client);
         let joined = publishing.check_predecessor(&producer);
-        let joined = joined.map(|()| publishing.join_exclusive(producer, epoch, &mut self.base));
+        let joined = joined.map(|()| publishing.join_exclusive(producer, epoch, &mut self.state));
         // The next waiting producer gets its turn if this one was rejected.
         publishing.producer_left |= joined.is_err();
         // Every error is reported as `NotReady`, so that the producer retries.
@@ -139,11 +139,16 @@ impl Topic {
 }
 
 impl Publishing {
-    fn check_policies(&self, request: &AddProducer, origin: Origin, base: &Base) -> Result<(), TopicError> {
-        if base.policies.encryption_required && Encryption::of(request, origin) == Encryption::Absent {
+    fn check_policies(
+        &self,
+        request: &AddProducer,
+        origin: Origin,
+        state: &TopicState,
+    ) -> Result<(), TopicError> {
+        if state.policies.encryption_required && Encryption::of(request, origin) == Encryption::Absent {
             return Err(encryption_required());
         }
-        let full = base.policies.producers_max.is_some_and(|max| self.producers.len() >= max as usize);
+        let full = state.policies.producers_max.is_some_and(|max| self.producers.len() >= max as usize);
         if full
             && !request.name.as_deref().is_some_and(is_replicator)
             && self.producers.get(request.key).is_none()
@@ -160,17 +165,17 @@ impl Publishing {
         &mut self,
         mut request: AddProducer,
         origin: Origin,
-        base: &mut Base,
+        state: &mut TopicState,
     ) -> Result<ProducerReady, TopicError> {
         let name = match request.name.take().filter(|name| !name.is_empty()) {
             Some(given) => given,
             // The names of a restored topic's producers may come from another cluster's generator. Reusing one would make
             // new messages look like duplicates.
-            None => std::iter::repeat_with(|| base.env.names.next())
+            None => std::iter::repeat_with(|| state.env.names.next())
                 .find(|name| self.deduplication().is_none_or(|known| known.stored(name).is_none()))
                 .expect("the names never end"),
         };
-        let producer = Producer::new(request, origin, name, &base.env.names, base.now(), base.now_ms());
+        let producer = Producer::new(request, origin, name, &state.env.names, state.now(), state.now_ms());
         let admission = self.producers.admit(&producer);
         // Admission may have removed this producer's previous connection, which could have been blocking
         // waiting producers.
@@ -185,14 +190,14 @@ impl Publishing {
                 Ok(self.ready(known))
             }
             Admission::Join => Ok(self.join(producer)),
-            Admission::JoinExclusive { topic_epoch } => Ok(self.join_exclusive(producer, topic_epoch, base)),
+            Admission::JoinExclusive { topic_epoch } => Ok(self.join_exclusive(producer, topic_epoch, state)),
             Admission::Fence { topic_epoch } => {
                 // No other producer may store anything once the new one has exclusive access. The
                 // disconnected producers reconnect, and are then rejected for their old epoch.
                 self.disconnect(&TopicError::ProducerFenced(
                     "another producer took exclusive access to the topic with ExclusiveWithFencing".into(),
                 ));
-                Ok(self.join_exclusive(producer, topic_epoch, base))
+                Ok(self.join_exclusive(producer, topic_epoch, state))
             }
             Admission::Wait => {
                 let mut answer = self.ready(&producer);
@@ -228,9 +233,14 @@ impl Publishing {
 
     /// Adds an exclusive producer, and starts to store its topic epoch. A non-persistent topic keeps the epoch
     /// only in memory.
-    fn join_exclusive(&mut self, mut producer: Producer, epoch: u64, base: &mut Base) -> ProducerReady {
+    fn join_exclusive(
+        &mut self,
+        mut producer: Producer,
+        epoch: u64,
+        state: &mut TopicState,
+    ) -> ProducerReady {
         self.producers.topic_epoch = Some(epoch);
-        match base.log.stored_mut() {
+        match state.log.stored_mut() {
             Ok(ml) => ml.set_property_in_background(TOPIC_EPOCH_PROPERTY, Some(epoch.to_string())),
             Err(_) => self.producers.durable_epoch = Some(epoch),
         }

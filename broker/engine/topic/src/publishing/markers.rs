@@ -6,17 +6,17 @@ use magnetar_proto_pulsar::message::summarize_entry;
 
 use super::Publishing;
 use super::appending::{InFlight, stamp_of, store};
-use crate::base::Base;
+use crate::state::TopicState;
 use crate::transactions::Outcome;
 
 impl Publishing {
     /// Appends the markers that are due, as far as the log accepts them. The log's next event retries the others.
-    pub(crate) fn append_markers(&mut self, base: &mut Base) {
-        if self.is_paused || base.lacks_producers() {
+    pub(crate) fn append_markers(&mut self, state: &mut TopicState) {
+        if self.is_paused || state.lacks_producers() {
             // This is called again after the pause, and after the state of the producers is recovered.
             return;
         }
-        while let Some(transactions) = &base.transactions
+        while let Some(transactions) = &state.transactions
             && let Some(&id) = transactions.table.markers_due.front()
         {
             let (outcome, producer) = transactions.table.marker(id);
@@ -25,28 +25,28 @@ impl Publishing {
                 (id.coordinator, id.number),
                 outcome == Outcome::Committed,
                 producer,
-                base.now_ms(),
+                state.now_ms(),
             );
             let summary = summarize_entry(&bytes).expect("a marker has valid metadata");
-            match store(&bytes, &summary, None, Some(stamp_of(id, Some(outcome))), base) {
+            match store(&bytes, &summary, None, Some(stamp_of(id, Some(outcome))), state) {
                 Ok((position, index)) => {
                     self.in_flight.push_back(InFlight::marker(position, index, bytes, summary, id, outcome))
                 }
                 Err(AppendRefused { reason: AppendErrorKind::QueueFull, .. }) => return,
                 Err(AppendRefused { reason: AppendErrorKind::NotWritable, .. }) => {
-                    if let Ok(ml) = base.log.stored_mut() {
+                    if let Ok(ml) = state.log.stored_mut() {
                         ml.start_writing();
                     }
                     return;
                 }
                 // A broker that does not know transactions has terminated the topic. Only a snapshot can store the outcome.
-                Err(_) if base.log.stored().is_ok_and(|ml| ml.terminated().is_some()) => {
-                    base.transactions().table.confirm_marker(id, outcome, None);
-                    base.update_stable_position();
+                Err(_) if state.log.stored().is_ok_and(|ml| ml.terminated().is_some()) => {
+                    state.transactions().table.confirm_marker(id, outcome, None);
+                    state.update_stable_position();
                 }
-                Err(refused) => return base.fail(&refused.to_string()),
+                Err(refused) => return state.fail(&refused.to_string()),
             }
-            base.transactions().table.markers_due.pop_front();
+            state.transactions().table.markers_due.pop_front();
         }
     }
 }

@@ -16,8 +16,8 @@ use super::appending::{InFlight, store};
 use super::encryption::encryption_required;
 use super::sizes::{self, MESSAGE_SIZE_FLAG};
 use crate::actor::Topic;
-use crate::base::Base;
 use crate::operation::Subject;
+use crate::state::TopicState;
 use crate::{Handle, TopicError};
 
 /// All records that the source has within a range of offsets.
@@ -34,8 +34,8 @@ impl Handle {
     pub async fn append_copies(&self, copies: Arc<Copies>) -> Result<u64, TopicError> {
         let offered = Arc::clone(&copies);
         let at_once = self.run_sync(move |topic| {
-            let base = &topic.base;
-            let is_ready = !base.lacks_producers() && base.log.is_writable() && next_index(base)? > 0;
+            let state = &topic.state;
+            let is_ready = !state.lacks_producers() && state.log.is_writable() && next_index(state)? > 0;
             is_ready.then(|| topic.append_copies(&offered)).transpose()
         });
         if let Some(end) = at_once.await? {
@@ -45,10 +45,10 @@ impl Handle {
             let offsets = copies.offsets.clone();
             let start = operation.record(move |topic| {
                 topic.check_mirror()?;
-                if next_index(&topic.base)? == 0 && offsets.start > 0 {
-                    topic.base.start_index_at(offsets.start)?;
+                if next_index(&topic.state)? == 0 && offsets.start > 0 {
+                    topic.state.start_index_at(offsets.start)?;
                 }
-                Ok(offsets.contains(&next_index(&topic.base)?))
+                Ok(offsets.contains(&next_index(&topic.state)?))
             });
             if start.await? {
                 operation.recover_producers().await?;
@@ -60,48 +60,48 @@ impl Handle {
     }
 }
 
-fn next_index(base: &Base) -> Result<u64, TopicError> {
-    base.log.ledgers().next_index().filter(|_| base.index.is_some()).ok_or_else(TopicError::closed)
+fn next_index(state: &TopicState) -> Result<u64, TopicError> {
+    state.log.ledgers().next_index().filter(|_| state.index.is_some()).ok_or_else(TopicError::closed)
 }
 
 impl Topic {
     fn check_mirror(&self) -> Result<(), TopicError> {
-        let base = &self.base;
-        if !base.policies.is_mirror {
+        let state = &self.state;
+        if !state.policies.is_mirror {
             return Err(TopicError::NotAllowed("the topic is not a mirror".into()));
         }
         let refusals = [
-            base.terminated.then_some(TopicError::Terminated),
-            base.policies.encryption_required.then(encryption_required),
+            state.terminated.then_some(TopicError::Terminated),
+            state.policies.encryption_required.then(encryption_required),
         ];
         refusals
             .into_iter()
             .flatten()
             .next()
             .or_else(|| self.upkeep.breach())
-            .or_else(|| self.base.storage_breach())
+            .or_else(|| self.state.storage_breach())
             .map_or(Ok(()), Err)
     }
 
     fn append_copies(&mut self, copies: &Copies) -> Result<u64, TopicError> {
         self.check_mirror()?;
-        let base = &mut self.base;
-        let next = next_index(base)?;
+        let state = &mut self.state;
+        let next = next_index(state)?;
         if next < copies.offsets.start {
             return Err(TopicError::NotReady(format!("the topic needs the records from offset {next} on")));
         }
         if next < copies.offsets.end {
-            self.publishing.append_copies(copies, base)?;
+            self.publishing.append_copies(copies, state)?;
         }
-        next_index(base)
+        next_index(state)
     }
 }
 
 impl Publishing {
-    fn append_copies(&mut self, copies: &Copies, base: &mut Base) -> Result<(), TopicError> {
+    fn append_copies(&mut self, copies: &Copies, state: &mut TopicState) -> Result<(), TopicError> {
         for (first, batch) in &copies.batches {
             let header = Header::read(batch).map_err(|error| TopicError::Invalid(error.to_string()))?;
-            let next = next_index(base)?;
+            let next = next_index(state)?;
             if first + u64::from(header.count) <= next {
                 continue;
             }
@@ -110,27 +110,27 @@ impl Publishing {
                     "the topic has a part of the batch at offset {first} already"
                 )));
             }
-            let bytes_max = sizes::copy_bytes_max(base);
+            let bytes_max = sizes::copy_bytes_max(state);
             if batch.len() > bytes_max {
-                sizes::refuse(batch.len(), bytes_max, MESSAGE_SIZE_FLAG, base);
+                sizes::refuse(batch.len(), bytes_max, MESSAGE_SIZE_FLAG, state);
                 return Err(TopicError::NotAllowed(format!(
                     "the record at offset {first} is larger than {bytes_max} bytes; see {MESSAGE_SIZE_FLAG}"
                 )));
             }
-            sizes::check_storable(batch.len(), base)?;
-            if !(self.append_gap(*first, base)? && self.append_copy(batch.clone(), Some(&header), base)?) {
+            sizes::check_storable(batch.len(), state)?;
+            if !(self.append_gap(*first, state)? && self.append_copy(batch.clone(), Some(&header), state)?) {
                 return Ok(());
             }
-            assert_eq!(next_index(base)?, first + u64::from(header.count), "a copy must keep its offsets");
+            assert_eq!(next_index(state)?, first + u64::from(header.count), "a copy must keep its offsets");
         }
-        self.append_gap(copies.offsets.end, base).map(drop)
+        self.append_gap(copies.offsets.end, state).map(drop)
     }
 
     /// Takes up the offsets before `end`. Returns false if the rest must wait.
-    fn append_gap(&mut self, end: u64, base: &mut Base) -> Result<bool, TopicError> {
-        while let missing @ 1.. = end.saturating_sub(next_index(base)?) {
-            let gap = marker::build_gap(missing.min(marker::GAP_OFFSETS_MAX) as u32, base.now_ms());
-            if !self.append_copy(gap, None, base)? {
+    fn append_gap(&mut self, end: u64, state: &mut TopicState) -> Result<bool, TopicError> {
+        while let missing @ 1.. = end.saturating_sub(next_index(state)?) {
+            let gap = marker::build_gap(missing.min(marker::GAP_OFFSETS_MAX) as u32, state.now_ms());
+            if !self.append_copy(gap, None, state)? {
                 return Ok(false);
             }
         }
@@ -142,22 +142,22 @@ impl Publishing {
         &mut self,
         bytes: Bytes,
         header: Option<&Header>,
-        base: &mut Base,
+        state: &mut TopicState,
     ) -> Result<bool, TopicError> {
-        if self.is_paused || !self.may_publish(base.now()) || base.storage_breach().is_some() {
+        if self.is_paused || !self.may_publish(state.now()) || state.storage_breach().is_some() {
             return Ok(false);
         }
         let (format, summary) = match header {
-            Some(header) => (Format::Kafka, conversion::summary(header, base.now_ms())),
+            Some(header) => (Format::Kafka, conversion::summary(header, state.now_ms())),
             None => (Format::Pulsar, summarize_entry(&bytes).expect("a marker has valid metadata")),
         };
-        let (position, index) = match store(&bytes, &summary, header, None, base) {
+        let (position, index) = match store(&bytes, &summary, header, None, state) {
             Ok(stored) => stored,
             Err(AppendRefused {
                 reason: AppendErrorKind::QueueFull | AppendErrorKind::NotWritable, ..
             }) => return Ok(false),
             Err(refused) => {
-                base.fail(&refused.to_string());
+                state.fail(&refused.to_string());
                 return Err(TopicError::closed());
             }
         };
@@ -165,7 +165,7 @@ impl Publishing {
             self.throttle.spend(
                 header.map_or(0, |header| header.count.into()),
                 bytes.len() as u64,
-                base.now(),
+                state.now(),
             );
         }
         self.in_flight.push_back(InFlight::copied(position, index, format, bytes, summary));

@@ -34,13 +34,13 @@ use producers::{Producer, Producers};
 pub use sizes::MESSAGE_SIZE_FLAG;
 pub(crate) use stamping::NewEntry;
 
-use super::base::Base;
 use super::client::ConnectionId;
 use super::departed::RemovedClient;
 use super::error::TopicError;
 use super::gauges::Sample;
 use super::mailbox::Gate;
 use super::rates::{Counter, SharedThrottle, Throttle};
+use super::state::TopicState;
 
 use super::stats::{PublisherStats, TopicStats};
 use super::timestamp::iso8601;
@@ -79,9 +79,9 @@ pub(super) struct Publishing {
 }
 
 impl Publishing {
-    pub(super) fn new(base: &Base, gate: Gate) -> Self {
+    pub(super) fn new(state: &TopicState, gate: Gate) -> Self {
         Publishing {
-            producers: Producers::new(base.log.stored().ok()),
+            producers: Producers::new(state.log.stored().ok()),
             in_flight: VecDeque::new(),
             deferred: VecDeque::new(),
             deferred_bytes: 0,
@@ -91,7 +91,7 @@ impl Publishing {
             throttle: Throttle::default(),
             deduplication: None,
             producer_left: false,
-            incoming: Counter::new(base.now()),
+            incoming: Counter::new(state.now()),
             latency_micros: 0,
             entries_added: 0,
             chunks_published: false,
@@ -176,11 +176,11 @@ impl Publishing {
     }
 
     /// Explains why no messages are being published, or reports that publishing works.
-    pub(super) fn why(&self, base: &Base, breach: Option<TopicError>) -> Result<Why, TopicError> {
-        let ml = base.log.stored()?;
+    pub(super) fn why(&self, state: &TopicState, breach: Option<TopicError>) -> Result<Why, TopicError> {
+        let ml = state.log.stored()?;
         let bookies = self.in_flight.len();
         let deferred = self.deferred.len();
-        let Reason { flowing, because } = if base.terminated {
+        let Reason { flowing, because } = if state.terminated {
             stalled("the topic was terminated and accepts no more messages")
         } else if let Some(breach) = breach {
             stalled(breach.to_string())
@@ -202,15 +202,15 @@ impl Publishing {
                 "producers are waiting for exclusive access, and the producer that holds it has sent \
                  nothing yet",
             )
-        } else if base.now_ms() < self.last_publish_ms + IDLE_AFTER_MS {
+        } else if state.now_ms() < self.last_publish_ms + IDLE_AFTER_MS {
             flowing("the producers are sending, and everything that was sent is stored")
         } else {
             flowing("everything that was sent is stored, and the producers are idle")
         };
-        let because = match base.blocking_transaction() {
+        let because = match state.blocking_transaction() {
             Some(id) => format!(
                 "{because}; readers stop at the first message of open {}",
-                base.explain_transaction(id)
+                state.explain_transaction(id)
             ),
             None => because,
         };

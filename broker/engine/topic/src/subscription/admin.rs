@@ -10,10 +10,10 @@ use magnetar_proto_base::ids::Position;
 use super::Subscriptions;
 use super::durability::PendingWrite;
 use super::state::Subscription;
-use crate::base::Base;
 use crate::delivery::{Backlog, History};
 use crate::error::TopicError;
 use crate::request::Acked;
+use crate::state::TopicState;
 
 pub(crate) struct Skipped {
     entries: u64,
@@ -29,8 +29,12 @@ impl Subscriptions {
         self.by_name.get_mut(name).ok_or_else(|| not_found(name))
     }
 
-    pub(crate) fn properties(&self, name: &str, base: &Base) -> Result<BTreeMap<String, String>, TopicError> {
-        base.log.stored()?;
+    pub(crate) fn properties(
+        &self,
+        name: &str,
+        state: &TopicState,
+    ) -> Result<BTreeMap<String, String>, TopicError> {
+        state.log.stored()?;
         Ok(self.find(name)?.properties.clone())
     }
 
@@ -40,11 +44,11 @@ impl Subscriptions {
         &self,
         name: &str,
         n: u64,
-        base: &Base,
+        state: &TopicState,
     ) -> Result<Option<Position>, TopicError> {
         let subscription = self.find(name)?;
-        let list = base.log.ledgers();
-        let Some(last) = base.readable_up_to() else { return Ok(None) };
+        let list = state.log.ledgers();
+        let Some(last) = state.readable_up_to() else { return Ok(None) };
         let mut left = n;
         let mut position = list.next_after(subscription.cursor.mark_delete());
         let mut found = None;
@@ -63,17 +67,17 @@ impl Subscriptions {
         &mut self,
         name: &str,
         target: Option<Position>,
-        base: &mut Base,
+        state: &mut TopicState,
     ) -> Result<Skipped, TopicError> {
         let subscription = self.find_mut(name)?;
         let Some(target) = target else { return Ok(Skipped { entries: 0, write: PendingWrite::NONE }) };
-        let skipped = subscription.skip_through(target, base.log.ledgers());
-        if skipped > 0 && base.log.ledgers().next_index().is_some() {
-            super::seek::mark_skip(&mut subscription.cursor, target, base.now_ms());
+        let skipped = subscription.skip_through(target, state.log.ledgers());
+        if skipped > 0 && state.log.ledgers().next_index().is_some() {
+            super::seek::mark_skip(&mut subscription.cursor, target, state.now_ms());
         }
-        base.due.trim = true;
-        base.due.release = true;
-        Ok(Skipped { entries: skipped, write: subscription.write_now(base.now()) })
+        state.due.trim = true;
+        state.due.release = true;
+        Ok(Skipped { entries: skipped, write: subscription.write_now(state.now()) })
     }
 
     /// Acknowledges individual entries or parts of batches. Changes nothing if one of the entries
@@ -82,9 +86,9 @@ impl Subscriptions {
         &mut self,
         name: &str,
         ids: Vec<Acked>,
-        base: &mut Base,
+        state: &mut TopicState,
     ) -> Result<PendingWrite, TopicError> {
-        let list = base.log.stored()?.ledgers();
+        let list = state.log.stored()?.ledgers();
         if let Some(missing) = ids.iter().map(|id| id.position).find(|position| !list.holds(*position)) {
             return Err(TopicError::Invalid(format!(
                 "there is no message {missing}, so no messages were skipped"
@@ -99,12 +103,12 @@ impl Subscriptions {
                         .into(),
                 )
             };
-            subscription.ack_one(id, &base.context(None)).ok_or_else(refused)?;
+            subscription.ack_one(id, &state.context(None)).ok_or_else(refused)?;
         }
         subscription.due = true;
-        base.due.trim = true;
-        base.due.release = true;
-        Ok(subscription.write_now(base.now()))
+        state.due.trim = true;
+        state.due.release = true;
+        Ok(subscription.write_now(state.now()))
     }
 
     /// Returns a search for the last entry that was published more than `seconds` ago. It runs outside the topic's
@@ -113,12 +117,12 @@ impl Subscriptions {
         &self,
         name: &str,
         seconds: u64,
-        base: &Base,
+        state: &TopicState,
     ) -> Result<BoxFuture<'static, Result<Option<Position>, TopicError>>, TopicError> {
-        let before = base.now_ms().saturating_sub(seconds.saturating_mul(1_000));
-        let from = base.log.ledgers().next_after(self.find(name)?.cursor.mark_delete());
-        let log = base.age_search()?;
-        let readable = base.readable_up_to();
+        let before = state.now_ms().saturating_sub(seconds.saturating_mul(1_000));
+        let from = state.log.ledgers().next_after(self.find(name)?.cursor.mark_delete());
+        let log = state.age_search()?;
+        let readable = state.readable_up_to();
         let search = async move {
             let young = log.first_since(from, before).await;
             young.map(|young| young.map_or(readable, |(first, _)| log.list.previous(first).min(readable)))
@@ -130,42 +134,42 @@ impl Subscriptions {
         &mut self,
         name: &str,
         last: Option<Position>,
-        base: &mut Base,
+        state: &mut TopicState,
     ) -> Result<PendingWrite, TopicError> {
-        let expired = self.skip_to(name, last, base)?;
+        let expired = self.skip_to(name, last, state)?;
         let counters = &mut self.find_mut(name)?.counters;
         counters.expired.add(expired.entries, 0);
-        counters.last_expire_ms = base.now_ms();
+        counters.last_expire_ms = state.now_ms();
         Ok(expired.write)
     }
 
     /// Returns a snapshot of the subscription's backlog, which can be read outside the topic's task.
-    pub(crate) fn backlog(&self, name: &str, base: &Base) -> Result<Box<Backlog>, TopicError> {
+    pub(crate) fn backlog(&self, name: &str, state: &TopicState) -> Result<Box<Backlog>, TopicError> {
         let subscription = self.find(name)?;
-        let ml = base.log.stored()?;
+        let ml = state.log.stored()?;
         Ok(Box::new(Backlog::new(
             ml.reader(),
             subscription.cursor.clone(),
             ml.ledgers().clone(),
-            base.readable_up_to(),
-            base.aborted().cloned(),
-            base.converter().clone(),
+            state.readable_up_to(),
+            state.aborted().cloned(),
+            state.converter().clone(),
         )))
     }
 
     /// Returns a snapshot for browsing the stored entries, with a copy of the named subscription's cursor if
     /// a name is given.
-    pub(crate) fn history(&self, name: Option<&str>, base: &Base) -> Result<History, TopicError> {
-        let ml = base.log.stored()?;
+    pub(crate) fn history(&self, name: Option<&str>, state: &TopicState) -> Result<History, TopicError> {
+        let ml = state.log.stored()?;
         let cursor = name.map(|name| self.find(name).map(|found| found.cursor.clone())).transpose()?;
         Ok(History::new(
             ml.reader(),
             ml.ledgers().clone(),
-            base.readable_up_to(),
-            base.aborted().cloned(),
+            state.readable_up_to(),
+            state.aborted().cloned(),
             cursor,
-            base.converter().clone(),
-            base.counter()?,
+            state.converter().clone(),
+            state.counter()?,
         ))
     }
 }

@@ -7,18 +7,18 @@ use magnetar_broker_log::managed_ledger::MarkDelete;
 use magnetar_proto_base::ids::LedgerId;
 
 use super::durability::{Durability, PendingWrite, RecordChange};
-use super::filter::Wish;
+use super::filter::Selectors;
 use super::selecting::KnownFilters;
 use super::subscribing::cursor_after;
 use super::{Subscriptions, saved};
 use crate::actor::Topic;
-use crate::base::Base;
 use crate::error::TopicError;
 use crate::operation::{Operation, Subject};
 use crate::replication::is_replicator;
 use crate::request::{Name, SubscriptionType};
 use crate::retention::ReaderChange;
 use crate::retention::TopicRecord;
+use crate::state::TopicState;
 
 type Properties = BTreeMap<String, String>;
 
@@ -34,13 +34,13 @@ impl Operation {
     ) -> Result<AddedCursor, TopicError> {
         // A write that has begun holds up the topic's other operations until an outage has ended.
         self.check_owner().await?;
-        let begin = self.step(|topic| Ok((topic.base.owner()?, topic.base.env.config.clone())));
+        let begin = self.step(|topic| Ok((topic.state.owner()?, topic.state.env.config.clone())));
         let (mut owner, config) = begin.await?;
         match owner.add_cursor(&config, name, cursor.snapshot(), properties).await {
             Ok(added) => Ok(added),
             Err(error @ CursorError::Fenced(_)) => {
                 self.step(move |topic| {
-                    topic.base.fail(&error.to_string());
+                    topic.state.fail(&error.to_string());
                     Err(TopicError::NotReady(error.to_string()))
                 })
                 .await
@@ -61,35 +61,35 @@ impl Operation {
         kind: SubscriptionType,
     ) -> Result<(), TopicError> {
         let is_limited = !is_replicator(&name);
-        let check = self.step(move |Topic { subscriptions, base, .. }| {
+        let check = self.step(move |Topic { subscriptions, state, .. }| {
             if is_limited {
-                subscriptions.check_subscription_limit(0, base)?;
+                subscriptions.check_subscription_limit(0, state)?;
             }
             subscriptions.check_hard_limit()?;
-            Ok(base.now_ms())
+            Ok(state.now_ms())
         });
-        let state = saved::first_record(check.await?, mark);
+        let record = saved::first_record(check.await?, mark);
         let mut first = Cursor::new(mark);
-        first.set_attachment(state.clone());
+        first.set_attachment(record.clone());
         let added = self.add_cursor(&name, &first, properties).await?;
         self.step(move |topic| {
             let starts_compacted = mark == MarkDelete::before(LedgerId(0)) && topic.compacted().is_some();
-            let Topic { subscriptions, base, .. } = topic;
+            let Topic { subscriptions, state, .. } = topic;
             // A reader may have taken the name meanwhile.
-            subscriptions.forget(&name, base);
-            let (store, mut cursor, properties) = added.cursor.restore(base.log.ledgers());
+            subscriptions.forget(&name, state);
+            let (store, mut cursor, properties) = added.cursor.restore(state.log.ledgers());
             let stored_mark = if added.is_new { mark } else { cursor.mark_delete() };
             if added.is_new {
-                cursor = if starts_compacted { Cursor::new(mark) } else { cursor_after(base, mark) };
-                cursor.set_attachment(state);
+                cursor = if starts_compacted { Cursor::new(mark) } else { cursor_after(state, mark) };
+                cursor.set_attachment(record);
             } else if !kind.is_single() {
-                cursor.wait_before_all(false, base.log.ledgers());
+                cursor.wait_before_all(false, state.log.ledgers());
             }
             let mut durability = Durability::new(store, stored_mark);
             if cursor.mark_delete() != stored_mark {
-                durability.changed(None, base.now());
+                durability.changed(None, state.now());
             }
-            subscriptions.insert(&name, cursor, Some(durability), properties, kind, base)
+            subscriptions.insert(&name, cursor, Some(durability), properties, kind, state)
         })
         .await
     }
@@ -126,8 +126,8 @@ impl Operation {
         if !self.delete_cursor(name.clone(), check).await? {
             return Ok(false);
         }
-        self.step(move |Topic { subscriptions, base, .. }| {
-            subscriptions.forget(&name, base);
+        self.step(move |Topic { subscriptions, state, .. }| {
+            subscriptions.forget(&name, state);
             Ok(true)
         })
         .await
@@ -141,12 +141,12 @@ impl Operation {
         edit: impl FnOnce(&mut Properties) + Send + 'static,
     ) -> Result<Properties, TopicError> {
         let found = name.clone();
-        let read = self.step(move |Topic { subscriptions, base, .. }| {
-            Ok((subscriptions.properties(&found, base)?, subscriptions.has_stored_cursor(&found)))
+        let read = self.step(move |Topic { subscriptions, state, .. }| {
+            Ok((subscriptions.properties(&found, state)?, subscriptions.has_stored_cursor(&found)))
         });
         let (mut properties, is_stored) = read.await?;
         edit(&mut properties);
-        Wish::parse(&properties)?;
+        Selectors::parse(&properties)?;
         if is_stored {
             self.check_owner().await?;
             self.change_record(name.clone(), RecordChange::Properties(properties.clone())).await?;
@@ -185,22 +185,22 @@ impl Subscriptions {
     }
 
     /// Returns whether a consumer can use the subscription only after an operation.
-    pub(crate) fn is_changing(&self, name: &str, base: &Base) -> bool {
+    pub(crate) fn is_changing(&self, name: &str, state: &TopicState) -> bool {
         // A client discards the messages that it receives before the response to its seek.
-        let is_reset = matches!(base.operations.running(), Some(Subject::Reset(reset)) if **reset == *name);
+        let is_reset = matches!(state.operations.running(), Some(Subject::Reset(reset)) if **reset == *name);
         let is_unusable =
             |durability: &Durability| durability.is_ending() || durability.is_recorded_as_unused();
         is_reset || self.durability(name).is_some_and(is_unusable)
     }
 
     /// Removes a subscription whose cursor is not stored, and disconnects its consumers.
-    pub(super) fn forget(&mut self, name: &str, base: &mut Base) {
+    pub(super) fn forget(&mut self, name: &str, state: &mut TopicState) {
         if self.contains(name) {
-            self.disconnect_consumers(name, &base.context(None));
-            self.pass_on_origin(name, base);
+            self.disconnect_consumers(name, &state.context(None));
+            self.pass_on_origin(name, state);
             self.by_name.remove(name);
-            base.due.release = true;
-            base.due.trim = true;
+            state.due.release = true;
+            state.due.trim = true;
         }
     }
 }

@@ -106,30 +106,31 @@ impl Subscription {
             if is_paused { Allowance::NONE } else { self.throttle.allows(cx.now).and(shared.allows(cx.now)) };
         if self.queue.is_some() {
             self.dispatch_queue(cx, runs);
-        }
-        while self.queue.is_none() && !self.allowance.is_spent() {
-            self.unpark(cx);
-            self.pull_due(cx);
-            let progress = match self.dispatcher.want() {
-                Want::Nothing => {
-                    // A subscription of a non-persistent topic is never parked, because each undeliverable
-                    // entry must be dropped for it.
-                    self.is_blocked = cx.topic.log.is_stored();
-                    false
-                }
-                Want::Replay(positions) => self.dispatch_replay(&positions, cx),
-                Want::New => {
-                    let first = self.read_position;
-                    let before = self.counters.out.messages;
-                    let progress = self.dispatch_new(cx, runs);
-                    if self.counters.out.messages > before {
-                        cx.topic.note_delivery(first, self.counters.out.messages - before, cx.now_ms);
+        } else {
+            while !self.allowance.is_spent() {
+                self.unpark(cx);
+                self.pull_due(cx);
+                let progress = match self.dispatcher.want() {
+                    Want::Nothing => {
+                        // A subscription of a non-persistent topic is never parked, because each undeliverable
+                        // entry must be dropped for it.
+                        self.is_blocked = cx.topic.log.is_stored();
+                        false
                     }
-                    progress
+                    Want::Replay(positions) => self.dispatch_replay(&positions, cx),
+                    Want::New => {
+                        let first = self.read_position;
+                        let before = self.counters.out.messages;
+                        let progress = self.dispatch_new(cx, runs);
+                        if self.counters.out.messages > before {
+                            cx.topic.note_delivery(first, self.counters.out.messages - before, cx.now_ms);
+                        }
+                        progress
+                    }
+                };
+                if !progress {
+                    break;
                 }
-            };
-            if !progress {
-                break;
             }
         }
         self.dispatcher.end_turn();
@@ -506,7 +507,7 @@ impl Subscription {
         if self.read_compacted
             && let Some(left) = compaction::surviving_messages(&entry.bytes)
         {
-            ack_set = both(ack_set, left);
+            ack_set = intersect_ack_sets(ack_set, left);
             if ack_set.iter().all(|word| *word == 0) {
                 self.ack_entry(position, cx);
                 return Outcome::Handled;
@@ -633,7 +634,7 @@ impl Subscription {
 }
 
 /// Returns the intersection of two bit sets of batch indexes. An empty `acks_left` means all indexes.
-fn both(acks_left: Vec<u64>, left: Vec<u64>) -> Vec<u64> {
+fn intersect_ack_sets(acks_left: Vec<u64>, left: Vec<u64>) -> Vec<u64> {
     if acks_left.is_empty() {
         left
     } else {

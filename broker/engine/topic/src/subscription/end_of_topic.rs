@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::durability::PendingWrite;
 use super::state::Subscription;
 use super::{Context, Subscriptions};
-use crate::base::Base;
 use crate::error::TopicError;
+use crate::state::TopicState;
 
 /// Time after which a reader with one delivered but unacknowledged entry counts as finished. A reconnecting
 /// reader is sent the last entry that it has read, discards it and never acknowledges it.
@@ -14,8 +14,8 @@ const LAST_ENTRY_READ_MS: u64 = 10 * 60 * 1_000;
 
 impl Subscriptions {
     /// Returns whether the subscription exists and has no backlog.
-    pub(crate) fn is_at_end(&self, name: &str, base: &Base) -> bool {
-        self.find(name).is_ok_and(|subscription| subscription.backlog(base.log.ledgers()) == 0)
+    pub(crate) fn is_at_end(&self, name: &str, state: &TopicState) -> bool {
+        self.find(name).is_ok_and(|subscription| subscription.backlog(state.log.ledgers()) == 0)
     }
 
     /// Persists the subscription's acknowledgements now, unless they are already durable.
@@ -29,19 +29,19 @@ impl Subscriptions {
 
     /// Returns the time since the last delivery to the consumer of an Exclusive or Failover subscription, if
     /// that consumer has acknowledged nothing since it connected.
-    pub(crate) fn silent_for(&self, name: &str, base: &Base) -> Option<Duration> {
+    pub(crate) fn silent_for(&self, name: &str, state: &TopicState) -> Option<Duration> {
         let subscription = self.find(name).ok().filter(|subscription| subscription.kind.is_single())?;
         let consumer = subscription.consumers.values().find(|c| c.entries_out > 0 && c.last_acked_ms == 0)?;
-        Some(Duration::from_millis(base.now_ms().saturating_sub(consumer.last_consumed_ms)))
+        Some(Duration::from_millis(state.now_ms().saturating_sub(consumer.last_consumed_ms)))
     }
 
     /// Returns whether all subscriptions and readers have read the whole topic.
-    pub(crate) fn are_all_at_end(&self, base: &Base) -> bool {
-        let is_at_end = |subscription: &Subscription| match subscription.backlog(base.log.ledgers()) {
+    pub(crate) fn are_all_at_end(&self, state: &TopicState) -> bool {
+        let is_at_end = |subscription: &Subscription| match subscription.backlog(state.log.ledgers()) {
             0 => true,
             1 if subscription.durability.is_none() => {
                 let sent_ms = subscription.counters.last_consumed_ms;
-                sent_ms > 0 && base.now_ms() >= sent_ms + LAST_ENTRY_READ_MS
+                sent_ms > 0 && state.now_ms() >= sent_ms + LAST_ENTRY_READ_MS
             }
             _ => false,
         };

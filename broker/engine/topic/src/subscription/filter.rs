@@ -45,7 +45,7 @@ type Place = (Position, Option<i32>);
 
 /// The selectors of a consumer or of a subscription. The default selects every message.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Wish {
+pub(crate) struct Selectors {
     selectors: Vec<Selector>,
     /// The JMS connection whose own messages are not wanted.
     own_connection: Option<String>,
@@ -53,8 +53,8 @@ pub(crate) struct Wish {
     pub(super) drops_others: bool,
 }
 
-impl Wish {
-    pub(crate) fn parse(arguments: &Arguments) -> Result<Wish, TopicError> {
+impl Selectors {
+    pub(crate) fn parse(arguments: &Arguments) -> Result<Selectors, TopicError> {
         let argument =
             |name| arguments.get(name).map(String::as_str).filter(|value| !value.trim().is_empty());
         let of_jms = |name| argument(name).filter(|_| argument(JMS_FILTERING) == Some("true"));
@@ -62,11 +62,14 @@ impl Wish {
         let selectors = texts.into_iter().filter_map(|(text, dialect)| Some(Selector::parse(text?, dialect)));
         let selectors =
             selectors.collect::<Result<_, _>>().map_err(|error| TopicError::NotAllowed(error.to_string()))?;
-        let wish =
-            Wish { selectors, own_connection: of_jms(JMS_NO_LOCAL).map(str::to_owned), drops_others: false };
-        let drops_others =
-            !wish.is_all() && (of_jms(JMS_ACTION) == Some("drop") || of_jms(JMS_FORCE_DROP) == Some("true"));
-        Ok(Wish { drops_others, ..wish })
+        let selectors = Selectors {
+            selectors,
+            own_connection: of_jms(JMS_NO_LOCAL).map(str::to_owned),
+            drops_others: false,
+        };
+        let drops_others = !selectors.is_all()
+            && (of_jms(JMS_ACTION) == Some("drop") || of_jms(JMS_FORCE_DROP) == Some("true"));
+        Ok(Selectors { drops_others, ..selectors })
     }
 
     pub(super) fn is_all(&self) -> bool {
@@ -85,9 +88,9 @@ impl Wish {
 pub(crate) struct Filters {
     /// The conditions of the `properties` entry filter.
     conditions: Arguments,
-    own: Wish,
+    own: Selectors,
     /// The different wishes of the consumers, or none if all consumers want everything.
-    wishes: Vec<Arc<Wish>>,
+    wishes: Vec<Arc<Selectors>>,
 }
 
 #[derive(Clone)]
@@ -101,11 +104,11 @@ pub(crate) struct Verdict {
 
 impl Verdict {
     /// Returns whether a wish wants one of the messages in `left`, which stands for all of them if it is empty.
-    pub(super) fn is_wanted_by(&self, wish: usize, left: &[u64]) -> bool {
+    pub(super) fn is_wanted_by(&self, selectors: usize, left: &[u64]) -> bool {
         let is_left = |(at, word): (usize, &u64)| {
             word & if left.is_empty() { u64::MAX } else { left.get(at).copied().unwrap_or(0) } != 0
         };
-        self.wanted.get(wish).is_none_or(|words| words.iter().enumerate().any(is_left))
+        self.wanted.get(selectors).is_none_or(|words| words.iter().enumerate().any(is_left))
     }
 }
 
@@ -114,13 +117,13 @@ impl Filters {
     pub(crate) fn new(
         properties: &Arguments,
         has_entry_filter: bool,
-        wishes: Vec<Arc<Wish>>,
+        wishes: Vec<Arc<Selectors>>,
     ) -> Option<Filters> {
         let is_condition = |name: &str| has_entry_filter && (name == OF_KEY || name.starts_with(OF_PROPERTY));
         let conditions = properties.iter().filter(|(name, _)| is_condition(name));
         let conditions: Arguments = conditions.map(|(name, values)| (name.clone(), values.clone())).collect();
         // An earlier release stored any text. Such a subscription gets every message, as it did then.
-        let own = Wish::parse(properties).unwrap_or_default();
+        let own = Selectors::parse(properties).unwrap_or_default();
         (!conditions.is_empty() || !own.is_all() || !wishes.is_empty()).then_some(Filters {
             conditions,
             own,
@@ -136,7 +139,7 @@ impl Filters {
     ) -> Verdict {
         let mut verdict = Verdict { is_rejected: true, wanted: vec![Vec::new(); self.wishes.len()] };
         let mut selectors =
-            self.wishes.iter().map(Arc::as_ref).chain([&self.own]).flat_map(|wish| &wish.selectors);
+            self.wishes.iter().map(Arc::as_ref).chain([&self.own]).flat_map(|selectors| &selectors.selectors);
         let needs_id = selectors.any(Selector::needs_jms_id);
         let mut index = 0;
         let mut add = |mut message: SingleMessageMetadata, is_batched: bool, expansion: &mut Expansion| {
@@ -149,7 +152,7 @@ impl Filters {
                     .wanted
                     .iter_mut()
                     .zip(&self.wishes)
-                    .filter(|(_, wish)| wish.wants(&message, expansion))
+                    .filter(|(_, selectors)| selectors.wants(&message, expansion))
                 {
                     words.resize(index / 64 + 1, 0);
                     words[index / 64] |= 1 << (index % 64);

@@ -60,18 +60,18 @@ pub(super) use storing::take_over_cursors;
 pub(crate) use unattended::Way;
 pub use usage::ConsumerUsage;
 
-use super::base::Base;
 use super::client::{Attached, ConnectionId};
 use super::delivery::{ReadDone, Runs, Source};
 use super::departed::RemovedClient;
 use super::rates::{SharedThrottle, Throttle};
 use super::request::{ConsumerKey, Name};
+use super::state::TopicState;
 use crate::dispatch::ConsumerId;
 use crate::policies::Rate;
 
 /// The topic state that subscriptions borrow while they handle an event.
 pub(super) struct Context<'a> {
-    pub(super) topic: &'a Base,
+    pub(super) topic: &'a TopicState,
     /// The source for reading the log, or `None` while the topic has no readable entry.
     pub(super) source: Option<Source<'a>>,
     /// The source for reading the compacted ledger, or `None` if the topic has none.
@@ -109,7 +109,7 @@ pub(super) struct Subscriptions {
 }
 
 impl Subscriptions {
-    pub(super) fn new(base: &Base) -> Self {
+    pub(super) fn new(state: &TopicState) -> Self {
         Subscriptions {
             by_name: table::Table::default(),
             consumers: HashMap::default(),
@@ -119,7 +119,7 @@ impl Subscriptions {
             subscribing: HashMap::default(),
             throttle: Throttle::default(),
             served_last: None,
-            runs: Runs::new(base.env.tail_budget.clone()),
+            runs: Runs::new(state.env.tail_budget.clone()),
         }
     }
 
@@ -136,13 +136,13 @@ impl Subscriptions {
 
     /// Applies the topic's current policies to all subscriptions. `other_dead_letters` is true if the
     /// dead-letter policy has changed.
-    pub(super) fn set_policies(&mut self, base: &Base, other_dead_letters: bool) {
+    pub(super) fn set_policies(&mut self, state: &TopicState, other_dead_letters: bool) {
         self.subscribing.clear();
-        let limits = base.dispatch_limits();
-        let list = base.log.ledgers();
+        let limits = state.dispatch_limits();
+        let list = state.log.ledgers();
         for subscription in self.by_name.values_mut() {
             subscription.dispatcher.set_limits(limits);
-            subscription.throttle.set(base.policies.dispatch_rate_of(&subscription.name));
+            subscription.throttle.set(state.policies.dispatch_rate_of(&subscription.name));
             if other_dead_letters {
                 subscription.recall_dead_letters(list);
             }
@@ -261,9 +261,9 @@ impl Subscriptions {
     }
 
     /// Returns the earliest time at which a subscription has timed work to do.
-    pub(super) fn deadline(&self, base: &Base) -> Option<Duration> {
-        let now = base.now();
-        let now_ms = base.now_ms();
+    pub(super) fn deadline(&self, state: &TopicState) -> Option<Duration> {
+        let now = state.now();
+        let now_ms = state.now_ms();
         self.by_name.active().filter_map(|subscription| subscription.deadline(now, now_ms)).min()
     }
 

@@ -5,20 +5,20 @@ use magnetar_proto_base::ids::Position;
 
 use super::Subscriptions;
 use super::state::Subscription;
-use crate::base::Base;
 use crate::retention::{Reader, ReaderKind};
+use crate::state::TopicState;
 
 impl Subscriptions {
     /// Returns the durable subscriptions. A cursor that has moved back needs its entries before that move is durable.
-    pub(crate) fn readers<'a>(&'a self, base: &'a Base) -> impl Iterator<Item = Reader> + 'a {
+    pub(crate) fn readers<'a>(&'a self, state: &'a TopicState) -> impl Iterator<Item = Reader> + 'a {
         self.by_name.values().filter_map(|subscription| {
             let durable = subscription.durability.as_ref()?.durable_mark_delete();
             Some(Reader {
                 name: subscription.name.clone(),
-                kind: subscription.reader_kind(base),
+                kind: subscription.reader_kind(state),
                 position: Some(durable.min(subscription.cursor.mark_delete())),
                 origin: subscription.origin,
-                has_backlog: subscription.has_backlog(base.log.ledgers()),
+                has_backlog: subscription.has_backlog(state.log.ledgers()),
                 is_connected: subscription.is_used(),
             })
         })
@@ -33,13 +33,13 @@ impl Subscriptions {
     }
 
     /// Moves the groups past the entries up to `last`, which the retention or a deletion of records has removed.
-    pub(crate) fn skip_groups_through(&mut self, last: Position, is_compacted: bool, base: &Base) {
+    pub(crate) fn skip_groups_through(&mut self, last: Position, is_compacted: bool, state: &TopicState) {
         let is_behind = |subscription: &&Subscription| {
-            subscription.reader_kind(base).is_group_with_cursor()
+            subscription.reader_kind(state).is_group_with_cursor()
                 && !subscription.cursor.mark_delete().covers(last)
         };
         let behind = self.by_name.values().filter(is_behind).map(|subscription| subscription.name.clone());
-        let list = base.log.ledgers();
+        let list = state.log.ledgers();
         for name in Vec::from_iter(behind) {
             let Some(subscription) = self.by_name.get_mut(&name) else { continue };
             if is_compacted && !subscription.is_used() {
@@ -48,15 +48,15 @@ impl Subscriptions {
             let skipped = subscription.skip_through(last, list);
             subscription.counters.expired.add(skipped, 0);
             if let Some(durability) = &mut subscription.durability {
-                durability.changed(None, base.now());
+                durability.changed(None, state.now());
             }
         }
     }
 
     /// Lets the subscriptions that continue where one ends count its messages as consumed, before that one is removed.
-    pub(super) fn pass_on_origin(&mut self, name: &str, base: &Base) {
+    pub(super) fn pass_on_origin(&mut self, name: &str, state: &TopicState) {
         let is_consumer =
-            |found: &Subscription| found.durability.is_some() && found.reader_kind(base).is_subscription();
+            |found: &Subscription| found.durability.is_some() && found.reader_kind(state).is_subscription();
         let Some(ended) = self.by_name.get(name).filter(|found| is_consumer(found)) else { return };
         let origin = ended.origin;
         let end = Some(ended.cursor.mark_delete());
@@ -72,8 +72,8 @@ impl Subscriptions {
 }
 
 impl Subscription {
-    pub(super) fn reader_kind(&self, base: &Base) -> ReaderKind {
-        match base.record.kind_of(&self.name) {
+    pub(super) fn reader_kind(&self, state: &TopicState) -> ReaderKind {
+        match state.record.kind_of(&self.name) {
             // The registration of another partition's group does not take messages from a connected consumer.
             kind if kind.is_group_with_cursor() && !self.consumers.is_empty() => ReaderKind::Subscription,
             kind => kind,

@@ -9,9 +9,9 @@ use tokio::sync::oneshot;
 
 use super::state::Subscription;
 use super::{AckWaiter, Context, Subscriptions};
-use crate::base::Base;
 use crate::dispatch::ConsumerId;
 use crate::request::{Acked, Acks, ConsumerKey};
+use crate::state::TopicState;
 use crate::transactions::{Outcome, PendingAckStats, TransactionError, TransactionId};
 
 /// The channel for the result of a transaction's acknowledgement. A caller that has gone needs no result.
@@ -26,7 +26,7 @@ impl Subscriptions {
         acks: Acks,
         id: TransactionId,
         reply: AckReply,
-        base: &mut Base,
+        state: &mut TopicState,
     ) {
         let found = self
             .consumers
@@ -35,17 +35,17 @@ impl Subscriptions {
         let Some((subscription, consumer)) = found else {
             return drop(reply.send(Err(TransactionError::Unavailable("the consumer is closed".into()))));
         };
-        if let Err(error) = subscription.ack_pending(consumer, acks, id.into(), base) {
+        if let Err(error) = subscription.ack_pending(consumer, acks, id.into(), state) {
             return drop(reply.send(Err(error)));
         }
-        let table = &mut base.transactions().table;
+        let table = &mut state.transactions().table;
         assert!(table.accepts(id), "a transaction must not acknowledge anything after its end");
         table.note_subscription(id, &subscription.name);
         let waiter = AckWaiter::with_callback(move |result| {
             drop(reply.send(result.map_err(|error| TransactionError::Unavailable(error.to_string()))));
         });
         match &mut subscription.durability {
-            Some(durability) => durability.changed(Some(waiter), base.now()),
+            Some(durability) => durability.changed(Some(waiter), state.now()),
             None => waiter.answer(Ok(())),
         }
     }
@@ -115,7 +115,7 @@ impl Subscription {
         consumer: ConsumerId,
         acks: Acks,
         owner: AckOwner,
-        base: &Base,
+        state: &TopicState,
     ) -> Result<(), TransactionError> {
         let is_cumulative = acks.cumulative;
         if is_cumulative && !self.kind.is_single() {
@@ -131,7 +131,7 @@ impl Subscription {
         }
         let pending = |acked: Acked| {
             let known =
-                base.cache.get(acked.position).map(|entry| entry.summary.num_messages).or(acked.batch_size);
+                state.cache.get(acked.position).map(|entry| entry.summary.num_messages).or(acked.batch_size);
             PendingAck::new(
                 acked.position,
                 &acked.remaining,
@@ -147,7 +147,7 @@ impl Subscription {
             return Err(TransactionError::NotAllowed(text.into()));
         }
         for ack in &acks {
-            self.check_pending(ack, owner, is_cumulative, base)?;
+            self.check_pending(ack, owner, is_cumulative, state)?;
         }
         for ack in acks {
             // The message stays with its consumer, but does not count against the limits on unacknowledged messages.
@@ -157,9 +157,9 @@ impl Subscription {
             }
             self.cursor.pending_mut().add(owner, ack, is_cumulative);
         }
-        self.counters.last_acked_ms = base.now_ms();
+        self.counters.last_acked_ms = state.now_ms();
         if let Some(consumer) = self.consumers.get_mut(&consumer) {
-            consumer.last_acked_ms = base.now_ms();
+            consumer.last_acked_ms = state.now_ms();
         }
         self.due = true;
         Ok(())
@@ -170,10 +170,10 @@ impl Subscription {
         ack: &PendingAck,
         owner: AckOwner,
         is_cumulative: bool,
-        base: &Base,
+        state: &TopicState,
     ) -> Result<(), TransactionError> {
         let position = ack.position;
-        if !base.is_readable(position) {
+        if !state.is_readable(position) {
             return Err(TransactionError::NotAllowed(format!(
                 "message {position} cannot have been delivered"
             )));

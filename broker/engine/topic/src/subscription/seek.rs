@@ -10,13 +10,13 @@ use super::state::dispatcher;
 use super::subscribing::{cursor_after, cursor_at};
 use super::{Context, Subscriptions};
 use crate::actor::Topic;
-use crate::base::Base;
 use crate::compaction::Compacted;
 use crate::error::TopicError;
 use crate::handle::Handle;
 use crate::operation::Subject;
 use crate::request::{ConsumerKey, Name, SeekTarget, StartPosition};
 use crate::retention::ReaderKind;
+use crate::state::TopicState;
 use crate::upkeep::millis;
 
 /// How long a non-durable subscription is kept for its reader to reconnect after a seek. Clients normally
@@ -109,7 +109,7 @@ impl Handle {
                 return Err(consumer_not_found());
             }
             let compacted = topic.compacted();
-            topic.subscriptions.reset_cursor(name, place, movement, &mut topic.base, compacted.as_ref())
+            topic.subscriptions.reset_cursor(name, place, movement, &mut topic.state, compacted.as_ref())
         };
         let moved = name.clone();
         let at_once = self.run_sync(move |topic| {
@@ -136,10 +136,10 @@ impl Handle {
         };
         let snapshot = self.run_sync(move |topic| {
             let compacted = topic.compacted().filter(|_| {
-                topic.base.record.kind_of(&subscription) == ReaderKind::ShareGroup
+                topic.state.record.kind_of(&subscription) == ReaderKind::ShareGroup
                     || topic.subscriptions.reads_compacted(&subscription)
             });
-            Ok((topic.base.log_snapshot()?, compacted))
+            Ok((topic.state.log_snapshot()?, compacted))
         });
         let (log, compacted) = snapshot.await?;
         // The compacted ledger may have older entries than the log.
@@ -154,7 +154,7 @@ impl Handle {
     /// Returns the place before the entries of the last `age`, or `None` if the topic stores nothing.
     #[magnetar_common::boxed]
     pub(crate) async fn mark_by_age(&self, age: Duration) -> Result<Option<MarkDelete>, TopicError> {
-        let snapshot = self.run_sync(|topic| Ok((topic.base.log_snapshot().ok(), topic.base.now_ms())));
+        let snapshot = self.run_sync(|topic| Ok((topic.state.log_snapshot().ok(), topic.state.now_ms())));
         let (Some(log), now_ms) = snapshot.await? else { return Ok(None) };
         log.mark_by_time(now_ms.saturating_sub(millis(age))).await.map(Some)
     }
@@ -196,45 +196,45 @@ impl Subscriptions {
         name: &str,
         place: Place,
         movement: Movement,
-        base: &mut Base,
+        state: &mut TopicState,
         compacted: Option<&Compacted>,
     ) -> Result<PendingWrite, TopicError> {
-        base.log.stored()?;
+        state.log.stored()?;
         if movement == Movement::Commit && self.pending_reset(name).is_some() {
             return Ok(PendingWrite::NONE);
         }
-        let is_share_group = base.record.kind_of(name) == ReaderKind::ShareGroup;
+        let is_share_group = state.record.kind_of(name) == ReaderKind::ShareGroup;
         let compacted = compacted.filter(|_| is_share_group || self.reads_compacted(name));
         let mut cursor = match place {
-            Place::At(start) => cursor_at(base, &start, compacted),
-            Place::After(mark) => cursor_after(base, mark),
+            Place::At(start) => cursor_at(state, &start, compacted),
+            Place::After(mark) => cursor_after(state, mark),
         };
-        self.disconnect_consumers(name, &base.context(None));
+        self.disconnect_consumers(name, &state.context(None));
         let Some(subscription) = self.by_name.get_mut(name) else {
             return Err(TopicError::SubscriptionNotFound(name.to_owned()));
         };
-        if movement == Movement::Reset && base.log.ledgers().next_index().is_some() {
-            cursor.set_properties(vec![next_reset_mark(&subscription.cursor, base.now_ms())]);
+        if movement == Movement::Reset && state.log.ledgers().next_index().is_some() {
+            cursor.set_properties(vec![next_reset_mark(&subscription.cursor, state.now_ms())]);
         }
         // The commit of a cumulative acknowledgement would skip all messages that a rewind is meant to replay.
         *cursor.pending_mut() = subscription.cursor.pending().without_cumulative();
-        subscription.move_origin(cursor.mark_delete(), base.log.ledgers());
+        subscription.move_origin(cursor.mark_delete(), state.log.ledgers());
         subscription.cursor = cursor;
-        subscription.dispatcher = dispatcher(subscription.kind, &subscription.key_shared, base);
+        subscription.dispatcher = dispatcher(subscription.kind, &subscription.key_shared, state);
         subscription.dead_letters.clear();
         subscription.history = None;
         if movement == Movement::Reset {
             subscription.is_inherited = false;
-            subscription.set_at_ms = base.now_ms();
+            subscription.set_at_ms = state.now_ms();
         }
-        subscription.rewind(base.log.ledgers());
+        subscription.rewind(state.log.ledgers());
         if subscription.durability.is_none() {
             // A non-durable subscription normally ends with its last consumer, but this consumer is about to
             // reconnect.
-            subscription.reconnect_deadline = Some(base.now() + SEEK_RECONNECT_TIMEOUT);
+            subscription.reconnect_deadline = Some(state.now() + SEEK_RECONNECT_TIMEOUT);
         }
-        base.due.age_check = true;
-        base.due.trim = true;
-        Ok(subscription.write_now(base.now()))
+        state.due.age_check = true;
+        state.due.trim = true;
+        Ok(subscription.write_now(state.now()))
     }
 }

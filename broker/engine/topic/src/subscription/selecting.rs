@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Context;
-use super::filter::{Filters, Verdict, Wish};
+use super::filter::{Filters, Selectors, Verdict};
 use super::selection::{CLASSES_MAX, Selection};
 use super::state::Subscription;
 use crate::dispatch::{ConsumerId, EntryInfo, Offer};
@@ -27,9 +27,10 @@ impl Subscription {
     }
 
     /// Checks that a consumer with this wish may join.
-    pub(super) fn check_wish(&self, wish: &Wish, kind: SubscriptionType) -> Result<(), TopicError> {
+    pub(super) fn check_wish(&self, selectors: &Selectors, kind: SubscriptionType) -> Result<(), TopicError> {
         let selection = self.selection.as_deref();
-        if self.consumers.is_empty() || selection.map_or(wish.is_all(), |selection| selection.has_class(wish))
+        if self.consumers.is_empty()
+            || selection.map_or(selectors.is_all(), |selection| selection.has_class(selectors))
         {
             return Ok(());
         }
@@ -46,18 +47,18 @@ impl Subscription {
     }
 
     /// Records the wish of a consumer that is about to be added to the consumers.
-    pub(super) fn add_wish(&mut self, consumer: ConsumerId, wish: Wish) {
-        if self.selection.is_none() && wish.is_all() {
+    pub(super) fn add_wish(&mut self, consumer: ConsumerId, selectors: Selectors) {
+        if self.selection.is_none() && selectors.is_all() {
             return;
         }
         let selection = self.selection.get_or_insert_with(|| {
             let mut selection = Box::<Selection>::default();
             for other in self.consumers.keys() {
-                selection.join(*other, Wish::default());
+                selection.join(*other, Selectors::default());
             }
             selection
         });
-        selection.join(consumer, wish);
+        selection.join(consumer, selectors);
         self.known_filters = KnownFilters::default();
     }
 

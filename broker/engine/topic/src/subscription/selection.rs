@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use magnetar_proto_base::ids::Position;
 
-use super::filter::Wish;
+use super::filter::Selectors;
 use crate::delivery::after;
 use crate::dispatch::ConsumerId;
 
@@ -21,7 +21,7 @@ pub(super) const CLASSES_MAX: usize = 256;
 const BATCH_MAX: usize = 100;
 
 struct Class {
-    wish: Arc<Wish>,
+    selectors: Arc<Selectors>,
     consumers: Vec<ConsumerId>,
     /// The parked entries that the class wants, and could not take.
     waiting: BTreeSet<Position>,
@@ -38,16 +38,16 @@ pub(super) struct Selection {
 
 impl Selection {
     /// Returns the wishes in the order in which the other methods number the classes.
-    pub(super) fn wishes(&self) -> Vec<Arc<Wish>> {
-        self.classes.iter().map(|class| Arc::clone(&class.wish)).collect()
+    pub(super) fn wishes(&self) -> Vec<Arc<Selectors>> {
+        self.classes.iter().map(|class| Arc::clone(&class.selectors)).collect()
     }
 
     pub(super) fn classes(&self) -> usize {
         self.classes.len()
     }
 
-    pub(super) fn has_class(&self, wish: &Wish) -> bool {
-        self.classes.iter().any(|class| *class.wish == *wish)
+    pub(super) fn has_class(&self, selectors: &Selectors) -> bool {
+        self.classes.iter().any(|class| *class.selectors == *selectors)
     }
 
     pub(super) fn consumers_of(&self, class: usize) -> &[ConsumerId] {
@@ -58,13 +58,13 @@ impl Selection {
         self.classes.iter().position(|class| class.consumers.contains(&consumer))
     }
 
-    pub(super) fn join(&mut self, consumer: ConsumerId, wish: Wish) {
-        match self.classes.iter_mut().find(|class| *class.wish == wish) {
+    pub(super) fn join(&mut self, consumer: ConsumerId, selectors: Selectors) {
+        match self.classes.iter_mut().find(|class| *class.selectors == selectors) {
             Some(class) => class.consumers.push(consumer),
             None => {
                 let unseen_from = self.parked.keys().next().copied();
                 self.classes.push(Class {
-                    wish: Arc::new(wish),
+                    selectors: Arc::new(selectors),
                     consumers: vec![consumer],
                     waiting: BTreeSet::new(),
                     unseen_from,
@@ -82,12 +82,12 @@ impl Selection {
 
     /// Returns whether dispatch would be the same without this state.
     pub(super) fn is_needless(&self) -> bool {
-        self.parked.is_empty() && self.classes.iter().all(|class| class.wish.is_all())
+        self.parked.is_empty() && self.classes.iter().all(|class| class.selectors.is_all())
     }
 
     /// Returns whether an entry that no class wants may be acknowledged.
     pub(super) fn drops_unwanted(&self) -> bool {
-        self.classes.iter().all(|class| class.wish.drops_others)
+        self.classes.iter().all(|class| class.selectors.drops_others)
     }
 
     pub(super) fn parked(&self) -> usize {

@@ -21,13 +21,13 @@ use super::saved::QueueHistory;
 use super::selecting::KnownFilters;
 use super::selection::Selection;
 use crate::accounts::Charge;
-use crate::base::Base;
 use crate::delivery::Reads;
 use crate::dispatch::{
     Action, ActiveRule, ConsumerId, Dispatcher, KeyShared, Routing, Shared, SingleActive, key_hash,
 };
 use crate::rates::{Allowance, Counter, Throttle};
 use crate::request::{KeySharedPolicy, Name, SubscriptionType};
+use crate::state::TopicState;
 
 /// Size of the replay set at which no more due delayed entries are moved into it. They use less memory in the
 /// delay heap.
@@ -159,7 +159,7 @@ pub(super) fn tag(kind: SubscriptionType, routing: Routing, entry: &Summary) -> 
 }
 
 /// Creates a dispatcher, with no consumers, for the subscription type.
-pub(super) fn dispatcher(kind: SubscriptionType, policy: &KeySharedPolicy, topic: &Base) -> Dispatcher {
+pub(super) fn dispatcher(kind: SubscriptionType, policy: &KeySharedPolicy, topic: &TopicState) -> Dispatcher {
     let limits = topic.dispatch_limits();
     match kind {
         SubscriptionType::Exclusive => Dispatcher::SingleActive(SingleActive::new(ActiveRule::Exclusive)),
@@ -183,13 +183,18 @@ impl Subscription {
     }
 
     /// Replaces the dispatcher of a subscription without consumers. The counts of attempts stay.
-    pub(super) fn change_type(&mut self, kind: SubscriptionType, policy: KeySharedPolicy, base: &Base) {
+    pub(super) fn change_type(
+        &mut self,
+        kind: SubscriptionType,
+        policy: KeySharedPolicy,
+        state: &TopicState,
+    ) {
         let attempts = std::mem::take(self.dispatcher.attempts_mut());
         self.kind = kind;
-        self.dispatcher = dispatcher(kind, &policy, base);
+        self.dispatcher = dispatcher(kind, &policy, state);
         self.key_shared = policy;
         *self.dispatcher.attempts_mut() = attempts;
-        self.rewind(base.log.ledgers());
+        self.rewind(state.log.ledgers());
     }
 
     /// Schedules a write of the cursor, if it is durable.
@@ -291,8 +296,8 @@ impl Subscription {
 
     /// Returns the time since which the subscription has had no consumer, in ms since 1970. Returns `None` if
     /// it has a consumer, is not durable, or never expires.
-    pub(super) fn unused_since_ms(&self, base: &Base) -> Option<u64> {
-        let is_unused = !self.is_used() && base.record.kind_of(&self.name).may_expire();
+    pub(super) fn unused_since_ms(&self, state: &TopicState) -> Option<u64> {
+        let is_unused = !self.is_used() && state.record.kind_of(&self.name).may_expire();
         self.durability.as_ref().filter(|_| is_unused).map(Durability::last_active_ms)
     }
 

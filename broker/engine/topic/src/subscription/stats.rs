@@ -10,11 +10,11 @@ use magnetar_proto_base::ids::Position;
 use super::Subscriptions;
 use super::consumer::Consumer;
 use super::state::Subscription;
-use crate::base::Base;
 use crate::dispatch::{Dispatcher, Routing};
 use crate::error::TopicError;
 use crate::gauges::Sample;
 use crate::request::{ConsumerKey, Name};
+use crate::state::TopicState;
 use crate::stats::{ConsumerStats, CursorInternalStats, SubscriptionStats, TopicStats};
 use crate::timeline::Lane;
 use crate::timestamp::iso8601;
@@ -45,11 +45,11 @@ pub struct Depth {
 }
 
 impl Subscriptions {
-    pub(crate) fn depth(&self, name: &str, base: &Base) -> Result<Depth, TopicError> {
+    pub(crate) fn depth(&self, name: &str, state: &TopicState) -> Result<Depth, TopicError> {
         let subscription =
             self.by_name.get(name).ok_or_else(|| TopicError::SubscriptionNotFound(name.into()))?;
-        let list = base.log.ledgers();
-        let last = base.readable_up_to();
+        let list = state.log.ledgers();
+        let last = state.readable_up_to();
         let unreadable = last.map_or(u64::MAX, |last| list.count_after(last.into()));
         let entries = subscription.backlog(list).saturating_sub(unreadable);
         Ok(Depth {
@@ -59,12 +59,12 @@ impl Subscriptions {
         })
     }
 
-    pub(crate) fn describe(&mut self, stats: &mut TopicStats, base: &Base) {
-        let list = base.log.ledgers();
-        let now = base.now();
+    pub(crate) fn describe(&mut self, stats: &mut TopicStats, state: &TopicState) {
+        let list = state.log.ledgers();
+        let now = state.now();
         for subscription in self.by_name.values_mut() {
             let mark = subscription.cursor.mark_delete();
-            let backlog_size = base.log.stored().map_or(0, |ml| ml.bytes_after(mark));
+            let backlog_size = state.log.stored().map_or(0, |ml| ml.bytes_after(mark));
             let one = subscription_stats(subscription, list, backlog_size, now);
             if subscription.resumes_at.is_some() && one.msg_backlog > 0 {
                 let rate = if subscription.throttle.opens_at() > self.throttle.opens_at() {
@@ -117,30 +117,30 @@ impl Subscriptions {
     pub(crate) fn consumer_stats(
         &mut self,
         key: ConsumerKey,
-        base: &Base,
+        state: &TopicState,
     ) -> Result<ConsumerStats, TopicError> {
         let (name, id) = self.consumers.get(&key).ok_or(TopicError::ConsumerNotFound)?;
         let subscription = self.by_name.get_mut(name).ok_or(TopicError::ConsumerNotFound)?;
         let consumer = subscription.consumers.get_mut(id).ok_or(TopicError::ConsumerNotFound)?;
-        let mut stats = consumer_stats(consumer, &subscription.dispatcher, base.now());
+        let mut stats = consumer_stats(consumer, &subscription.dispatcher, state.now());
         stats.subscription_type = subscription.kind.name().into();
-        stats.msg_backlog = subscription.backlog(base.log.ledgers());
+        stats.msg_backlog = subscription.backlog(state.log.ledgers());
         Ok(stats)
     }
 
-    pub(crate) fn cursors(&self, base: &Base) -> BTreeMap<String, CursorInternalStats> {
-        self.by_name.values().map(|s| (s.name.to_string(), cursor(s, base))).collect()
+    pub(crate) fn cursors(&self, state: &TopicState) -> BTreeMap<String, CursorInternalStats> {
+        self.by_name.values().map(|s| (s.name.to_string(), cursor(s, state))).collect()
     }
 
     /// Returns the number of subscriptions that have read everything and wait for new entries.
-    pub(crate) fn waiting_len(&self, base: &Base) -> usize {
-        self.by_name.values().filter(|s| !base.is_readable(s.read_position)).count()
+    pub(crate) fn waiting_len(&self, state: &TopicState) -> usize {
+        self.by_name.values().filter(|s| !state.is_readable(s.read_position)).count()
     }
 
     /// Returns the start of every non-empty backlog.
-    pub(crate) fn backlog_starts(&self, base: &Base) -> Result<Vec<BacklogStart>, TopicError> {
-        let ml = base.log.stored()?;
-        let list = base.log.ledgers();
+    pub(crate) fn backlog_starts(&self, state: &TopicState) -> Result<Vec<BacklogStart>, TopicError> {
+        let ml = state.log.stored()?;
+        let list = state.log.ledgers();
         let begin = |subscription: &Subscription| {
             let mark = subscription.cursor.mark_delete();
             let first = list.next_after(mark);
@@ -246,15 +246,15 @@ fn consumer_stats(consumer: &mut Consumer, dispatcher: &Dispatcher, now: Duratio
     }
 }
 
-fn cursor(subscription: &Subscription, base: &Base) -> CursorInternalStats {
-    let list = base.log.ledgers();
+fn cursor(subscription: &Subscription, state: &TopicState) -> CursorInternalStats {
+    let list = state.log.ledgers();
     let (ranges, number) = subscription.cursor.ranges(RANGES_SHOWN);
     let shown: Vec<String> = ranges.iter().map(|range| range.to_string()).collect();
     let (ahead, replay) = subscription.reads.pending();
     CursorInternalStats {
         mark_delete_position: subscription.cursor.mark_delete().to_string(),
         read_position: subscription.read_position.to_string(),
-        waiting_read_op: !base.is_readable(subscription.read_position),
+        waiting_read_op: !state.is_readable(subscription.read_position),
         pending_read_ops: u64::from(ahead) + u64::from(replay),
         messages_consumed_counter: subscription.counters.acked.messages,
         cursor_ledger: -1,

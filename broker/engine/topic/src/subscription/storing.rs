@@ -13,9 +13,9 @@ use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use super::Subscriptions;
 use super::durability::Durability;
 use super::state::Subscription;
-use crate::base::Base;
 use crate::error::TopicError;
 use crate::request::{Name, SubscriptionType};
+use crate::state::TopicState;
 
 /// Maximum number of cursors that are taken over concurrently when a topic is opened. Each may need a ledger
 /// recovery.
@@ -27,29 +27,29 @@ impl Subscriptions {
         &mut self,
         name: &Name,
         (store, cursor, properties): (CursorStore, Cursor, BTreeMap<String, String>),
-        base: &mut Base,
+        state: &mut TopicState,
     ) -> Result<(), TopicError> {
         let mut durability = Durability::new(store, cursor.mark_delete());
         durability.note_loaded(&cursor);
-        self.insert(name, cursor, Some(durability), properties, SubscriptionType::Exclusive, base)?;
+        self.insert(name, cursor, Some(durability), properties, SubscriptionType::Exclusive, state)?;
         let restored = self.by_name.get_mut(name).expect("the subscription was just inserted");
         restored.set_at_ms = 0;
         restored.is_inherited = true;
         restored.began_at = None;
-        restored.restore_saved_state(base.log.ledgers());
-        restored.set_at_ms = restored.set_at_ms.max(base.restored_ms);
+        restored.restore_saved_state(state.log.ledgers());
+        restored.set_at_ms = restored.set_at_ms.max(state.restored_ms);
         Ok(())
     }
 
     /// Starts the cursor writes that are due, and fails acknowledgements that have waited too long.
-    pub(crate) fn persist_due(&mut self, base: &Base) {
-        let now = base.now();
+    pub(crate) fn persist_due(&mut self, state: &TopicState) {
+        let now = state.now();
         for subscription in self.by_name.active_mut() {
             if subscription.durability.as_ref().is_some_and(|durability| durability.is_write_due(now)) {
                 subscription.save_state();
             }
             if let Some(durability) = &mut subscription.durability {
-                durability.write_if_due(&subscription.cursor, &subscription.name, &base.events, now);
+                durability.write_if_due(&subscription.cursor, &subscription.name, &state.events, now);
             }
         }
     }

@@ -12,13 +12,12 @@ use super::consumer::Consumer;
 use super::dead_letter::DeadLetterQueue;
 use super::delayed::Delayed;
 use super::durability::Durability;
-use super::filter::Wish;
+use super::filter::Selectors;
 use super::name::check_subscription_name;
 use super::selecting::KnownFilters;
 use super::state::{Counters, Subscription, dispatcher};
 use crate::accounts::Purpose;
 use crate::actor::Topic;
-use crate::base::Base;
 use crate::compaction::Compacted;
 use crate::delivery::Reads;
 use crate::dispatch::{ConsumerId, ConsumerSpec, JoinError};
@@ -33,6 +32,7 @@ use crate::request::{
 };
 use crate::retention::ReaderChange;
 use crate::retention::TopicRecord;
+use crate::state::TopicState;
 use crate::timestamp::iso8601;
 
 /// The memory that is charged for a subscription, and for each of its properties, besides their texts.
@@ -74,9 +74,9 @@ impl Creation {
         if !self.is_allowed {
             return Err(TopicError::SubscriptionNotFound(self.name.to_string()));
         }
-        topic.subscriptions.check_total_subscriptions(&topic.base)?;
+        topic.subscriptions.check_total_subscriptions(&topic.state)?;
         let compacted = topic.compacted().filter(|_| self.read_compacted);
-        let initial = || cursor_at(&topic.base, &self.start, compacted.as_ref()).mark_delete();
+        let initial = || cursor_at(&topic.state, &self.start, compacted.as_ref()).mark_delete();
         Ok(Some(self.rolled_back.unwrap_or_else(initial)))
     }
 }
@@ -89,18 +89,18 @@ impl Topic {
         rolled_back: Option<MarkDelete>,
         asked: AdmissionReply<()>,
     ) {
-        if self.subscriptions.rejoin(&request, &self.base) {
+        if self.subscriptions.rejoin(&request, &self.state) {
             return asked.answer(Ok(()));
         }
-        let wish = match self.subscriptions.check_request(&mut request, &self.base) {
-            Ok(wish) => wish,
+        let selectors = match self.subscriptions.check_request(&mut request, &self.state) {
+            Ok(selectors) => selectors,
             Err(error) => return asked.answer(Err(error)),
         };
         let name = Name::from(request.subscription.as_str());
         let is_missing = request.durable && !self.subscriptions.contains(&name);
-        let is_of_group = request.durable && is_registered_group(&self.base.record, &name);
-        if !is_missing && !is_of_group && !self.subscriptions.is_changing(&name, &self.base) {
-            return asked.answer(self.join(&name, *request, wish, rolled_back));
+        let is_of_group = request.durable && is_registered_group(&self.state.record, &name);
+        if !is_missing && !is_of_group && !self.subscriptions.is_changing(&name, &self.state) {
+            return asked.answer(self.join(&name, *request, selectors, rolled_back));
         }
         let creation = request.durable.then(|| Creation {
             name: name.clone(),
@@ -137,7 +137,7 @@ impl Topic {
             Requester::Consumer(request.key),
             prepare,
             move |topic, outcome| {
-                asked.answer(outcome.and_then(|()| topic.join(&name, *request, wish, rolled_back)));
+                asked.answer(outcome.and_then(|()| topic.join(&name, *request, selectors, rolled_back)));
             },
         );
     }
@@ -147,12 +147,12 @@ impl Topic {
         &mut self,
         name: &Name,
         request: Subscribe,
-        wish: Wish,
+        selectors: Selectors,
         rolled_back: Option<MarkDelete>,
     ) -> Result<(), TopicError> {
         let compacted = self.compacted().filter(|_| request.read_compacted);
-        let Topic { subscriptions, base, .. } = self;
-        if subscriptions.rejoin(&request, base) {
+        let Topic { subscriptions, state, .. } = self;
+        if subscriptions.rejoin(&request, state) {
             return Ok(());
         }
         if let Some(existing) = subscriptions.by_name.get(name) {
@@ -166,12 +166,14 @@ impl Topic {
             check_new_name(name)?;
             let start = request.start.clone().unwrap_or_else(|| initial_position(&request));
             let cursor = match rolled_back {
-                Some(mark) => cursor_after(base, mark),
-                None => cursor_at(base, &start, compacted.as_ref()),
+                Some(mark) => cursor_after(state, mark),
+                None => cursor_at(state, &start, compacted.as_ref()),
             };
-            subscriptions.insert(name, cursor, None, request.properties.clone(), request.kind, base)?;
+            subscriptions.insert(name, cursor, None, request.properties.clone(), request.kind, state)?;
         }
-        subscriptions.join(name, request, wish, base).inspect_err(|_| subscriptions.remove_if_abandoned(name))
+        subscriptions
+            .join(name, request, selectors, state)
+            .inspect_err(|_| subscriptions.remove_if_abandoned(name))
     }
 }
 
@@ -180,13 +182,13 @@ impl Handle {
     /// `force` is false.
     #[magnetar_common::boxed]
     pub async fn unsubscribe(&self, key: ConsumerKey, force: bool) -> Result<(), TopicError> {
-        let at_once = self.run_sync(move |Topic { subscriptions, base, .. }| {
+        let at_once = self.run_sync(move |Topic { subscriptions, state, .. }| {
             let name = subscriptions.check_unsubscribe(key, force)?;
-            base.record.check_is_no_queue(&name)?;
+            state.record.check_is_no_queue(&name)?;
             if subscriptions.has_stored_cursor(&name) {
                 return Ok(Some(name));
             }
-            subscriptions.end_with_consumer(&name, key, base);
+            subscriptions.end_with_consumer(&name, key, state);
             Ok(None)
         });
         let Some(name) = at_once.await? else { return Ok(()) };
@@ -198,8 +200,8 @@ impl Handle {
                 if current == deleted { Ok(true) } else { Err(TopicError::ConsumerNotFound) }
             };
             operation.delete_cursor(name.clone(), check).await?;
-            let end = operation.step(move |Topic { subscriptions, base, .. }| {
-                subscriptions.end_with_consumer(&name, key, base);
+            let end = operation.step(move |Topic { subscriptions, state, .. }| {
+                subscriptions.end_with_consumer(&name, key, state);
                 Ok(())
             });
             end.await
@@ -212,8 +214,8 @@ impl Operation {
     /// Creates a durable subscription at the earliest position, unless it exists.
     pub(crate) async fn ensure_earliest(&self, name: Name) -> Result<(), TopicError> {
         let wanted = name.clone();
-        let plan = self.step(move |Topic { subscriptions, base, .. }| {
-            Ok((!subscriptions.contains(&wanted)).then(|| base.log.ledgers().earliest()))
+        let plan = self.step(move |Topic { subscriptions, state, .. }| {
+            Ok((!subscriptions.contains(&wanted)).then(|| state.log.ledgers().earliest()))
         });
         let Some(mark) = plan.await? else { return Ok(()) };
         check_subscription_name(&name)?;
@@ -223,20 +225,24 @@ impl Operation {
 
 impl Subscriptions {
     /// Returns whether the request's consumer is in its subscription already. Removes it from any other.
-    fn rejoin(&mut self, request: &Subscribe, base: &Base) -> bool {
+    fn rejoin(&mut self, request: &Subscribe, state: &TopicState) -> bool {
         if self.of(request.key).is_some_and(|name| **name == *request.subscription) {
             return true;
         }
-        self.remove_consumer(request.key, &base.context(None));
+        self.remove_consumer(request.key, &state.context(None));
         false
     }
 
     /// Checks a request against the topic's policies, and adjusts it to the topic.
-    fn check_request(&mut self, request: &mut Subscribe, base: &Base) -> Result<Wish, TopicError> {
-        check(request, base)?;
-        let wish = Wish::parse(&request.metadata)?;
-        Wish::parse(&request.properties)?;
-        if !base.log.is_stored() {
+    fn check_request(
+        &mut self,
+        request: &mut Subscribe,
+        state: &TopicState,
+    ) -> Result<Selectors, TopicError> {
+        check(request, state)?;
+        let selectors = Selectors::parse(&request.metadata)?;
+        Selectors::parse(&request.properties)?;
+        if !state.log.is_stored() {
             // A subscription of a non-persistent topic is never durable, and always starts at the next
             // message.
             request.durable = false;
@@ -245,15 +251,15 @@ impl Subscriptions {
         }
         request.read_compacted |= is_replicator(&request.subscription)
             && request.kind.is_single()
-            && base.policies.cleanup.compaction.is_some();
-        self.may_subscribe(request, base)?;
-        Ok(wish)
+            && state.policies.cleanup.compaction.is_some();
+        self.may_subscribe(request, state)?;
+        Ok(selectors)
     }
 
     /// Enforces the subscribe rate limit for the requesting consumer.
-    fn may_subscribe(&mut self, request: &Subscribe, base: &Base) -> Result<(), TopicError> {
-        let rate = base.policies.subscribe_rate;
-        let now = base.now();
+    fn may_subscribe(&mut self, request: &Subscribe, state: &TopicState) -> Result<(), TopicError> {
+        let rate = state.policies.subscribe_rate;
+        let now = state.now();
         if !rate.is_limited() || is_replicator(&request.subscription) {
             return Ok(());
         }
@@ -282,20 +288,24 @@ impl Subscriptions {
         name: &str,
         start: &StartPosition,
         properties: &BTreeMap<String, String>,
-        base: &Base,
+        state: &TopicState,
     ) -> Result<MarkDelete, TopicError> {
-        base.log.stored()?;
+        state.log.stored()?;
         if self.contains(name) {
             return Err(TopicError::Exists(format!("subscription '{name}'")));
         }
-        Wish::parse(properties)?;
-        Ok(cursor_at(base, start, None).mark_delete())
+        Selectors::parse(properties)?;
+        Ok(cursor_at(state, start, None).mark_delete())
     }
 
     /// Enforces the limit on subscriptions per topic. `outside` is the number of subscriptions held elsewhere
     /// that also count.
-    pub(super) fn check_subscription_limit(&self, outside: usize, base: &Base) -> Result<(), TopicError> {
-        if base.policies.subscriptions_max.is_some_and(|max| self.by_name.len() + outside >= max as usize) {
+    pub(super) fn check_subscription_limit(
+        &self,
+        outside: usize,
+        state: &TopicState,
+    ) -> Result<(), TopicError> {
+        if state.policies.subscriptions_max.is_some_and(|max| self.by_name.len() + outside >= max as usize) {
             let text = "the topic has as many subscriptions as its policies allow; delete one, or raise \
                  maxSubscriptionsPerTopic";
             return Err(TopicError::NotAllowed(text.into()));
@@ -305,12 +315,12 @@ impl Subscriptions {
 
     /// Enforces the subscription limit for a client's request, including the usage held outside the topic.
     /// The broker's own requests do not refresh that usage, so they ignore it.
-    pub(crate) fn check_total_subscriptions(&self, base: &Base) -> Result<(), TopicError> {
+    pub(crate) fn check_total_subscriptions(&self, state: &TopicState) -> Result<(), TopicError> {
         if self.by_name.len() >= GUARANTEED_SUBSCRIPTIONS {
-            let fits = base.charge.account().check_memory(Purpose::Topics, SUBSCRIPTION_BYTES);
+            let fits = state.charge.account().check_memory(Purpose::Topics, SUBSCRIPTION_BYTES);
             fits.map_err(|refused| TopicError::NotAllowed(refused.to_string()))?;
         }
-        self.check_subscription_limit(self.outside.subscriptions, base)
+        self.check_subscription_limit(self.outside.subscriptions, state)
     }
 
     pub(super) fn check_hard_limit(&self) -> Result<(), TopicError> {
@@ -327,19 +337,19 @@ impl Subscriptions {
         durability: Option<Durability>,
         properties: BTreeMap<String, String>,
         kind: SubscriptionType,
-        base: &mut Base,
+        state: &mut TopicState,
     ) -> Result<(), TopicError> {
         self.check_hard_limit()?;
         self.next_serial += 1;
         for owner in cursor.pending().owners() {
-            base.transactions().table.note_subscription(owner.into(), name);
+            state.transactions().table.note_subscription(owner.into(), name);
         }
         let texts =
             properties.iter().map(|(name, value)| PROPERTY_BYTES + TEXT_COPIES * (name.len() + value.len()));
         let bytes = SUBSCRIPTION_BYTES + TEXT_COPIES * name.len() + texts.sum::<usize>();
         let key_shared = KeySharedPolicy::default();
         let mut throttle = Throttle::default();
-        throttle.set(base.policies.dispatch_rate_of(name));
+        throttle.set(state.policies.dispatch_rate_of(name));
         let subscription = Subscription {
             began_at: Some(cursor.mark_delete()),
             origin: super::saved_origin(&cursor),
@@ -347,26 +357,26 @@ impl Subscriptions {
             name: name.clone(),
             kind,
             read_compacted: false,
-            dispatcher: dispatcher(kind, &key_shared, base),
+            dispatcher: dispatcher(kind, &key_shared, state),
             key_shared,
-            read_position: base.log.ledgers().next_after(cursor.mark_delete()),
+            read_position: state.log.ledgers().next_after(cursor.mark_delete()),
             cursor,
             durability,
             consumers: Default::default(),
             preparation: None,
             known_filters: KnownFilters::default(),
             selection: None,
-            _charge: base.charge.account().charge(Purpose::Topics, bytes),
-            reads: Reads::new(name.clone(), self.next_serial, &base.env.read_budget),
+            _charge: state.charge.account().charge(Purpose::Topics, bytes),
+            reads: Reads::new(name.clone(), self.next_serial, &state.env.read_budget),
             delayed: Delayed::default(),
             queue: None,
             history: None,
             withheld: BTreeMap::new(),
             dead_letters: DeadLetterQueue::new(self.next_serial),
             properties,
-            counters: Counters::new(base.now()),
+            counters: Counters::new(state.now()),
             reconnect_deadline: None,
-            set_at_ms: base.now_ms(),
+            set_at_ms: state.now_ms(),
             is_inherited: false,
             protocol_state: Default::default(),
             has_sent_compacted_only: false,
@@ -378,15 +388,21 @@ impl Subscriptions {
             expiry_retry_at: None,
         };
         self.by_name.insert(subscription);
-        base.due.age_check = true;
+        state.due.age_check = true;
         Ok(())
     }
 
-    fn join(&mut self, name: &Name, request: Subscribe, wish: Wish, base: &Base) -> Result<(), TopicError> {
-        let now = base.now();
-        let now_ms = base.now_ms();
+    fn join(
+        &mut self,
+        name: &Name,
+        request: Subscribe,
+        selectors: Selectors,
+        state: &TopicState,
+    ) -> Result<(), TopicError> {
+        let now = state.now();
+        let now_ms = state.now_ms();
         let consumers = self.consumers.len() + self.outside.consumers;
-        if base.policies.consumers_max.is_some_and(|max| consumers - self.queues() >= max as usize)
+        if state.policies.consumers_max.is_some_and(|max| consumers - self.queues() >= max as usize)
             && !is_replicator(name)
         {
             return Err(busy(
@@ -397,7 +413,7 @@ impl Subscriptions {
         let Some(subscription) = self.by_name.get_mut(name) else {
             return Err(TopicError::SubscriptionNotFound(name.to_string()));
         };
-        let max = base.policies.consumers_per_subscription_max;
+        let max = state.policies.consumers_per_subscription_max;
         if max.is_some_and(|max| subscription.consumers.len() >= max as usize) {
             return Err(busy(
                 "the subscription has as many consumers as its policies allow; close one, or raise \
@@ -405,9 +421,9 @@ impl Subscriptions {
                 None,
             ));
         }
-        fit(subscription, &request)?;
-        subscription.check_wish(&wish, request.kind)?;
-        let list = base.log.ledgers();
+        check_type_matches(subscription, &request)?;
+        subscription.check_wish(&selectors, request.kind)?;
+        let list = state.log.ledgers();
         if subscription.queue.is_none() {
             subscription.read_compacted =
                 request.read_compacted && (subscription.read_compacted || subscription.consumers.is_empty());
@@ -416,13 +432,13 @@ impl Subscriptions {
             && subscription.key_shared.out_of_order == request.key_shared.out_of_order;
         if !subscription.is_used() && (subscription.kind != request.kind || !same_policy) {
             let policy = KeySharedPolicy { ranges: Vec::new(), ..request.key_shared.clone() };
-            subscription.change_type(request.kind, policy, base);
+            subscription.change_type(request.kind, policy, state);
         }
         self.next_consumer += 1;
         let id = ConsumerId(self.next_consumer);
         let consumer_name: Name = match &request.consumer_name {
             Some(given) if !given.is_empty() => Arc::from(given.as_str()),
-            _ => Arc::from(base.env.environment.random.alphanumeric(CONSUMER_NAME_CHARS)),
+            _ => Arc::from(state.env.environment.random.alphanumeric(CONSUMER_NAME_CHARS)),
         };
         let spec = ConsumerSpec {
             id,
@@ -441,7 +457,7 @@ impl Subscriptions {
             subscription.key_shared.ranges.clone_from(&request.key_shared.ranges);
         }
         self.consumers.insert(request.key, (name.clone(), id));
-        subscription.add_wish(id, wish);
+        subscription.add_wish(id, selectors);
         subscription.consumers.insert(id, Box::new(Consumer::new(id, consumer_name, request, now, now_ms)));
         subscription.reconnect_deadline = None;
         subscription.note_active(now_ms);
@@ -464,12 +480,12 @@ impl Subscriptions {
     }
 
     /// Removes a subscription, and disconnects all its consumers but the one that has asked for that.
-    fn end_with_consumer(&mut self, name: &Name, key: ConsumerKey, base: &mut Base) {
+    fn end_with_consumer(&mut self, name: &Name, key: ConsumerKey, state: &mut TopicState) {
         if self.of(key) == Some(name) {
-            self.remove_consumer(key, &base.context(None));
+            self.remove_consumer(key, &state.context(None));
         }
-        self.forget(name, base);
-        base.due.release = true;
+        self.forget(name, state);
+        state.due.release = true;
     }
 }
 
@@ -495,9 +511,9 @@ fn check_new_name(name: &str) -> Result<(), TopicError> {
 }
 
 /// Checks that the topic's type and policies allow this kind of subscription.
-fn check(request: &Subscribe, base: &Base) -> Result<(), TopicError> {
+fn check(request: &Subscribe, state: &TopicState) -> Result<(), TopicError> {
     let refused = |text: String| Err(TopicError::NotAllowed(text));
-    if request.read_compacted && !base.log.is_stored() {
+    if request.read_compacted && !state.log.is_stored() {
         return refused(
             "read_compacted needs a persistent topic, because a non-persistent topic stores nothing".into(),
         );
@@ -505,7 +521,7 @@ fn check(request: &Subscribe, base: &Base) -> Result<(), TopicError> {
     if request.read_compacted && !request.kind.is_single() {
         return refused("read_compacted needs an Exclusive or Failover subscription".into());
     }
-    let types = &base.policies.subscription_types;
+    let types = &state.policies.subscription_types;
     if !types.is_empty()
         && !is_replicator(&request.subscription)
         && !types.iter().any(|allowed| allowed == request.kind.name())
@@ -525,12 +541,12 @@ fn check(request: &Subscribe, base: &Base) -> Result<(), TopicError> {
 }
 
 /// Returns a cursor at a place that was found in an earlier snapshot of the log.
-pub(super) fn cursor_after(base: &Base, mark: MarkDelete) -> Cursor {
-    let list = base.log.ledgers();
+pub(super) fn cursor_after(state: &TopicState, mark: MarkDelete) -> Cursor {
+    let list = state.log.ledgers();
     Cursor::new(list.skip_expired(list.clamp(mark)))
 }
 
-impl Base {
+impl TopicState {
     /// Returns the place before the log, or before the compacted ledger if that is given.
     pub(crate) fn earliest_mark(&self, compacted: Option<&Compacted>) -> MarkDelete {
         cursor_at(self, &StartPosition::Earliest, compacted).mark_delete()
@@ -539,8 +555,8 @@ impl Base {
 
 /// Returns a cursor whose next entry is the one at `start`. If `compacted` is given, that entry may exist
 /// only in the compacted ledger.
-pub(super) fn cursor_at(base: &Base, start: &StartPosition, compacted: Option<&Compacted>) -> Cursor {
-    let list = base.log.ledgers();
+pub(super) fn cursor_at(state: &TopicState, start: &StartPosition, compacted: Option<&Compacted>) -> Cursor {
+    let list = state.log.ledgers();
     let only_compacted =
         |at: Position| compacted.is_some_and(|c| at <= c.horizon()) && list.get(at.ledger_id).is_none();
     match start {
@@ -548,7 +564,7 @@ pub(super) fn cursor_at(base: &Base, start: &StartPosition, compacted: Option<&C
         StartPosition::Earliest => Cursor::new(list.earliest()),
         StartPosition::Latest => {
             let horizon = compacted.map(|compacted| MarkDelete::after(compacted.horizon()));
-            Cursor::new(horizon.map_or(base.stable_mark(), |horizon| horizon.max(base.stable_mark())))
+            Cursor::new(horizon.map_or(state.stable_mark(), |horizon| horizon.max(state.stable_mark())))
         }
         // An empty log does not show where its last ledger has ended, whose entries the compacted ledger may still have.
         StartPosition::At { position, .. }
@@ -574,7 +590,7 @@ pub(super) fn cursor_at(base: &Base, start: &StartPosition, compacted: Option<&C
 }
 
 /// Checks that a new consumer's subscription type and Key_Shared mode match those of the connected consumers.
-fn fit(subscription: &Subscription, request: &Subscribe) -> Result<(), TopicError> {
+fn check_type_matches(subscription: &Subscription, request: &Subscribe) -> Result<(), TopicError> {
     if !subscription.is_used() {
         return Ok(());
     }

@@ -7,10 +7,10 @@ use magnetar_proto_base::ids::Position;
 use super::durability::AckWaiter;
 use super::subscribing::cursor_at;
 use super::{Context, Subscriptions};
-use crate::base::Base;
 use crate::dispatch::MessageId;
 use crate::error::TopicError;
 use crate::request::{Acks, StartPosition};
+use crate::state::TopicState;
 
 /// The move that brings a subscription to a position.
 pub(crate) enum Way {
@@ -22,10 +22,10 @@ pub(crate) enum Way {
 
 impl Subscriptions {
     /// Records a use of the subscription, and returns its first unacknowledged position if it exists.
-    pub(crate) fn use_without_consumer(&mut self, name: &str, base: &Base) -> Option<Position> {
+    pub(crate) fn use_without_consumer(&mut self, name: &str, state: &TopicState) -> Option<Position> {
         let subscription = self.by_name.get_mut(name)?;
-        subscription.note_active(base.now_ms());
-        Some(subscription.first_position(base.log.ledgers()))
+        subscription.note_active(state.now_ms());
+        Some(subscription.first_position(state.log.ledgers()))
     }
 
     pub(crate) fn expired(&self, name: &str, entries: &[(Position, u64)], cx: &Context<'_>) -> Vec<bool> {
@@ -55,11 +55,11 @@ impl Subscriptions {
     }
 
     /// Returns `None` if the subscription does not exist.
-    pub(crate) fn way_to(&self, name: &str, target: &StartPosition, base: &Base) -> Option<Way> {
-        let list = base.log.ledgers();
+    pub(crate) fn way_to(&self, name: &str, target: &StartPosition, state: &TopicState) -> Option<Way> {
+        let list = state.log.ledgers();
         let last_acknowledged = |mark| list.previous(list.next_after(mark));
         let current = last_acknowledged(self.by_name.get(name)?.cursor.mark_delete());
-        let wanted = last_acknowledged(cursor_at(base, target, None).mark_delete());
+        let wanted = last_acknowledged(cursor_at(state, target, None).mark_delete());
         Some(match (wanted.cmp(&current), wanted) {
             (Ordering::Greater, Some(last)) => Way::Forward(last),
             (Ordering::Less, _) => Way::Back,

@@ -334,13 +334,13 @@ async fn a_new_subscription_of_any_type_advances_although_its_start_is_before_al
         let request = consumer.subscribe(0, "s", kind);
         let asked = topic.clone();
         // The topic's first ledger appears while the cursor is stored.
-        let log = topic.run_sync(|topic| topic.base.log_snapshot()).await.unwrap();
+        let log = topic.run_sync(|topic| topic.state.log_snapshot()).await.unwrap();
         assert!(log.list.is_empty());
         store.set(Silence::Writes);
         let request = store.hold(async move { asked.subscribe(request).await }).await;
-        topic.run_sync(|topic| topic.base.log.stored_mut().map(ManagedLedger::start_writing)).await.unwrap();
+        topic.run_sync(|topic| topic.state.log.stored_mut().map(ManagedLedger::start_writing)).await.unwrap();
         let has_ledger =
-            async || topic.run_sync(|topic| Ok(!topic.base.log.ledgers().is_empty())).await.unwrap();
+            async || topic.run_sync(|topic| Ok(!topic.state.log.ledgers().is_empty())).await.unwrap();
         until("the ledger is listed", has_ledger).await;
         store.set(Silence::None);
         outcome(request).await.unwrap();
@@ -478,7 +478,7 @@ async fn a_topic_knows_its_stored_cursors_after_a_write_without_a_response() {
             store.is_down.store(false, Ordering::Release);
             let is_idle = async || {
                 world.clock.advance(Duration::from_millis(100));
-                topic.run_sync(|topic| Ok(topic.base.operations.is_idle())).await.unwrap()
+                topic.run_sync(|topic| Ok(topic.state.operations.is_idle())).await.unwrap()
             };
             until("the operation ends", is_idle).await;
             let known = topic.subscriptions().await.unwrap();
@@ -533,7 +533,7 @@ async fn a_queue_that_refuses_messages_when_full_is_counted_while_the_object_sto
     let second = world.topic().await;
     let is_uploaded = async || {
         world.clock.advance(Duration::from_micros(100));
-        let log = second.run_sync(|topic| topic.base.log_snapshot()).await.unwrap();
+        let log = second.run_sync(|topic| topic.state.log_snapshot()).await.unwrap();
         log.list.iter().any(|(_, info)| info.is_offloaded())
     };
     until("the ledger is uploaded", is_uploaded).await;
@@ -576,7 +576,7 @@ async fn deduplication_recovers_from_a_crash_while_the_object_store_is_down() {
     let is_released = async || {
         // Cursors are written after a short delay.
         world.clock.advance(Duration::from_micros(100));
-        let log = second.run_sync(|topic| topic.base.log_snapshot()).await.unwrap();
+        let log = second.run_sync(|topic| topic.state.log_snapshot()).await.unwrap();
         log.list.iter().any(|(_, info)| info.is_released())
     };
     until("only the object store has the ledger", is_released).await;

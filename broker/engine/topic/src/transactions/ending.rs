@@ -17,7 +17,7 @@ impl Handle {
     pub async fn end_transaction(&self, decision: Decision) -> Result<(), TopicError> {
         let (reply, durable) = oneshot::channel();
         self.run_sync(move |topic| {
-            topic.base.transactions().overtake_joins(&decision);
+            topic.state.transactions().overtake_joins(&decision);
             topic.end_transaction(decision.id, decision.outcome, Some(reply));
             Ok(())
         })
@@ -37,7 +37,7 @@ impl Topic {
         outcome: Outcome,
         reply: Option<Reply<bool>>,
     ) {
-        let table = &mut self.base.transactions().table;
+        let table = &mut self.state.transactions().table;
         if !table.open.contains_key(&id) {
             if let Some(reply) = reply {
                 let _ = reply.send(Ok(false));
@@ -56,11 +56,11 @@ impl Topic {
         for name in subscriptions {
             self.end_in_subscription(id, outcome, name);
         }
-        self.publishing.append_markers(&mut self.base);
+        self.publishing.append_markers(&mut self.state);
     }
 
     fn end_in_subscription(&mut self, id: TransactionId, outcome: Outcome, name: Name) {
-        let events = self.base.events.clone();
+        let events = self.state.events.clone();
         let reported = name.clone();
         let waiter = move || {
             AckWaiter::with_callback(move |result| {
@@ -71,11 +71,11 @@ impl Topic {
         if !subscriptions.end_pending(&name, id, outcome, waiter, &cx) {
             self.forget_subscription(id, &name, false);
         }
-        self.base.due.release = true;
+        self.state.due.release = true;
     }
 
     pub(super) fn on_cursor_written(&mut self, id: TransactionId, name: Name, result: Result<(), AckError>) {
-        let open = self.base.transactions().table.open.get(&id);
+        let open = self.state.transactions().table.open.get(&id);
         let Some(outcome) = open.and_then(|open| Some(open.ending.as_ref()?.outcome)) else { return };
         match result {
             Ok(()) => self.forget_subscription(id, &name, true),
@@ -85,7 +85,7 @@ impl Topic {
     }
 
     fn forget_subscription(&mut self, id: TransactionId, name: &Name, has_written: bool) {
-        let table = &mut self.base.transactions().table;
+        let table = &mut self.state.transactions().table;
         let Some(open) = table.open.get_mut(&id) else { return };
         open.subscriptions.remove(name);
         if let Some(ending) = &mut open.ending {
@@ -97,13 +97,13 @@ impl Topic {
     /// Resumes an ending that has stalled, because no ledger could be opened for its marker or because a
     /// subscription's cursor was taken over only after it began.
     pub(super) fn repeat_ending(&mut self, id: TransactionId) {
-        let Some(open) = self.base.transactions().table.open.get(&id) else { return };
+        let Some(open) = self.state.transactions().table.open.get(&id) else { return };
         let Some(outcome) = open.ending.as_ref().map(|ending| ending.outcome) else { return };
         for name in open.subscriptions.clone() {
             if self.subscriptions.has_pending(&name, id) {
                 self.end_in_subscription(id, outcome, name);
             }
         }
-        self.publishing.append_markers(&mut self.base);
+        self.publishing.append_markers(&mut self.state);
     }
 }

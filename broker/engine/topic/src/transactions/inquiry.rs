@@ -25,7 +25,7 @@ impl Handle {
     pub(crate) async fn end_decided_transactions(&self, subscription: Name) -> Result<(), TopicError> {
         let ask = move |topic: &mut Topic| {
             let mut requests = Vec::new();
-            if let Some(coordinators) = topic.base.env.coordinators.as_deref() {
+            if let Some(coordinators) = topic.state.env.coordinators.as_deref() {
                 for id in topic.subscriptions.pending_transactions(&subscription) {
                     requests.push((id, coordinators.status(id)));
                 }
@@ -50,8 +50,8 @@ impl Handle {
 
 impl Topic {
     pub(super) fn inquire_if_due(&mut self) {
-        let now = self.base.now();
-        let Some(transactions) = self.base.transactions.as_deref_mut() else { return };
+        let now = self.state.now();
+        let Some(transactions) = self.state.transactions.as_deref_mut() else { return };
         if transactions.is_inquiring || (transactions.table.is_empty() && transactions.inquire_at.is_none()) {
             return;
         }
@@ -67,8 +67,8 @@ impl Topic {
         let old = Vec::from_iter(
             open.filter_map(|(id, open)| std::mem::replace(&mut open.is_old, true).then_some(*id)),
         );
-        let coordinators = self.base.env.coordinators.clone();
-        let events = self.base.events.clone();
+        let coordinators = self.state.env.coordinators.clone();
+        let events = self.state.events.clone();
         for id in &old {
             self.repeat_ending(*id);
         }
@@ -84,16 +84,16 @@ impl Topic {
     }
 
     pub(super) fn on_inquired(&mut self, statuses: Vec<(TransactionId, Status)>) {
-        let now = self.base.now();
+        let now = self.state.now();
         for (id, status) in statuses {
-            let transactions = self.base.transactions();
+            let transactions = self.state.transactions();
             let Some(open) = transactions.table.open.get_mut(&id) else { continue };
             match status {
                 Status::Open(info) => open.info = Some(info),
                 Status::Ended(outcome) => self.end_transaction(id, outcome, None),
             }
         }
-        let transactions = self.base.transactions();
+        let transactions = self.state.transactions();
         transactions.is_inquiring = false;
         transactions.inquire_at = (!transactions.table.is_empty()).then_some(now + INQUIRY_INTERVAL);
     }

@@ -8,12 +8,12 @@ use super::{
     Claim, Decision, Event, Participant, TransactionError, TransactionId, TransactionInfo, Transactions,
 };
 use crate::actor::Topic;
-use crate::base::Base;
 use crate::client::ConnectionId;
 use crate::handle::Handle;
 use crate::mailbox::Message;
 use crate::operation::{Operation, Requester, Subject};
 use crate::request::{Acks, ConsumerKey, ProducerKey};
+use crate::state::TopicState;
 use crate::subscription::AckReply;
 
 /// A join that waits for its coordinator. The publish budget and the connections' request limits bound the number
@@ -77,7 +77,7 @@ impl Transactions {
     }
 }
 
-impl Base {
+impl TopicState {
     /// Joins the transaction for a producer that has an entry of it, unless a join is in progress.
     pub(crate) fn join_for_producer(&mut self, claim: &Claim, producer: ProducerKey) {
         let joining = self.join(claim, |topic| Participant::Topic(topic.to_owned()));
@@ -119,31 +119,31 @@ impl Base {
 impl Topic {
     fn join_early(&mut self, connection: ConnectionId, claim: &Claim) {
         if self.publishing.has_transactional_producer(connection)
-            && !self.base.transactions().is_full()
-            && self.base.transactions().table.verified(claim).is_none()
+            && !self.state.transactions().is_full()
+            && self.state.transactions().table.verified(claim).is_none()
         {
-            self.base.join(claim, |topic| Participant::Topic(topic.to_owned()));
+            self.state.join(claim, |topic| Participant::Topic(topic.to_owned()));
         }
     }
 
     fn ack_in(&mut self, key: ConsumerKey, acks: Acks, claim: Claim, reply: AckReply) {
-        if let Err(error) = self.base.log.stored() {
+        if let Err(error) = self.state.log.stored() {
             return drop(reply.send(Err(TransactionError::NotAllowed(error.to_string()))));
         }
-        if let Some(id) = self.base.transactions().table.verified(&claim) {
-            return self.subscriptions.ack_pending(key, acks, id, reply, &mut self.base);
+        if let Some(id) = self.state.transactions().table.verified(&claim) {
+            return self.subscriptions.ack_pending(key, acks, id, reply, &mut self.state);
         }
         let Some(name) = self.subscriptions.of(key) else {
             return drop(reply.send(Err(TransactionError::Unavailable("the consumer is closed".into()))));
         };
         let participant =
             |topic: &str| Participant::Subscription { topic: topic.to_owned(), name: name.to_string() };
-        self.base.join(&claim, participant).acks.push((key, acks, reply));
+        self.state.join(&claim, participant).acks.push((key, acks, reply));
     }
 
     pub(super) fn on_joined(&mut self, claim: Claim, result: Result<TransactionInfo, TransactionError>) {
         // Another join may have made a change that is not durable yet.
-        let is_unsettled = self.base.operations.has(&Subject::Transactions);
+        let is_unsettled = self.state.operations.has(&Subject::Transactions);
         self.prepare_join(claim, result, is_unsettled);
     }
 
@@ -154,8 +154,8 @@ impl Topic {
         result: Result<TransactionInfo, TransactionError>,
         must_wait: bool,
     ) {
-        let is_marked = self.base.log.stored().is_ok_and(|ml| crate::uses_transactions(ml.properties()));
-        let transactions = self.base.transactions();
+        let is_marked = self.state.log.stored().is_ok_and(|ml| crate::uses_transactions(ml.properties()));
+        let transactions = self.state.transactions();
         let joining = &transactions.joining[&claim];
         let needs_storage = !joining.producers.is_empty() && !transactions.has_storage();
         let needs_mark = !joining.acks.is_empty() && (!is_marked || must_wait);
@@ -164,7 +164,7 @@ impl Topic {
         }
         let prepare = async move |operation: Operation| {
             if needs_mark {
-                operation.record(|topic| topic.base.note_transactional_acks()).await?;
+                operation.record(|topic| topic.state.note_transactional_acks()).await?;
             }
             if needs_storage { operation.prepare_transaction_storage().await } else { Ok(()) }
         };
@@ -175,33 +175,33 @@ impl Topic {
     }
 
     fn finish_join(&mut self, claim: Claim, result: Result<TransactionInfo, TransactionError>) {
-        let joining = self.base.transactions().joining.remove(&claim).expect("each join has one response");
+        let joining = self.state.transactions().joining.remove(&claim).expect("each join has one response");
         let joined = match result {
-            Ok(_) if self.base.transactions().is_full() && !joining.producers.is_empty() => {
+            Ok(_) if self.state.transactions().is_full() && !joining.producers.is_empty() => {
                 Err(TransactionError::NotAllowed(
                     "the topic stores too many aborted messages; reduce its backlog or its retention".into(),
                 ))
             }
             Ok(info)
-                if !joining.is_overtaken && self.base.transactions().table.join(&claim, info.clone()) =>
+                if !joining.is_overtaken && self.state.transactions().table.join(&claim, info.clone()) =>
             {
                 Ok(info.id)
             }
             // The coordinator now reports the end, or names the producer's next transaction.
             Ok(_) if joining.is_overtaken => {
-                return self.base.send_join(claim, Joining { is_overtaken: false, ..joining });
+                return self.state.send_join(claim, Joining { is_overtaken: false, ..joining });
             }
             Ok(_) => Err(TransactionError::Busy),
             Err(error) => Err(error),
         };
         for (key, acks, reply) in joining.acks {
             match &joined {
-                Ok(id) => self.subscriptions.ack_pending(key, acks, *id, reply, &mut self.base),
+                Ok(id) => self.subscriptions.ack_pending(key, acks, *id, reply, &mut self.state),
                 Err(error) => drop(reply.send(Err(error.clone()))),
             }
         }
         for producer in joining.producers {
-            self.publishing.on_joined(producer, &claim, joined.as_ref().err(), &mut self.base);
+            self.publishing.on_joined(producer, &claim, joined.as_ref().err(), &mut self.state);
         }
     }
 }

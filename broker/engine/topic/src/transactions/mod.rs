@@ -40,10 +40,10 @@ pub(crate) use table::{FirstEntry, Table};
 use self::joining::Joining;
 use self::storage::Storage;
 use crate::actor::Topic;
-use crate::base::Base;
 use crate::client::AckError;
 use crate::operation::{Operation, Subject};
 use crate::request::Name;
+use crate::state::TopicState;
 
 /// The transactions of one topic.
 #[derive(Default)]
@@ -72,7 +72,7 @@ impl Transactions {
     }
 }
 
-impl Base {
+impl TopicState {
     /// Returns the topic's transactions, after creating their state if this is the first one.
     pub(crate) fn transactions(&mut self) -> &mut Transactions {
         self.transactions.get_or_insert_default()
@@ -134,12 +134,12 @@ impl Topic {
     /// each batch of events.
     pub(crate) fn maintain_transactions(&mut self) {
         self.inquire_if_due();
-        if self.base.lacks_producers()
-            && !self.base.transactions().table.markers_due.is_empty()
-            && !self.base.operations.has(&Subject::Producers)
+        if self.state.lacks_producers()
+            && !self.state.transactions().table.markers_due.is_empty()
+            && !self.state.operations.has(&Subject::Producers)
         {
             let work = async |operation: Operation| operation.recover_producers().await;
-            self.base.start_operation(Subject::Producers, work, Topic::fail_on_error);
+            self.state.start_operation(Subject::Producers, work, Topic::fail_on_error);
         }
         self.finish_sealing();
     }

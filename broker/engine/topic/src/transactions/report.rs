@@ -7,9 +7,9 @@ use magnetar_proto_base::ids::Position;
 use serde::{Deserialize, Serialize};
 
 use super::{Outcome, PositionSet, ProducerEpoch, Table, TransactionId, TransactionInfo};
-use crate::base::Base;
 use crate::error::TopicError;
 use crate::handle::Handle;
+use crate::state::TopicState;
 use crate::{History, TopicStats};
 
 /// The state of a topic's transactions. Counts are since the topic was loaded.
@@ -53,7 +53,7 @@ impl Handle {
     pub async fn transaction_stats(&self) -> Result<TransactionStats, TopicError> {
         self.run_sync(|topic| {
             let unused = Table::default();
-            let table = topic.base.transactions.as_ref().map_or(&unused, |transactions| &transactions.table);
+            let table = topic.state.transactions.as_ref().map_or(&unused, |transactions| &transactions.table);
             let mut pending_acks = topic.subscriptions.count_pending();
             let open = table.open.iter().map(|(id, open)| OpenTransaction {
                 id: *id,
@@ -65,7 +65,7 @@ impl Handle {
                 pending_acks: pending_acks.remove(id).unwrap_or_default(),
             });
             Ok(TransactionStats {
-                stable_position: topic.base.stable_mark().to_string(),
+                stable_position: topic.state.stable_mark().to_string(),
                 open: open.collect(),
                 commits: table.commits,
                 aborts: table.aborts,
@@ -81,8 +81,8 @@ impl Handle {
     pub async fn whole_history(&self, subscription: Option<&str>) -> Result<History, TopicError> {
         let name = subscription.map(str::to_owned);
         let snapshot = self.run_sync(move |topic| {
-            let mut history = topic.subscriptions.history(name.as_deref(), &topic.base)?;
-            if let Some(transactions) = &topic.base.transactions {
+            let mut history = topic.subscriptions.history(name.as_deref(), &topic.state)?;
+            if let Some(transactions) = &topic.state.transactions {
                 let mut uncommitted = PositionSet::default();
                 for open in transactions.table.open.values() {
                     uncommitted.add_all(open.entries.clone());
@@ -100,7 +100,7 @@ impl Handle {
     /// Returns whether the entry at this position belongs to an aborted transaction.
     #[magnetar_common::boxed]
     pub async fn is_aborted(&self, position: Position) -> Result<bool, TopicError> {
-        self.run_sync(move |topic| Ok(topic.base.is_aborted(position))).await
+        self.run_sync(move |topic| Ok(topic.state.is_aborted(position))).await
     }
 }
 
@@ -129,7 +129,7 @@ impl TransactionInfo {
     }
 }
 
-impl Base {
+impl TopicState {
     /// Explains the open transaction with this id.
     pub(crate) fn explain_transaction(&self, id: TransactionId) -> String {
         let open = self.transactions.as_ref().and_then(|transactions| transactions.table.open.get(&id));

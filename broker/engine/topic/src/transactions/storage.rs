@@ -17,11 +17,11 @@ use magnetar_proto_pulsar::transaction_stamp::TransactionStamp;
 use super::table::FirstEntry;
 use super::{Fingerprint, Outcome, ProducerEpoch, Table, TransactionId, Transactions, snapshot};
 use crate::actor::Topic;
-use crate::base::Base;
 use crate::error::TopicError;
 use crate::index::Locator;
 use crate::operation::Operation;
 use crate::request::Name;
+use crate::state::TopicState;
 use crate::subscription::{Durability, PendingWrite};
 
 pub(crate) const CURSOR: &str = "__magnetar_transactions";
@@ -112,7 +112,7 @@ impl Transactions {
     }
 }
 
-impl Base {
+impl TopicState {
     /// Returns the position after which the transactions need the log, or `None` if they need none of it.
     pub(crate) fn transactions_mark(&self) -> Option<MarkDelete> {
         Some(self.transactions.as_ref()?.storage.as_ref()?.durability.durable_mark_delete())
@@ -278,21 +278,21 @@ impl FirstIndexSearch {
 impl Operation {
     /// Makes sure that entries of transactions can be stored and recovered.
     pub(super) async fn prepare_transaction_storage(&self) -> Result<(), TopicError> {
-        let note = self.record(|Topic { base, .. }| {
-            if base.transactions().has_storage() {
+        let note = self.record(|Topic { state, .. }| {
+            if state.transactions().has_storage() {
                 return Ok(None);
             }
-            let ml = base.log.stored_mut()?;
+            let ml = state.log.stored_mut()?;
             if ml.property(SINCE_PROPERTY).is_none() {
                 ml.set_property_in_background(SINCE_PROPERTY, Some(ml.latest().to_string()));
             }
-            base.first_transactions_mark().map(Some)
+            state.first_transactions_mark().map(Some)
         });
         let Some(mark) = note.await? else { return Ok(()) };
         let added = self.add_cursor(CURSOR, &Cursor::new(mark), Default::default()).await?;
-        self.step(|Topic { base, .. }| {
-            let (store, cursor, _) = added.cursor.restore(base.log.ledgers());
-            base.attach_storage(store, cursor, base.log.last_confirmed());
+        self.step(|Topic { state, .. }| {
+            let (store, cursor, _) = added.cursor.restore(state.log.ledgers());
+            state.attach_storage(store, cursor, state.log.last_confirmed());
             Ok(())
         })
         .await
@@ -330,26 +330,29 @@ impl ProducerEpoch {
 
 impl Topic {
     pub(crate) fn snapshot_if_due(&mut self) {
-        let now = self.base.now();
-        let storage = self.base.transactions.as_ref().and_then(|transactions| transactions.storage.as_ref());
+        let now = self.state.now();
+        let storage = self.state.transactions.as_ref().and_then(|transactions| transactions.storage.as_ref());
         let Some(is_due) = storage.map(|storage| storage.is_snapshot_due(now)) else { return };
         if is_due {
             // Readers may still find entries of deleted ledgers in the tail cache, or in what they have read ahead.
-            let stored =
-                self.base.log.ledgers().next_after(MarkDelete::before(magnetar_proto_base::ids::LedgerId(0)));
-            let in_memory = [self.subscriptions.lowest_read_position(), self.base.cache.first_position()];
+            let stored = self
+                .state
+                .log
+                .ledgers()
+                .next_after(MarkDelete::before(magnetar_proto_base::ids::LedgerId(0)));
+            let in_memory = [self.subscriptions.lowest_read_position(), self.state.cache.first_position()];
             let needed = in_memory.into_iter().flatten().fold(stored, Position::min);
-            self.base.transactions().table.drop_aborted_before(needed.ledger_id);
-            self.base.snapshot_transactions();
+            self.state.transactions().table.drop_aborted_before(needed.ledger_id);
+            self.state.snapshot_transactions();
         }
-        let Some(Transactions { storage: Some(storage), .. }) = self.base.transactions.as_deref_mut() else {
+        let Some(Transactions { storage: Some(storage), .. }) = self.state.transactions.as_deref_mut() else {
             return;
         };
         if is_due {
             storage.durability.changed(None, now);
         }
         if storage.durability.deadline().is_some_and(|at| at <= now) {
-            storage.durability.write_if_due(&storage.cursor, &Name::from(CURSOR), &self.base.events, now);
+            storage.durability.write_if_due(&storage.cursor, &Name::from(CURSOR), &self.state.events, now);
         }
     }
 }

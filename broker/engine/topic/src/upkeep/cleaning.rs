@@ -23,13 +23,13 @@ use magnetar_proto_base::ids::Position;
 use super::age::millis;
 use super::review::{ExpiryBoundary, Findings, Review};
 use crate::actor::Topic;
-use crate::base::Base;
 use crate::compaction::{Compacted, Compaction, Summary};
 use crate::error::TopicError;
 use crate::guards;
 use crate::index::Locator;
 use crate::operation::{Operation, Subject};
 use crate::retention::ReaderKind;
+use crate::state::TopicState;
 use crate::validity;
 
 /// Minimum interval between retention reviews. The interval is a tenth of the retention time, clamped to this
@@ -90,25 +90,25 @@ impl Cleaning {
         self.is_stale || self.is_reviewing || self.due_at.is_some_and(|at| at <= now)
     }
 
-    pub(super) fn on_policies(&mut self, base: &Base) {
+    pub(super) fn on_policies(&mut self, state: &TopicState) {
         let generation = self.generation + 1;
         let is_reviewing = self.is_reviewing;
-        *self = Cleaning { generation, is_reviewing, is_stale: applies(base), ..Cleaning::default() };
+        *self = Cleaning { generation, is_reviewing, is_stale: applies(state), ..Cleaning::default() };
     }
 
-    pub(super) fn on_entries(&mut self, base: &Base) {
+    pub(super) fn on_entries(&mut self, state: &TopicState) {
         let is_news = !self.has_grown || self.oldest_ms.is_none() || self.dirty_since_ms.is_none();
-        if is_news && applies(base) {
+        if is_news && applies(state) {
             self.has_grown = true;
             self.needs_plan = true;
-            self.oldest_ms.get_or_insert(base.now_ms());
-            self.dirty_since_ms.get_or_insert(base.now_ms());
+            self.oldest_ms.get_or_insert(state.now_ms());
+            self.dirty_since_ms.get_or_insert(state.now_ms());
         }
     }
 }
 
-fn applies(base: &Base) -> bool {
-    base.policies.retention_limits().is_some() || base.policies.cleanup != Default::default()
+fn applies(state: &TopicState) -> bool {
+    state.policies.retention_limits().is_some() || state.policies.cleanup != Default::default()
 }
 
 /// The retention review for which the clients of a newly loaded or indexed topic wait.
@@ -134,7 +134,7 @@ impl Topic {
     /// Runs the first retention review after a load, before the topic serves requests.
     pub(crate) async fn clean_before_serving(&mut self) {
         if let Some(review) = self.first_review() {
-            let clock = self.base.env.environment.clock.clone();
+            let clock = self.state.env.environment.clock.clone();
             let reviewed = review.run(&clock).await;
             self.on_first_review(reviewed);
         }
@@ -163,7 +163,7 @@ impl Topic {
 
     /// Updates the retention state after the compacted ledger was replaced or deleted.
     pub(crate) fn on_compacted(&mut self) {
-        if applies(&self.base) {
+        if applies(&self.state) {
             self.upkeep.cleaning.generation += 1;
             self.upkeep.cleaning.is_stale = true;
             self.release();
@@ -172,7 +172,7 @@ impl Topic {
 
     /// Schedules the planning of another compaction after one has failed.
     pub(crate) fn on_compaction_failed(&mut self) {
-        self.upkeep.cleaning.is_stale = applies(&self.base);
+        self.upkeep.cleaning.is_stale = applies(&self.state);
     }
 
     /// Returns a lower bound on the storage time of the entries that are not compacted yet, in ms since 1970.
@@ -181,9 +181,9 @@ impl Topic {
     }
 
     fn spawn_review(&self, review: Review, generation: u64) {
-        let events = self.base.events.clone();
+        let events = self.state.events.clone();
         let is_offloaded = review.log.list.iter().any(|(_, info)| info.is_released());
-        let timeout = is_offloaded.then(|| self.base.env.environment.clock.sleep(OFFLOADED_REVIEW_TIMEOUT));
+        let timeout = is_offloaded.then(|| self.state.env.environment.clock.sleep(OFFLOADED_REVIEW_TIMEOUT));
         tokio::spawn(async move {
             let found = tokio::select! {
                 biased;
@@ -198,23 +198,23 @@ impl Topic {
     /// Schedules the next retention check, and performs it if it is due. Returns a review if one must run
     /// now.
     fn check_cleaning(&mut self) -> Option<Review> {
-        if self.upkeep.cleaning.is_reviewing || !applies(&self.base) {
+        if self.upkeep.cleaning.is_reviewing || !applies(&self.state) {
             return None;
         }
         if std::mem::take(&mut self.upkeep.cleaning.is_stale) {
             self.take_bounds_from_ledgers();
         }
         // A cursor that has moved may have stopped holding expired entries.
-        if std::mem::take(&mut self.upkeep.cleaning.needs_plan) || self.base.due.trim {
+        if std::mem::take(&mut self.upkeep.cleaning.needs_plan) || self.state.due.trim {
             self.plan_cleaning();
         }
         let due_at = self.upkeep.cleaning.due_at?;
-        let now = self.base.now();
-        let now_ms = self.base.now_ms();
+        let now = self.state.now();
+        let now_ms = self.state.now_ms();
         if due_at > now {
             return None;
         }
-        if !self.base.has_current_policies(guards::CLEANING_NEEDS_CURRENT_POLICIES) {
+        if !self.state.has_current_policies(guards::CLEANING_NEEDS_CURRENT_POLICIES) {
             self.upkeep.cleaning.due_at = Some(now + validity::RETRY_DELAY);
             return None;
         }
@@ -231,7 +231,7 @@ impl Topic {
     }
 
     fn take_bounds_from_ledgers(&mut self) {
-        let list = self.base.log.ledgers();
+        let list = self.state.log.ledgers();
         let since = |mark| {
             let first = list.next_after(list.skip_expired(mark));
             list.holds(first).then(|| list.span(first.ledger_id).0)
@@ -246,10 +246,10 @@ impl Topic {
     }
 
     fn plan_cleaning(&mut self) {
-        let now = self.base.now();
-        let now_ms = self.base.now_ms();
+        let now = self.state.now();
+        let now_ms = self.state.now_ms();
         let cleaning = &self.upkeep.cleaning;
-        let retention = self.base.policies.retention;
+        let retention = self.state.policies.retention;
         let pause = retention
             .time
             .map_or(REVIEW_INTERVAL_MAX, |time| (time / 10).clamp(REVIEW_INTERVAL_MIN, REVIEW_INTERVAL_MAX));
@@ -257,7 +257,7 @@ impl Topic {
             let due = now + Duration::from_millis(due_ms?.saturating_sub(now_ms));
             Some(cleaning.checked_at.map_or(due, |checked| due.max(checked + pause)))
         };
-        let has_rules = self.base.policies.cleanup.compaction.is_some();
+        let has_rules = self.state.policies.cleanup.compaction.is_some();
         let replaces_ms = self.summary().replaces_log_at_ms.filter(|at| *at > now_ms);
         let deadlines = [
             at(self.expiry_due_ms(), pause),
@@ -270,23 +270,23 @@ impl Topic {
     }
 
     fn expiry_due_ms(&self) -> Option<u64> {
-        let time = self.base.policies.retention_limits()?.time?;
+        let time = self.state.policies.retention_limits()?.time?;
         Some(self.upkeep.cleaning.oldest_ms?.saturating_add(millis(time)))
     }
 
     fn exceeds_size(&self) -> bool {
-        let limit = self.base.policies.retention_limits().and_then(|limits| limits.size_bytes);
+        let limit = self.state.policies.retention_limits().and_then(|limits| limits.size_bytes);
         let compacted =
             self.expiring_compacted().map_or(0, |found| found.summary().bytes.unwrap_or(u64::MAX));
-        let log = self.base.log.stored().map_or(0, |ml| ml.size_bytes());
+        let log = self.state.log.stored().map_or(0, |ml| ml.size_bytes());
         limit.is_some_and(|limit| log.saturating_add(compacted) > limit)
     }
 
     fn compaction_due_ms(&self) -> Option<u64> {
-        let rules = self.base.policies.cleanup.compaction.filter(|_| !self.has_compaction_work())?;
+        let rules = self.state.policies.cleanup.compaction.filter(|_| !self.has_compaction_work())?;
         let summary = self.summary();
-        let threshold = self.base.policies.compaction_threshold;
-        let bytes = self.base.log.stored().ok()?.bytes_after(self.compacted_mark());
+        let threshold = self.state.policies.compaction_threshold;
+        let bytes = self.state.log.stored().ok()?.bytes_after(self.compacted_mark());
         let log = self
             .upkeep
             .cleaning
@@ -298,23 +298,23 @@ impl Topic {
     /// Returns whether the compaction cursor can be deleted, because compaction is disabled and the compacted
     /// ledger is empty.
     fn ends_compaction(&self) -> bool {
-        let is_over = self.base.policies.cleanup.expires_compacted && !self.base.policies.compacts();
+        let is_over = self.state.policies.cleanup.expires_compacted && !self.state.policies.compacts();
         let is_empty = self.compacted().is_none_or(|compacted| compacted.summary().bytes == Some(0));
         is_over && is_empty && self.compaction.is_some() && !self.has_compaction_work()
     }
 
     fn begin_review(&mut self, expires: bool, compacts: bool) -> Option<Review> {
-        let policies = &self.base.policies;
-        let cleanup = self.base.policies.cleanup;
-        let ml = self.base.log.stored().ok()?;
+        let policies = &self.state.policies;
+        let cleanup = self.state.policies.cleanup;
+        let ml = self.state.log.stored().ok()?;
         let waits_for_compaction =
             !cleanup.expires_compacted && (policies.compacts() || self.compaction.is_some());
         let mut review = Review {
-            log: self.base.age_search().ok()?,
+            log: self.state.age_search().ok()?,
             locator: Locator::new(ml),
             limits: policies.retention_limits().filter(|_| expires),
             expired: self.upkeep.cleaning.expired,
-            up_to: if waits_for_compaction { self.compacted_mark() } else { self.base.stable_mark() },
+            up_to: if waits_for_compaction { self.compacted_mark() } else { self.state.stable_mark() },
             compacted: self.expiring_compacted(),
             dirty: cleanup
                 .compaction
@@ -324,7 +324,7 @@ impl Topic {
         // Entries that arrive during the review set these bounds again.
         let cleaning = &mut self.upkeep.cleaning;
         // Entries behind an open transaction are not reviewed, so their bound must stay.
-        cleaning.oldest_ms.take_if(|_| expires && self.base.unstable_from.is_none());
+        cleaning.oldest_ms.take_if(|_| expires && self.state.unstable_from.is_none());
         cleaning.dirty_since_ms.take_if(|_| compacts);
         cleaning.is_reviewing = true;
         if let Some(boundary) =
@@ -344,7 +344,7 @@ impl Topic {
         if generation != cleaning.generation {
             return;
         }
-        if !self.base.has_current_policies(guards::CLEANING_NEEDS_CURRENT_POLICIES) {
+        if !self.state.has_current_policies(guards::CLEANING_NEEDS_CURRENT_POLICIES) {
             cleaning.is_stale = true;
             return;
         }
@@ -356,7 +356,7 @@ impl Topic {
         match outcome {
             Ok(()) => REVIEW_FAILURES.succeeded(),
             Err(error) => {
-                REVIEW_FAILURES.failed(self.base.now(), &self.base.name, &error);
+                REVIEW_FAILURES.failed(self.state.now(), &self.state.name, &error);
                 self.upkeep.cleaning.is_stale = true;
             }
         }
@@ -375,14 +375,14 @@ impl Topic {
             self.change_compaction(CompactionChange::End);
             return Ok(());
         }
-        let now_ms = self.base.now_ms();
+        let now_ms = self.state.now_ms();
         let summary = self.summary();
-        let policies = &self.base.policies;
+        let policies = &self.state.policies;
         let rules = policies.cleanup.compaction;
         let cleanable =
-            found.cleanable.min(self.base.readable_up_to()).filter(|to| !self.compacted_mark().covers(*to));
+            found.cleanable.min(self.state.readable_up_to()).filter(|to| !self.compacted_mark().covers(*to));
         if let (Some(rules), Some(since), Some(to)) = (rules, found.dirty_since_ms, cleanable) {
-            let ml = self.base.log.stored()?;
+            let ml = self.state.log.stored()?;
             let bytes = ml.bytes_after(self.compacted_mark()).saturating_sub(ml.bytes_after(to.into()));
             if summary.log_due_ms(&rules, policies.compaction_threshold, since, bytes) <= now_ms {
                 self.change_compaction(CompactionChange::CompactUpTo(Some(to)));
@@ -391,7 +391,7 @@ impl Topic {
         }
         let drops_tombstone =
             rules.and_then(|rules| summary.tombstone_due_ms(&rules)).is_some_and(|at| at <= now_ms);
-        let is_old = summary.written_ms.unwrap_or(0) + millis(self.base.env.config.max_ledger_age) <= now_ms;
+        let is_old = summary.written_ms.unwrap_or(0) + millis(self.state.env.config.max_ledger_age) <= now_ms;
         let hidden = self.compacted().and_then(|compacted| compacted.expired());
         let frees_space = found.compacted.is_some_and(|expiry| {
             let is_hidden = expiry.last.is_some_and(|(last, _)| Some(last) <= hidden);
@@ -409,7 +409,7 @@ impl Topic {
         let work = async move |operation: Operation| {
             let is_current = operation.step(move |topic| {
                 let is_current = topic.upkeep.cleaning.generation == generation
-                    && topic.base.has_current_policies(guards::CLEANING_NEEDS_CURRENT_POLICIES);
+                    && topic.state.has_current_policies(guards::CLEANING_NEEDS_CURRENT_POLICIES);
                 topic.upkeep.cleaning.is_stale |= !is_current;
                 Ok(is_current && !topic.is_compacting())
             });
@@ -421,7 +421,7 @@ impl Topic {
                 CompactionChange::End => operation.end_compaction().await,
             }
         };
-        self.base.start_operation(Subject::Compaction, work, Topic::note_review);
+        self.state.start_operation(Subject::Compaction, work, Topic::note_review);
     }
 
     /// Plans the next review again, because none was planned for a compaction while an operation was pending.
@@ -430,13 +430,13 @@ impl Topic {
     }
 
     pub(crate) fn has_compaction_work(&self) -> bool {
-        self.is_compacting() || self.base.operations.has(&Subject::Compaction)
+        self.is_compacting() || self.state.operations.has(&Subject::Compaction)
     }
 
     /// Returns the last entry of the log that has expired or is replaced by the compacted ledger.
     fn unwanted(&self) -> Option<ExpiryBoundary> {
         let replaced =
-            self.compacted().filter(|compacted| compacted.summary().replaces_log(self.base.now_ms()));
+            self.compacted().filter(|compacted| compacted.summary().replaces_log(self.state.now_ms()));
         let replaced = replaced
             .map(|found| ExpiryBoundary { position: found.horizon(), end_index: found.summary().end_index });
         self.upkeep.cleaning.expired.max(replaced)
@@ -447,7 +447,7 @@ impl Topic {
     fn consumed(&self, last: Position) -> Option<Position> {
         match self.decide().needed_by(|kind| kind != ReaderKind::Compaction && !kind.is_at_coordinator()) {
             Some(slowest) if !slowest.covers(last) => {
-                slowest.position().or_else(|| self.base.log.ledgers().previous(slowest.next_position()))
+                slowest.position().or_else(|| self.state.log.ledgers().previous(slowest.next_position()))
             }
             _ => Some(last),
         }
@@ -456,7 +456,7 @@ impl Topic {
     /// Returns the last entry that can newly be hidden in the log, and the last that can newly be hidden in
     /// the compacted ledger.
     fn releasable(&self) -> (Option<Position>, Option<Position>) {
-        let list = self.base.log.ledgers();
+        let list = self.state.log.ledgers();
         let log = self.unwanted().and_then(|last| self.consumed(last.position));
         let log = log.filter(|last| Some(*last) > list.expired() && list.holds(*last));
         let compacted =
@@ -468,65 +468,65 @@ impl Topic {
     }
 
     fn can_release(&self) -> bool {
-        let log_start = self.base.index.as_ref().map(|index| index.log_start());
+        let log_start = self.state.index.as_ref().map(|index| index.log_start());
         let end_index = self.unwanted().and_then(|last| last.end_index);
         self.releasable() != (None, None) || log_start.is_some_and(|start| Some(start) < end_index)
     }
 
     /// Moves the share groups and RocketMQ's groups past the entries that Kafka's consumers can no longer read.
     pub(crate) fn expire_groups(&mut self) {
-        if self.base.record.subscriptions.is_empty()
-            || !self.base.has_current_policies(guards::CLEANING_NEEDS_CURRENT_POLICIES)
-            || self.base.is_held_for_backup()
+        if self.state.record.subscriptions.is_empty()
+            || !self.state.has_current_policies(guards::CLEANING_NEEDS_CURRENT_POLICIES)
+            || self.state.is_held_for_backup()
         {
             return;
         }
-        let is_compacted = self.compaction.is_some() || self.base.policies.compacts();
-        let keeps_keys = is_compacted && !self.base.policies.cleanup.expires_compacted;
+        let is_compacted = self.compaction.is_some() || self.state.policies.compacts();
+        let keeps_keys = is_compacted && !self.state.policies.cleanup.expires_compacted;
         let expired = self.upkeep.cleaning.expired.filter(|_| !keeps_keys).map(|last| last.position);
         if let Some(last) = expired.max(self.last_deleted_record()) {
-            self.subscriptions.skip_groups_through(last, is_compacted, &self.base);
+            self.subscriptions.skip_groups_through(last, is_compacted, &self.state);
         }
     }
 
     /// Hides the entries that are known to have expired or to be replaced by the compacted ledger.
     fn release(&mut self) {
-        if !self.base.has_current_policies(guards::CLEANING_NEEDS_CURRENT_POLICIES) {
+        if !self.state.has_current_policies(guards::CLEANING_NEEDS_CURRENT_POLICIES) {
             self.upkeep.cleaning.needs_plan = true;
             return;
         }
         self.expire_groups();
         // While a backup holds the log, the next check releases these entries.
-        let (log, compacted) = if self.base.is_held_for_backup() { (None, None) } else { self.releasable() };
-        let start = self.base.unread_start(&self.decide());
+        let (log, compacted) = if self.state.is_held_for_backup() { (None, None) } else { self.releasable() };
+        let start = self.state.unread_start(&self.decide());
         let log_start = self.unwanted().and_then(|last| last.end_index);
-        let expired = self.upkeep.cleaning.expired.filter(|_| self.base.policies.cleanup.expires_compacted);
+        let expired = self.upkeep.cleaning.expired.filter(|_| self.state.policies.cleanup.expires_compacted);
         let is_compacted = self.compacted().is_some();
         if let Some(last) = compacted {
             self.expire_compacted(last);
         }
-        let Ok(ml) = self.base.log.stored_mut() else { return };
-        if let Some(index) = &mut self.base.index {
+        let Ok(ml) = self.state.log.stored_mut() else { return };
+        if let Some(index) = &mut self.state.index {
             index.move_start(ml, log_start, expired.and_then(|last| last.end_index));
             index.publish(index.current_bounds(ml.ledgers(), is_compacted));
         }
         if let Some(last) = log {
             ml.expire(last);
-            self.base.cache.expire(last);
-            self.base.due.trim = true;
+            self.state.cache.expire(last);
+            self.state.due.trim = true;
             self.subscriptions.wake();
         }
-        self.base.note_retention(start);
+        self.state.note_retention(start);
     }
 
     /// Returns the position after which the log is neither compacted nor expired.
     fn compacted_mark(&self) -> MarkDelete {
-        let earliest = self.base.log.ledgers().earliest();
+        let earliest = self.state.log.ledgers().earliest();
         self.compacted().map_or(earliest, |compacted| earliest.max(compacted.horizon().into()))
     }
 
     fn expiring_compacted(&self) -> Option<Compacted> {
-        self.compacted().filter(|_| self.base.policies.cleanup.expires_compacted)
+        self.compacted().filter(|_| self.state.policies.cleanup.expires_compacted)
     }
 
     fn summary(&self) -> Summary {

@@ -11,9 +11,9 @@ use magnetar_proto_base::ids::Position;
 use super::age::millis;
 use super::age_search::AgeSearch;
 use super::{TopicParts, Upkeep};
-use crate::base::Base;
 use crate::error::TopicError;
 use crate::guards;
+use crate::state::TopicState;
 use crate::subscription::Exit;
 use crate::validity;
 
@@ -40,7 +40,7 @@ struct BacklogAge {
     oldest: Option<(Position, u64)>,
 }
 
-impl Base {
+impl TopicState {
     /// Returns a snapshot for finding entries by storage time outside the topic's task.
     pub(crate) fn age_search(&self) -> Result<AgeSearch, TopicError> {
         let ml = self.log.stored()?;
@@ -53,17 +53,17 @@ impl Base {
 impl Upkeep {
     /// Schedules a backlog age check for when newly added entries reach the shortest age limit, unless one is
     /// already scheduled.
-    pub(super) fn schedule_age_check(&mut self, base: &Base) {
+    pub(super) fn schedule_age_check(&mut self, state: &TopicState) {
         if self.age_check_at.is_none()
-            && let Some(age) = base.policies.shortest_age()
+            && let Some(age) = state.policies.shortest_age()
         {
-            self.age_check_at = Some(base.now() + age.max(AGE_CHECK_INTERVAL));
+            self.age_check_at = Some(state.now() + age.max(AGE_CHECK_INTERVAL));
         }
     }
 
-    pub(super) fn check_age_soon(&mut self, base: &Base) {
-        if base.policies.shortest_age().is_some() {
-            self.age_check_at = Some(base.now());
+    pub(super) fn check_age_soon(&mut self, state: &TopicState) {
+        if state.policies.shortest_age().is_some() {
+            self.age_check_at = Some(state.now());
         }
     }
 
@@ -73,17 +73,17 @@ impl Upkeep {
             return;
         }
         self.age_check_at = None;
-        let base = &*parts.base;
+        let state = &*parts.state;
         let first =
-            parts.subscriptions.first_unacked(base).filter(|_| base.policies.shortest_age().is_some());
-        let (Some(from), Ok(age_search)) = (first, base.age_search()) else {
+            parts.subscriptions.first_unacked(state).filter(|_| state.policies.shortest_age().is_some());
+        let (Some(from), Ok(age_search)) = (first, state.age_search()) else {
             self.oldest = None;
             self.quota_due = true;
-            self.age_check_at = parts.subscriptions.next_exemption_end(base);
+            self.age_check_at = parts.subscriptions.next_exemption_end(state);
             return;
         };
-        let now_ms = base.now_ms();
-        let expiry = base.policies.expiry();
+        let now_ms = state.now_ms();
+        let expiry = state.policies.expiry();
         let expired = |published: u64| expiry.is_some_and(|age| published + millis(age) < now_ms);
         if let Some((at, published)) = self.oldest
             && at == from
@@ -95,7 +95,7 @@ impl Upkeep {
         }
         self.is_checking_age = true;
         let before = expiry.map(|age| now_ms.saturating_sub(millis(age)));
-        let events = base.events.clone();
+        let events = state.events.clone();
         tokio::spawn(async move {
             let found = find(&age_search, from, before).await;
             // The result is dropped if the topic has closed meanwhile.
@@ -115,26 +115,26 @@ impl Upkeep {
                 found
             }
             Err(error) => {
-                let now = parts.base.now();
-                AGE_CHECK_FAILURES.failed(now, &parts.base.name, &error);
+                let now = parts.state.now();
+                AGE_CHECK_FAILURES.failed(now, &parts.state.name, &error);
                 self.age_check_at = Some(now + RETRY_DELAY);
                 return;
             }
         };
-        if expiry != parts.base.policies.expiry() {
+        if expiry != parts.state.policies.expiry() {
             // The expiry policy changed during the check, so the result may include entries that must not
             // expire.
-            return self.check_age_soon(parts.base);
+            return self.check_age_soon(parts.state);
         }
-        if let Some(last) = found.expired.min(parts.base.readable_up_to()) {
-            if !parts.base.has_current_policies(guards::TTL_NEEDS_CURRENT_POLICIES) {
-                self.age_check_at = Some(parts.base.now() + validity::RETRY_DELAY);
+        if let Some(last) = found.expired.min(parts.state.readable_up_to()) {
+            if !parts.state.has_current_policies(guards::TTL_NEEDS_CURRENT_POLICIES) {
+                self.age_check_at = Some(parts.state.now() + validity::RETRY_DELAY);
                 return;
             }
-            let exempt = parts.subscriptions.exempt(parts.base);
-            let expired = parts.subscriptions.expire_up_to(last, Exit::Expired, &exempt, parts.base);
-            parts.base.count_unread("ttl", expired);
-            parts.base.due.release = true;
+            let exempt = parts.subscriptions.exempt(parts.state);
+            let expired = parts.subscriptions.expire_up_to(last, Exit::Expired, &exempt, parts.state);
+            parts.state.count_unread("ttl", expired);
+            parts.state.due.release = true;
         }
         self.oldest = found.oldest;
         match found.oldest {
@@ -148,16 +148,16 @@ impl Upkeep {
 
     /// Schedules the next check for when the entry published at `published` reaches the TTL or the age quota.
     fn plan_after(&mut self, published: u64, parts: &TopicParts<'_>) {
-        let now = parts.base.now();
-        let now_ms = parts.base.now_ms();
-        let policies = &parts.base.policies;
+        let now = parts.state.now();
+        let now_ms = parts.state.now_ms();
+        let policies = &parts.state.policies;
         let ages = [policies.message_ttl, policies.age_quota.map(|quota| quota.age)];
         // An age quota that is already exceeded is checked again at every interval, until the backlog is
         // within it.
         let waits =
             ages.into_iter().flatten().map(|age| (published + millis(age) + 1).saturating_sub(now_ms));
         let wait = waits.min().map(|ms| Duration::from_millis(ms).max(AGE_CHECK_INTERVAL));
-        let exempt = parts.subscriptions.next_exemption_end(parts.base);
+        let exempt = parts.subscriptions.next_exemption_end(parts.state);
         self.age_check_at = wait.map(|wait| now + wait).into_iter().chain(exempt).min();
     }
 }

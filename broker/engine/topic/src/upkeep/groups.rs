@@ -11,13 +11,13 @@ use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete};
 use magnetar_common::backoff::Backoff;
 
 use super::TopicParts;
-use crate::base::Base;
 use crate::error::TopicError;
 use crate::event::Event;
 use crate::guards;
 use crate::handle::Handle;
 use crate::readers::GroupOffset;
 use crate::retention::{Decision, Reader, ReaderKind, TopicRecord, groups_hold};
+use crate::state::TopicState;
 
 /// Time for which an answer counts. A group may commit its first offset, or move back, at any time.
 const ANSWER_LIFETIME: Duration = Duration::from_secs(5);
@@ -52,7 +52,7 @@ impl Default for Groups {
     }
 }
 
-impl Base {
+impl TopicState {
     /// Returns the state of the groups, if their positions can decide about this topic's messages.
     fn holding_groups(&self) -> Option<&Groups> {
         let is_held = groups_hold(&self.policies);
@@ -148,9 +148,9 @@ impl Handle {
     /// have groups, so no other topic asks the coordinators.
     pub async fn has_group_backlog(&self) -> Result<bool, TopicError> {
         let question = self.run_sync(|topic| {
-            let range = topic.base.index.as_ref().map(|index| index.range_of_messages());
+            let range = topic.state.index.as_ref().map(|index| index.range_of_messages());
             let has_messages = range.is_some_and(|(start, end)| start < end);
-            Ok(if has_messages { topic.base.ask_groups() } else { None })
+            Ok(if has_messages { topic.state.ask_groups() } else { None })
         });
         let Some(request) = question.await? else { return Ok(false) };
         match request.await {
@@ -165,12 +165,12 @@ impl Handle {
 impl TopicParts<'_> {
     /// Asks for the groups' offsets in the background, if only the groups can still need a ledger. It runs after each trim.
     pub(super) fn ask_groups_if_due(&mut self, decision: &Decision, may_delete_newest: bool) {
-        if self.base.holding_groups().is_none() {
+        if self.state.holding_groups().is_none() {
             return;
         }
-        let now = self.base.now();
+        let now = self.state.now();
         let slowest = decision.needed_by(|kind| !kind.is_at_coordinator());
-        let Ok(ml) = self.base.log.stored() else { return };
+        let Ok(ml) = self.state.log.stored() else { return };
         let list = ml.ledgers();
         let newest = list.iter().next_back().map(|(id, _)| id);
         let may_delete =
@@ -179,7 +179,7 @@ impl TopicParts<'_> {
                 || !self.hole_candidates(decision).is_empty();
         // A group that appears after the question needs the entries that are stored from now on.
         let later_groups = Reader::at("", ReaderKind::UnknownGroups, Some(list.latest()));
-        let Some(index) = &mut self.base.index else { return };
+        let Some(index) = &mut self.state.index else { return };
         let groups = &mut index.groups;
         groups.is_postponed = may_delete && !groups.is_asking && now < groups.next_question;
         if !may_delete || groups.is_asking || groups.is_postponed {
@@ -187,8 +187,8 @@ impl TopicParts<'_> {
         }
         groups.is_asking = true;
         let request =
-            self.base.ask_groups().expect("a topic with holding groups has an index and a registry");
-        let events = self.base.events.clone();
+            self.state.ask_groups().expect("a topic with holding groups has an index and a registry");
+        let events = self.state.events.clone();
         tokio::spawn(async move {
             let mut answer = request.await;
             if let Ok((_, readers)) = &mut answer {

@@ -16,7 +16,7 @@ pub(super) struct Holes {
 impl TopicParts<'_> {
     /// Returns the ledgers behind the oldest one that all subscriptions have consumed and that no retention keeps.
     pub(super) fn hole_candidates(&self, decision: &Decision) -> Vec<LedgerId> {
-        let Ok(ml) = self.base.log.stored() else { return Vec::new() };
+        let Ok(ml) = self.state.log.stored() else { return Vec::new() };
         // A compacted ledger still has entries of the deleted ones, which a cursor could not acknowledge.
         if decision.is_compacted {
             return Vec::new();
@@ -35,9 +35,9 @@ fn last_of(list: &LedgerList, id: LedgerId) -> Position {
 impl Upkeep {
     /// Returns the ledgers that may be deleted from the middle of the log now.
     pub(super) fn consumed_ledgers(&mut self, parts: &TopicParts<'_>, decision: &Decision) -> Vec<LedgerId> {
-        let list = parts.base.log.ledgers();
+        let list = parts.state.log.ledgers();
         let mut consumed = parts.hole_candidates(decision);
-        if consumed.is_empty() || self.waits_for_readers(parts.base) {
+        if consumed.is_empty() || self.waits_for_readers(parts.state) {
             return Vec::new();
         }
         let newest = list.last_confirmed().map(|last| last.ledger_id).filter(|_| !self.is_read_by_all(parts));
@@ -52,7 +52,7 @@ impl Upkeep {
 
     pub(super) fn make_holes(&mut self, parts: &mut TopicParts<'_>, decision: &Decision) {
         let consumed = self.consumed_ledgers(parts, decision);
-        let Ok(ml) = parts.base.log.stored_mut() else { return };
+        let Ok(ml) = parts.state.log.stored_mut() else { return };
         if self.holes.are_in_cursors && ml.is_at_rest() {
             self.holes.are_in_cursors = false;
             parts.subscriptions.forget_deleted_ledgers(ml.ledgers());
@@ -61,7 +61,7 @@ impl Upkeep {
             && ml.trim_consumed(&consumed, decision.consumed_retention) > 0
         {
             self.holes.are_in_cursors = true;
-            parts.base.cache.expire(Position::new(newest, EntryId(u64::MAX)));
+            parts.state.cache.expire(Position::new(newest, EntryId(u64::MAX)));
         }
     }
 }

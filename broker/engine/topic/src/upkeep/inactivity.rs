@@ -8,12 +8,12 @@ use magnetar_broker_log::managed_ledger::Unused;
 use super::age::millis;
 use super::{READER_GRACE_PERIOD, TopicParts, Upkeep};
 use crate::actor::Topic;
-use crate::base::Base;
 use crate::error::TopicError;
 use crate::guards;
 use crate::operation::{Operation, Subject};
 use crate::policies::Keeps;
 use crate::retention::Reader;
+use crate::state::TopicState;
 use crate::subscription::Subscriptions;
 use crate::validity;
 
@@ -46,12 +46,12 @@ pub(super) struct Inactivity {
 
 impl Inactivity {
     /// Creates the inactivity state for a topic that is being loaded.
-    pub(super) fn new(base: &Base, is_visit: bool) -> Self {
-        let found = base.log.stored().ok().and_then(|ml| ml.recovered_unused());
+    pub(super) fn new(state: &TopicState, is_visit: bool) -> Self {
+        let found = state.log.stored().ok().and_then(|ml| ml.recovered_unused());
         Inactivity {
-            unused_since: Some(base.now()),
+            unused_since: Some(state.now()),
             found,
-            loaded_ms: (!is_visit).then(|| base.now_ms()),
+            loaded_ms: (!is_visit).then(|| state.now_ms()),
             ..Inactivity::default()
         }
     }
@@ -64,9 +64,9 @@ impl Inactivity {
     }
 
     /// Returns how long the topic has had no client, including the time under earlier owners.
-    fn unused_for(&self, base: &Base) -> Option<Duration> {
-        let loaded = base.now().saturating_sub(self.unused_since?);
-        let noted = self.found.map_or(0, |found| base.now_ms().saturating_sub(found.since_ms));
+    fn unused_for(&self, state: &TopicState) -> Option<Duration> {
+        let loaded = state.now().saturating_sub(self.unused_since?);
+        let noted = self.found.map_or(0, |found| state.now_ms().saturating_sub(found.since_ms));
         Some(loaded.max(Duration::from_millis(noted)))
     }
 }
@@ -89,30 +89,30 @@ impl Upkeep {
     pub(super) fn inactivity_deadline(
         &self,
         now: Duration,
-        base: &Base,
+        state: &TopicState,
         subscriptions: &Subscriptions,
     ) -> Option<Duration> {
-        if base.operations.has(&Subject::SubscriptionExpiry) {
+        if state.operations.has(&Subject::SubscriptionExpiry) {
             return None;
         }
-        let topic_check = base.policies.inactive.as_ref().and_then(|rule| {
+        let topic_check = state.policies.inactive.as_ref().and_then(|rule| {
             let since = self.inactivity.unused_since?;
             let again = self.inactivity.checked_at.map(|at| at + RECHECK_INTERVAL.max(rule.after));
             let noted = self.inactivity.found.map(|found| {
                 let due_ms = found.since_ms.saturating_add(millis(rule.after));
-                now + Duration::from_millis(due_ms.saturating_sub(base.now_ms()))
+                now + Duration::from_millis(due_ms.saturating_sub(state.now_ms()))
             });
             let due = noted.map_or(since + rule.after, |noted| noted.min(since + rule.after));
             Some(again.unwrap_or_default().max(due))
         });
-        let due = topic_check.into_iter().chain(self.next_expiry(now, base, subscriptions)).min()?;
+        let due = topic_check.into_iter().chain(self.next_expiry(now, state, subscriptions)).min()?;
         Some(due.max(self.inactivity.postponed_until))
     }
 
     /// Tracks whether the topic is in use, expires unused subscriptions and reports an inactive topic to the
     /// broker. Runs after each batch of events, and is cheap when nothing is due.
     pub(super) fn check_inactivity(&mut self, parts: &mut TopicParts<'_>) {
-        let now = parts.base.now();
+        let now = parts.state.now();
         if parts.is_used() {
             self.inactivity.note_use()
         } else {
@@ -121,36 +121,36 @@ impl Upkeep {
         if let Some(loaded_ms) = self.inactivity.loaded_ms {
             self.apply_grace_period(loaded_ms, parts);
         }
-        if self.inactivity_deadline(now, parts.base, parts.subscriptions).is_none_or(|at| at > now) {
+        if self.inactivity_deadline(now, parts.state, parts.subscriptions).is_none_or(|at| at > now) {
             return;
         }
-        if !parts.base.has_current_policies(guards::INACTIVITY_NEEDS_CURRENT_POLICIES) {
+        if !parts.state.has_current_policies(guards::INACTIVITY_NEEDS_CURRENT_POLICIES) {
             self.inactivity.postponed_until = now + validity::RETRY_DELAY;
             return;
         }
-        if self.next_expiry(now, parts.base, parts.subscriptions).is_some_and(|at| at <= now) {
+        if self.next_expiry(now, parts.state, parts.subscriptions).is_some_and(|at| at <= now) {
             let work = async |operation: Operation| operation.expire_subscriptions().await;
             // The topic itself is checked afterwards.
-            return parts.base.start_operation(Subject::SubscriptionExpiry, work, |topic, outcome| {
+            return parts.state.start_operation(Subject::SubscriptionExpiry, work, |topic, outcome| {
                 if let Err(error) = outcome {
-                    tracing::warn!(topic = %topic.base.name, %error, "could not expire the unused subscriptions; retrying later");
-                    topic.upkeep.inactivity.expire_not_before = topic.base.now() + RETRY_DELAY;
+                    tracing::warn!(topic = %topic.state.name, %error, "could not expire the unused subscriptions; retrying later");
+                    topic.upkeep.inactivity.expire_not_before = topic.state.now() + RETRY_DELAY;
                 }
             });
         }
-        let Some(rule) = &parts.base.policies.inactive else { return };
-        if self.inactivity.unused_for(parts.base).is_some_and(|unused| unused >= rule.after) {
+        let Some(rule) = &parts.state.policies.inactive else { return };
+        if self.inactivity.unused_for(parts.state).is_some_and(|unused| unused >= rule.after) {
             self.inactivity.checked_at = Some(now);
             if self.check_deletable(Duration::ZERO, parts, Vec::new()).is_ok() {
                 // The send fails on a broker that does not delete inactive topics, which is harmless.
-                let _ = parts.base.env.unused.send(parts.base.name.clone());
+                let _ = parts.state.env.unused.send(parts.state.name.clone());
             }
         }
     }
 
     fn apply_grace_period(&mut self, loaded_ms: u64, parts: &mut TopicParts<'_>) {
-        let policies = &parts.base.policies;
-        if policies.subscription_expiry.is_some() || parts.base.now() >= self.reader_grace_end {
+        let policies = &parts.state.policies;
+        if policies.subscription_expiry.is_some() || parts.state.now() >= self.reader_grace_end {
             self.inactivity.loaded_ms = None;
         }
         if let (Some(found), Some(rule)) = (&mut self.inactivity.found, policies.inactive) {
@@ -165,10 +165,10 @@ impl Upkeep {
     /// Returns the idle-time record for the next owner of a topic that closes without clients. Returns `None`
     /// under the default policy, which deletes only empty topics and is not worth the extra write.
     pub(crate) fn unused_note(&self, parts: &TopicParts<'_>) -> Option<Unused> {
-        parts.base.policies.inactive.filter(|rule| rule.keeps != Keeps::Anything && !parts.is_used())?;
-        let closed_ms = parts.base.now_ms();
+        parts.state.policies.inactive.filter(|rule| rule.keeps != Keeps::Anything && !parts.is_used())?;
+        let closed_ms = parts.state.now_ms();
         Some(Unused {
-            since_ms: closed_ms.saturating_sub(millis(self.inactivity.unused_for(parts.base)?)),
+            since_ms: closed_ms.saturating_sub(millis(self.inactivity.unused_for(parts.state)?)),
             closed_ms,
         })
     }
@@ -183,7 +183,7 @@ impl Upkeep {
     ) -> Result<(), TopicError> {
         let kept =
             |why: &str| Err(TopicError::InUse(format!("the topic cannot be deleted as inactive: {why}")));
-        let base = &*parts.base;
+        let state = &*parts.state;
         let after = match parts.decide_with(groups).inactive_after {
             Ok(after) => after,
             Err(reason) => return kept(reason),
@@ -192,15 +192,15 @@ impl Upkeep {
         let Some(since) = self.inactivity.unused_since.filter(|_| !is_used) else {
             return kept("it has producers or consumers connected");
         };
-        if !base.has_current_policies(guards::INACTIVITY_NEEDS_CURRENT_POLICIES) {
+        if !state.has_current_policies(guards::INACTIVITY_NEEDS_CURRENT_POLICIES) {
             return kept("its policies may have changed");
         }
-        if base.has_open_transactions() {
+        if state.has_open_transactions() {
             return kept("a transaction is open in it");
         }
         let before = if self.inactivity.was_used { Duration::ZERO } else { before };
-        let unused = base.now().saturating_sub(since) + before;
-        let unused = unused.max(self.inactivity.unused_for(base).unwrap_or_default());
+        let unused = state.now().saturating_sub(since) + before;
+        let unused = unused.max(self.inactivity.unused_for(state).unwrap_or_default());
         if unused < after {
             return kept("it was used within its inactivity duration or retention time");
         }
@@ -212,10 +212,10 @@ impl Upkeep {
     pub(super) fn next_expiry(
         &self,
         now: Duration,
-        base: &Base,
+        state: &TopicState,
         subscriptions: &Subscriptions,
     ) -> Option<Duration> {
-        let first = subscriptions.next_unused_for(base.policies.subscription_expiry?, now, base)?;
+        let first = subscriptions.next_unused_for(state.policies.subscription_expiry?, now, state)?;
         Some(first.max(self.inactivity.expire_not_before))
     }
 }
@@ -223,28 +223,28 @@ impl Upkeep {
 impl Operation {
     /// Records the idle time of the subscriptions that have been unused for a while, and deletes the expired ones.
     async fn expire_subscriptions(&self) -> Result<(), TopicError> {
-        let plan = self.step(|Topic { subscriptions, base, .. }| {
-            let due = |age| (subscriptions.newly_unused(age, base), subscriptions.unused_for(age, base));
-            Ok((base.policies.subscription_expiry.map(due).unwrap_or_default(), base.name.clone()))
+        let plan = self.step(|Topic { subscriptions, state, .. }| {
+            let due = |age| (subscriptions.newly_unused(age, state), subscriptions.unused_for(age, state));
+            Ok((state.policies.subscription_expiry.map(due).unwrap_or_default(), state.name.clone()))
         });
         let ((unused, expired), topic) = plan.await?;
         if !unused.is_empty() || !expired.is_empty() {
             self.check_owner().await?;
         }
         for name in unused {
-            self.step(move |topic| Ok(topic.subscriptions.record_unused(&name, &topic.base)))
+            self.step(move |topic| Ok(topic.subscriptions.record_unused(&name, &topic.state)))
                 .await?
                 .wait()
                 .await?;
         }
         for name in expired {
             let checked = name.clone();
-            let has_expired = move |Topic { subscriptions, base, .. }: &mut Topic| {
-                let age = base
+            let has_expired = move |Topic { subscriptions, state, .. }: &mut Topic| {
+                let age = state
                     .policies
                     .subscription_expiry
-                    .filter(|_| base.has_current_policies(guards::INACTIVITY_NEEDS_CURRENT_POLICIES));
-                Ok(age.is_some_and(|age| subscriptions.is_unused_for(&checked, age, base)))
+                    .filter(|_| state.has_current_policies(guards::INACTIVITY_NEEDS_CURRENT_POLICIES));
+                Ok(age.is_some_and(|age| subscriptions.is_unused_for(&checked, age, state)))
             };
             if self.delete_subscription(name.clone(), has_expired).await? {
                 tracing::info!(%topic, subscription = %name, "deleted an expired subscription that had no consumer");

@@ -32,12 +32,12 @@ pub(super) use inactivity::with_grace_period;
 pub(super) use measure::measure;
 use quota::{EvictionLimit, QuotaViolation};
 
-use super::base::Base;
 use super::compaction::Compaction;
 use super::error::TopicError;
 use super::opening::Purpose;
 use super::operation::{Operation, Subject};
 use super::publishing::Publishing;
+use super::state::TopicState;
 use super::subscription::Subscriptions;
 use crate::retention::Decision;
 
@@ -75,7 +75,7 @@ pub struct AtRest {
 
 /// Borrowed references to the parts of a topic that upkeep maintains.
 pub(super) struct TopicParts<'a> {
-    pub(super) base: &'a mut Base,
+    pub(super) state: &'a mut TopicState,
     pub(super) publishing: &'a mut Publishing,
     pub(super) subscriptions: &'a mut Subscriptions,
     pub(super) compaction: Option<&'a Compaction>,
@@ -85,14 +85,14 @@ impl TopicParts<'_> {
     /// Decides what the topic keeps, and passes the retention of its oldest ledger to the log.
     pub(super) fn apply_decision(&mut self) -> Decision {
         let decision = self.decide();
-        if let Ok(ml) = self.base.log.stored_mut() {
+        if let Ok(ml) = self.state.log.stored_mut() {
             ml.set_retention(decision.retention);
         }
         decision
     }
 
     pub(super) fn is_used(&self) -> bool {
-        self.publishing.is_used() || self.subscriptions.is_used() || self.base.index_readers() > 0
+        self.publishing.is_used() || self.subscriptions.is_used() || self.state.index_readers() > 0
     }
 }
 
@@ -134,20 +134,20 @@ pub(super) struct Upkeep {
 
 impl Upkeep {
     /// Creates the maintenance state for a topic that is being loaded.
-    pub(super) fn new(base: &Base, purpose: Purpose) -> Self {
+    pub(super) fn new(state: &TopicState, purpose: Purpose) -> Self {
         let is_visit = purpose == Purpose::Tidy;
         let pause = if is_visit { Duration::ZERO } else { READER_GRACE_PERIOD };
         Upkeep {
-            reader_grace_end: base.now() + pause,
-            found: base.log.stored().ok().and_then(|ml| ml.ledgers().iter().last().map(|(id, _)| id)),
-            inactivity: Inactivity::new(base, is_visit),
+            reader_grace_end: state.now() + pause,
+            found: state.log.stored().ok().and_then(|ml| ml.ledgers().iter().last().map(|(id, _)| id)),
+            inactivity: Inactivity::new(state, is_visit),
             ..Upkeep::default()
         }
     }
 
-    pub(super) fn deadline(&self, base: &Base, subscriptions: &Subscriptions) -> Option<Duration> {
+    pub(super) fn deadline(&self, state: &TopicState, subscriptions: &Subscriptions) -> Option<Duration> {
         let check_age = self.age_check_at.filter(|_| !self.is_checking_age);
-        let inactivity = self.inactivity_deadline(base.now(), base, subscriptions);
+        let inactivity = self.inactivity_deadline(state.now(), state, subscriptions);
         let all = [
             self.tidy_at,
             check_age,
@@ -156,34 +156,34 @@ impl Upkeep {
             inactivity,
             self.cleaning.deadline(),
             self.trim_not_before,
-            base.groups_deadline(),
+            state.groups_deadline(),
         ];
         all.into_iter().flatten().min()
     }
 
     /// Reschedules all maintenance after the topic's policies have changed.
-    pub(super) fn on_policies(&mut self, base: &Base) {
-        self.age_check_at = base.policies.shortest_age().map(|_| base.now());
+    pub(super) fn on_policies(&mut self, state: &TopicState) {
+        self.age_check_at = state.policies.shortest_age().map(|_| state.now());
         self.quota_due = true;
         self.quota_checked_at = None;
-        self.compaction_due = base.policies.compacts();
+        self.compaction_due = state.policies.compacts();
         self.compaction_checked_at = None;
-        self.cleaning.on_policies(base);
+        self.cleaning.on_policies(state);
     }
 
     /// Restarts the retention review after the topic was indexed, because the expired entries must be found
     /// again with their indexes.
-    pub(super) fn on_indexed(&mut self, base: &Base) {
+    pub(super) fn on_indexed(&mut self, state: &TopicState) {
         self.compaction_checked_at = None;
-        self.cleaning.on_policies(base);
+        self.cleaning.on_policies(state);
     }
 
     /// Schedules the maintenance that new entries require: ledger rollover, expiry, retention and compaction.
-    pub(super) fn on_entries(&mut self, base: &Base) {
+    pub(super) fn on_entries(&mut self, state: &TopicState) {
         self.plan_due |= self.tidy_at.is_none();
-        self.compaction_due |= base.policies.compaction_threshold.is_some();
-        self.schedule_age_check(base);
-        self.cleaning.on_entries(base);
+        self.compaction_due |= state.policies.compaction_threshold.is_some();
+        self.schedule_age_check(state);
+        self.cleaning.on_entries(state);
     }
 
     /// Records that a producer or consumer has connected, even if it disconnects before the next check.
@@ -215,11 +215,11 @@ impl Upkeep {
 
     /// Returns whether the compaction threshold is due for a check, and if so records that the check happens
     /// now.
-    pub(super) fn take_compaction_check(&mut self, base: &Base) -> bool {
-        let is_due = self.compaction_at().is_some_and(|at| at <= base.now());
+    pub(super) fn take_compaction_check(&mut self, state: &TopicState) -> bool {
+        let is_due = self.compaction_at().is_some_and(|at| at <= state.now());
         if is_due {
             self.compaction_due = false;
-            self.compaction_checked_at = Some(base.now());
+            self.compaction_checked_at = Some(state.now());
         }
         is_due
     }
@@ -229,8 +229,8 @@ impl Upkeep {
     }
 
     /// Schedules another check of the compaction threshold after a compaction failed or could not start.
-    pub(super) fn retry_compaction(&mut self, base: &Base) {
-        self.compaction_due = base.policies.compacts();
+    pub(super) fn retry_compaction(&mut self, state: &TopicState) {
+        self.compaction_due = state.policies.compacts();
     }
 
     fn quota_at(&self) -> Option<Duration> {
@@ -240,13 +240,13 @@ impl Upkeep {
 
     /// Starts the trims and backlog age checks whose time has come.
     pub(super) fn on_timer(&mut self, parts: &mut TopicParts<'_>) {
-        let now = parts.base.now();
+        let now = parts.state.now();
         if self.tidy_at.is_some_and(|at| at <= now) {
             self.tidied_at = Some(now);
-            parts.base.due.trim = true;
+            parts.state.due.trim = true;
         }
-        parts.base.due.trim |= self.trim_not_before.take_if(|at| *at <= now).is_some();
-        parts.base.due.trim |= parts.base.take_postponed_question();
+        parts.state.due.trim |= self.trim_not_before.take_if(|at| *at <= now).is_some();
+        parts.state.due.trim |= parts.state.take_postponed_question();
         if self.age_check_at.is_some_and(|at| at <= now) {
             self.check_age(parts);
         }
@@ -254,40 +254,40 @@ impl Upkeep {
 
     /// Returns the topic's idle state, or `None` while maintenance is in progress or due.
     pub(super) fn at_rest(&self, parts: &TopicParts<'_>) -> Option<AtRest> {
-        let Ok(ml) = parts.base.log.stored() else { return Some(AtRest::default()) };
-        let now = parts.base.now();
+        let Ok(ml) = parts.state.log.stored() else { return Some(AtRest::default()) };
+        let now = parts.state.now();
         let is_age_check_pending = self.is_checking_age || self.age_check_at.is_some_and(|at| at <= now);
-        let is_due = parts.base.due.trim || self.quota_due || self.compaction_due || self.truncate.is_some();
+        let is_due = parts.state.due.trim || self.quota_due || self.compaction_due || self.truncate.is_some();
         let is_compacting = parts.compaction.is_some_and(Compaction::is_running);
-        let is_expiring = self.next_expiry(now, parts.base, parts.subscriptions).is_some_and(|at| at <= now);
+        let is_expiring = self.next_expiry(now, parts.state, parts.subscriptions).is_some_and(|at| at <= now);
         let is_snapshot_due =
-            parts.base.transactions.as_ref().is_some_and(|transactions| transactions.deadline().is_some())
-                && !parts.base.has_open_transactions();
+            parts.state.transactions.as_ref().is_some_and(|transactions| transactions.deadline().is_some())
+                && !parts.state.has_open_transactions();
         let is_busy = is_expiring
             || is_snapshot_due
             || is_age_check_pending
             || is_due
             || is_compacting
-            || !parts.base.operations.is_idle()
-            || parts.base.is_asking_groups()
+            || !parts.state.operations.is_idle()
+            || parts.state.is_asking_groups()
             || self.cleaning.is_busy(now)
             || !ml.is_at_rest();
         let is_at_rest = !is_busy && parts.subscriptions.is_settled();
         let oldest_ms = self.oldest.map(|(_, since)| since);
-        let exempt_ms = parts.subscriptions.first_exemption_ms(parts.base);
+        let exempt_ms = parts.subscriptions.first_exemption_ms(parts.state);
         is_at_rest.then(|| AtRest { oldest_ms: oldest_ms.into_iter().chain(exempt_ms).min() })
     }
 
     /// Does the maintenance that the last batch of events requested. The call is cheap when nothing changed.
     pub(super) fn settle(&mut self, parts: &mut TopicParts<'_>) {
-        if std::mem::take(&mut parts.base.due.age_check) {
-            self.check_age_soon(parts.base);
+        if std::mem::take(&mut parts.state.due.age_check) {
+            self.check_age_soon(parts.state);
         }
-        if std::mem::take(&mut parts.base.due.release) {
+        if std::mem::take(&mut parts.state.due.release) {
             release_cache(parts);
-            self.quota_due |= parts.base.policies.storage_quota.is_some();
+            self.quota_due |= parts.state.policies.storage_quota.is_some();
         }
-        if std::mem::take(&mut parts.base.due.trim) {
+        if std::mem::take(&mut parts.state.due.trim) {
             let decision = parts.apply_decision();
             if self.prepare_trim(parts, &decision) {
                 self.trim(parts, &decision);
@@ -298,42 +298,42 @@ impl Upkeep {
     }
 
     fn plan(&mut self, parts: &mut TopicParts<'_>) {
-        if self.quota_at().is_some_and(|at| at <= parts.base.now()) {
+        if self.quota_at().is_some_and(|at| at <= parts.state.now()) {
             self.quota_due = false;
-            self.quota_checked_at = Some(parts.base.now());
+            self.quota_checked_at = Some(parts.state.now());
             self.check_storage_quota(parts);
         }
         if std::mem::take(&mut self.plan_due) {
             // A trim may have uncovered a ledger to which another retention applies.
             let slowest = parts.apply_decision().needed_by(|kind| !kind.is_at_coordinator());
-            let Ok(ml) = parts.base.log.stored() else { return };
+            let Ok(ml) = parts.state.log.stored() else { return };
             let earliest = self.tidied_at.map_or(Duration::ZERO, |at| at + TRIM_INTERVAL);
             let due = ml.tidy_deadline(slowest, self.may_delete_newest(parts));
             let due = due.map(|due| due.max(earliest));
-            let back = Some(self.reader_grace_end).filter(|_| self.waits_for_readers(parts.base));
+            let back = Some(self.reader_grace_end).filter(|_| self.waits_for_readers(parts.state));
             self.tidy_at = due.into_iter().chain(back).min();
         }
     }
 
     /// Returns whether readers may still reconnect for ledgers that existed when the topic was loaded.
-    pub(super) fn waits_for_readers(&self, base: &Base) -> bool {
-        let first = base.log.ledgers().iter().next().map(|(id, _)| id);
-        base.now() < self.reader_grace_end && first.is_some_and(|first| Some(first) <= self.found)
+    pub(super) fn waits_for_readers(&self, state: &TopicState) -> bool {
+        let first = state.log.ledgers().iter().next().map(|(id, _)| id);
+        state.now() < self.reader_grace_end && first.is_some_and(|first| Some(first) <= self.found)
     }
 
     /// Returns whether the durable cursors alone decide if the last ledger is needed. This is false if a
     /// reader may still need it, or if the topic has no durable subscription, so that unconsumed entries stay
     /// for a future consumer.
     pub(super) fn is_read_by_all(&self, parts: &TopicParts<'_>) -> bool {
-        !self.waits_for_readers(parts.base)
-            && parts.base.index_readers() == 0
-            && parts.subscriptions.durable_cursors_cover_all(parts.base.log.ledgers())
+        !self.waits_for_readers(parts.state)
+            && parts.state.index_readers() == 0
+            && parts.subscriptions.durable_cursors_cover_all(parts.state.log.ledgers())
     }
 
     /// Returns whether a trim may delete the last ledger too. Under a protocol's default retention, other readers have had days.
     fn may_delete_newest(&self, parts: &TopicParts<'_>) -> bool {
         self.is_read_by_all(parts)
-            || (parts.base.policies.is_retention_default && !self.waits_for_readers(parts.base))
+            || (parts.state.policies.is_retention_default && !self.waits_for_readers(parts.state))
     }
 
     /// Saves the idempotent producers before their ledgers are trimmed. Returns whether the trim may proceed.
@@ -343,15 +343,15 @@ impl Upkeep {
             self.tidy_at = None;
             return false;
         }
-        if self.truncate.is_none() && !parts.base.may_trim() {
-            self.trim_not_before = Some(parts.base.now() + HELD_TRIM_DELAY);
+        if self.truncate.is_none() && !parts.state.may_trim() {
+            self.trim_not_before = Some(parts.state.now() + HELD_TRIM_DELAY);
             self.tidy_at = None;
             return false;
         }
-        if parts.base.save_producers_for_offloading() {
-            self.recover_producers(parts.base);
+        if parts.state.save_producers_for_offloading() {
+            self.recover_producers(parts.state);
         }
-        let Some(ml) = parts.base.index.as_ref().and(parts.base.log.stored().ok()) else { return true };
+        let Some(ml) = parts.state.index.as_ref().and(parts.state.log.stored().ok()) else { return true };
         let truncated = self.truncate.map(|last| last.ledger_id);
         let consumed = self.consumed_ledgers(parts, decision).pop();
         let Some(leaving) = ml.last_trimmable(decision.needed_after()).max(truncated).max(consumed) else {
@@ -359,11 +359,11 @@ impl Upkeep {
         };
         let may_trim = if self.trim_not_before.is_some() {
             self.is_truncation_forced
-        } else if parts.base.lacks_producers() {
-            self.recover_producers(parts.base);
+        } else if parts.state.lacks_producers() {
+            self.recover_producers(parts.state);
             false
-        } else if let Err(error) = parts.base.save_known_producers(leaving) {
-            self.postpone_trim(&error, parts.base);
+        } else if let Err(error) = parts.state.save_known_producers(leaving) {
+            self.postpone_trim(&error, parts.state);
             self.is_truncation_forced
         } else {
             true
@@ -375,22 +375,22 @@ impl Upkeep {
     }
 
     /// Starts to recover the idempotent producers, and trims again afterwards.
-    fn recover_producers(&self, base: &mut Base) {
-        if self.trim_not_before.is_some() || base.operations.has(&Subject::Producers) {
+    fn recover_producers(&self, state: &mut TopicState) {
+        if self.trim_not_before.is_some() || state.operations.has(&Subject::Producers) {
             return;
         }
         let work = async |operation: Operation| operation.recover_producers().await;
-        base.start_operation(Subject::Producers, work, |topic, outcome| {
-            topic.base.due.trim = true;
+        state.start_operation(Subject::Producers, work, |topic, outcome| {
+            topic.state.due.trim = true;
             if let Err(error) = outcome {
-                topic.upkeep.postpone_trim(&error, &topic.base);
+                topic.upkeep.postpone_trim(&error, &topic.state);
             }
         });
     }
 
-    fn postpone_trim(&mut self, error: &TopicError, base: &Base) {
-        PRODUCER_SAVE_FAILURES.failed(base.now(), &base.name, error);
-        self.trim_not_before = Some(base.now() + TRIM_INTERVAL);
+    fn postpone_trim(&mut self, error: &TopicError, state: &TopicState) {
+        PRODUCER_SAVE_FAILURES.failed(state.now(), &state.name, error);
+        self.trim_not_before = Some(state.now() + TRIM_INTERVAL);
     }
 
     /// Deletes the ledgers that are not needed, including the current ledger if it is old or idle.
@@ -398,10 +398,10 @@ impl Upkeep {
         let slowest = decision.needed_after();
         let is_read_by_all = self.is_read_by_all(parts);
         let may_delete_newest = self.may_delete_newest(parts);
-        let waits = self.waits_for_readers(parts.base) && parts.base.log.ledgers().expired().is_none();
+        let waits = self.waits_for_readers(parts.state) && parts.state.log.ledgers().expired().is_none();
         let slowest_cursor = decision.needed_by(|kind| !kind.is_at_coordinator());
-        let start = parts.base.unread_start(decision).filter(|_| self.truncate.is_none());
-        let Ok(ml) = parts.base.log.stored_mut() else { return };
+        let start = parts.state.unread_start(decision).filter(|_| self.truncate.is_none());
+        let Ok(ml) = parts.state.log.stored_mut() else { return };
         match self.truncate {
             Some(up_to) => {
                 ml.trim_up_to(slowest_cursor, up_to);
@@ -420,7 +420,7 @@ impl Upkeep {
                 };
             }
         }
-        parts.base.note_retention(start);
+        parts.state.note_retention(start);
         self.make_holes(parts, decision);
         parts.ask_groups_if_due(decision, may_delete_newest);
         self.plan_due = true;
@@ -431,14 +431,14 @@ impl Upkeep {
 fn release_cache(parts: &mut TopicParts<'_>) {
     parts.subscriptions.release_runs();
     // Readers by index never acknowledge, so the cache is kept for them.
-    if parts.base.index_readers() > 0 {
+    if parts.state.index_readers() > 0 {
         return;
     }
     if let Some(mark) = parts.subscriptions.slowest_connected_mark() {
         if let Some(position) = mark.position() {
-            parts.base.cache.release(position);
+            parts.state.cache.release(position);
         }
-    } else if let Some(position) = parts.base.readable_up_to() {
-        parts.base.cache.release_unattended(position);
+    } else if let Some(position) = parts.state.readable_up_to() {
+        parts.state.cache.release_unattended(position);
     }
 }

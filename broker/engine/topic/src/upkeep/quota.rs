@@ -72,14 +72,14 @@ impl Handle {
     /// Returns the last entry that an evicting backlog quota of this size would remove now.
     pub async fn last_evicted(&self, quota_bytes: u64) -> Result<Option<Position>, TopicError> {
         self.run_sync(move |topic| {
-            Ok(last_evicted(topic.base.log.stored()?, &topic.subscriptions, quota_bytes))
+            Ok(last_evicted(topic.state.log.stored()?, &topic.subscriptions, quota_bytes))
         })
         .await
     }
 
     /// Returns the last entry that is not among the newest `bytes` of the log.
     pub async fn last_beyond(&self, bytes: u64) -> Result<Option<Position>, TopicError> {
-        self.run_sync(move |topic| Ok(topic.base.log.stored()?.position_leaving(bytes))).await
+        self.run_sync(move |topic| Ok(topic.state.log.stored()?.position_leaving(bytes))).await
     }
 }
 
@@ -87,13 +87,13 @@ impl Upkeep {
     /// Enforces the backlog size quota. Also clears an exceeded age quota if the backlog is empty or that
     /// quota was removed.
     pub(super) fn check_storage_quota(&mut self, parts: &mut TopicParts<'_>) {
-        let no_age = self.oldest.is_none() || parts.base.policies.age_quota.is_none();
+        let no_age = self.oldest.is_none() || parts.state.policies.age_quota.is_none();
         if no_age && self.breach.is_some_and(|breach| !breach.is_storage()) {
             self.breach = None;
         }
-        let Ok(ml) = parts.base.log.stored() else { return };
+        let Ok(ml) = parts.state.log.stored() else { return };
         let bytes = parts.subscriptions.slowest_mark().map_or(0, |mark| ml.bytes_after(mark));
-        match parts.base.policies.storage_quota {
+        match parts.state.policies.storage_quota {
             Some(quota) if bytes > quota.bytes => match quota.action {
                 QuotaAction::Evict => {
                     if let Some(last) = last_evicted(ml, parts.subscriptions, quota.bytes) {
@@ -113,8 +113,8 @@ impl Upkeep {
     /// Blocks producers if the backlog's oldest entry exceeds the age quota. The eviction action needs no
     /// work here, because expiry has already applied it.
     pub(super) fn check_age_quota(&mut self, published: u64, parts: &mut TopicParts<'_>) {
-        let age = Duration::from_millis(parts.base.now_ms().saturating_sub(published));
-        match parts.base.policies.age_quota {
+        let age = Duration::from_millis(parts.state.now_ms().saturating_sub(published));
+        match parts.state.policies.age_quota {
             Some(quota) if age > quota.age => match quota.action {
                 QuotaAction::Evict => {}
                 action => {
@@ -129,7 +129,7 @@ impl Upkeep {
 
     fn block_producers(&mut self, breach: QuotaViolation, parts: &mut TopicParts<'_>) {
         if self.breach.replace(breach).is_none() {
-            tracing::warn!(topic = %parts.base.name, ?breach, "the backlog exceeds its quota; producers are disconnected until it is within the quota \
+            tracing::warn!(topic = %parts.state.name, ?breach, "the backlog exceeds its quota; producers are disconnected until it is within the quota \
                  again");
             parts.publishing.interrupt_all(&breach.error());
         }
@@ -137,12 +137,12 @@ impl Upkeep {
 
     /// Evicts the entries up to `wanted`, except for those that consumers have had no chance to receive.
     fn evict(&mut self, wanted: Position, parts: &mut TopicParts<'_>) {
-        if !parts.base.has_current_policies(guards::EVICTION_NEEDS_CURRENT_POLICIES) {
+        if !parts.state.has_current_policies(guards::EVICTION_NEEDS_CURRENT_POLICIES) {
             self.quota_due = true;
             return;
         }
-        let now = parts.base.now();
-        let readable = parts.base.readable_up_to();
+        let now = parts.state.now();
+        let readable = parts.state.readable_up_to();
         self.eviction_limit.take_if(|limit| limit.until <= now);
         if readable < Some(wanted) && self.eviction_limit.is_none_or(|limit| limit.last == readable) {
             self.eviction_limit =
@@ -151,11 +151,11 @@ impl Upkeep {
         self.quota_due |= self.eviction_limit.is_some();
         let allowed = self.eviction_limit.map_or(readable, |limit| limit.last);
         let Some(last) = allowed.min(Some(wanted)) else { return };
-        let evicted = parts.subscriptions.expire_up_to(last, Exit::Dropped, &BTreeSet::new(), parts.base);
+        let evicted = parts.subscriptions.expire_up_to(last, Exit::Dropped, &BTreeSet::new(), parts.state);
         if evicted > 0 {
-            tracing::warn!(topic = %parts.base.name, up_to = %last, "the backlog exceeds its quota; evicting its oldest entries");
-            parts.base.count_unread("backlog_quota", evicted);
-            parts.base.due.release = true;
+            tracing::warn!(topic = %parts.state.name, up_to = %last, "the backlog exceeds its quota; evicting its oldest entries");
+            parts.state.count_unread("backlog_quota", evicted);
+            parts.state.due.release = true;
         }
     }
 }

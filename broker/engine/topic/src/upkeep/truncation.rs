@@ -43,24 +43,24 @@ impl Topic {
     /// Moves all cursors past the readable entries, because no durable cursor may need an entry that expires.
     fn move_cursors_to_end(&mut self) -> Result<(Option<End>, Vec<PendingWrite>), TopicError> {
         self.handle_pending_log_events();
-        let Some(last) = self.base.readable_up_to() else { return Ok((None, Vec::new())) };
+        let Some(last) = self.state.readable_up_to() else { return Ok((None, Vec::new())) };
         self.publish_bounds();
-        let end_index = self.base.index.as_ref().map(|index| index.stable_end());
-        let mut writes = vec![self.base.write_transactions_snapshot()];
+        let end_index = self.state.index.as_ref().map(|index| index.stable_end());
+        let mut writes = vec![self.state.write_transactions_snapshot()];
         for name in self.subscriptions.names() {
-            writes.push(self.subscriptions.skip_to(&name, Some(last), &mut self.base)?.write);
+            writes.push(self.subscriptions.skip_to(&name, Some(last), &mut self.state)?.write);
         }
         if let Some(deduplication) = self.publishing.deduplication_mut() {
-            writes.push(deduplication.write_snapshot(self.base.log.ledgers(), self.base.now()));
+            writes.push(deduplication.write_snapshot(self.state.log.ledgers(), self.state.now()));
         }
         Ok((Some((last, end_index)), writes))
     }
 
     fn hide_up_to(&mut self, (last, end_index): End) -> Result<(), TopicError> {
-        self.base.cache.expire(last);
-        self.base.due.trim = true;
-        let ml = self.base.log.stored_mut()?;
-        if let Some(index) = &mut self.base.index {
+        self.state.cache.expire(last);
+        self.state.due.trim = true;
+        let ml = self.state.log.stored_mut()?;
+        if let Some(index) = &mut self.state.index {
             index.move_start(ml, end_index, end_index);
         }
         // The ledger of `last` may have been deleted from behind the others.

@@ -7,8 +7,8 @@ use magnetar_proto_base::ids::Position;
 
 use super::millis;
 use crate::Why;
-use crate::base::Base;
 use crate::retention::{Decision, Role};
+use crate::state::TopicState;
 use crate::timestamp::iso8601;
 
 /// The topic property that stores the number of such messages and the time of the last removal, as `count ms`.
@@ -26,7 +26,7 @@ pub(crate) enum LogStart {
     EntriesUpTo(Position, u64),
 }
 
-impl Base {
+impl TopicState {
     /// Returns the start of the log if no subscription has read it. Compaction removes only replaced values.
     pub(crate) fn unread_start(&self, decision: &Decision) -> Option<LogStart> {
         if self.policies.compacts() {

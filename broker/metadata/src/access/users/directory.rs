@@ -143,7 +143,7 @@ impl Index {
         if let Some(earlier) = earlier
             && !users.first().is_some_and(|first| Arc::ptr_eq(first, &earlier))
         {
-            earlier.changed.give();
+            earlier.changed.trigger();
             // A user that an older one hides may count again later, and then needs a signal that was not given.
             if let Some(hidden) = users.iter_mut().find(|known| Arc::ptr_eq(known, &earlier)) {
                 *hidden = KnownUser::new(Arc::clone(&earlier.user), &earlier.home, None);

@@ -116,8 +116,8 @@ pub(crate) async fn serve(amqp: Amqp, stream: Stream, link: Link, login_deadline
     let mut cause = MethodId::default();
     let opening = tokio::select! {
         biased;
-        () = closer.aborted.given() => return,
-        () = closer.closed.given() => return,
+        () = closer.aborted.triggered() => return,
+        () = closer.closed.triggered() => return,
         opening = Box::pin(handshake::open(&amqp, &mut output, &link, login_deadline, &mut cause)) => opening,
     };
     let mut is_closed_by_client = false;
@@ -163,7 +163,7 @@ pub(crate) async fn serve(amqp: Amqp, stream: Stream, link: Link, login_deadline
     };
     tokio::select! {
         biased;
-        () = closer.aborted.given() => {}
+        () = closer.aborted.triggered() => {}
         _ = hang_up => {}
     }
 }
@@ -188,7 +188,7 @@ impl Connection {
         let (mailbox, replies) = Mailbox::new(&host.amqp.account_of(&host.namespace));
         let aborted = closer.aborted.clone();
         Box::new(Connection {
-            unsent: session.unsent(move || aborted.give()),
+            unsent: session.unsent(move || aborted.trigger()),
             links: Links::new(&host.amqp.queues()),
             publishing: Publishing::new(&host),
             blocking: Blocking::default(),
@@ -224,8 +224,8 @@ impl Connection {
         let ended = async {
             tokio::select! {
                 biased;
-                () = aborted.given() => Code::ConnectionForced.because(ABORTED),
-                () = closed.given() => Code::ConnectionForced.because(CLOSED),
+                () = aborted.triggered() => Code::ConnectionForced.because(ABORTED),
+                () = closed.triggered() => Code::ConnectionForced.because(CLOSED),
                 ended = session.ended(Renewal::ByClient) => Code::ConnectionForced.because(ended),
                 () = host.deleted() => Code::ConnectionForced.because("the virtual host was deleted"),
             }
@@ -461,7 +461,7 @@ impl Connection {
         };
         tokio::select! {
             biased;
-            () = aborted.given() => {}
+            () = aborted.triggered() => {}
             () = drain => {}
         }
         if !self.publishing.is_idle() {
@@ -477,7 +477,7 @@ impl Connection {
         amqp.spawn(delete_exclusive_queues(amqp.clone(), exclusive, done));
         tokio::select! {
             biased;
-            () = aborted.given() => {}
+            () = aborted.triggered() => {}
             _ = deleted => {}
         }
         if matches!(failure, Failure::Closed) {

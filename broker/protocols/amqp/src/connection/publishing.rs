@@ -227,7 +227,7 @@ impl Connection {
             let payer = self.payer(number).await;
             let aborted = self.closer.aborted.clone();
             let charge =
-                self.host.amqp.service.request_memory.charge(payer, Arc::new(move || aborted.give()));
+                self.host.amqp.service.request_memory.charge(payer, Arc::new(move || aborted.trigger()));
             self.publishing.charge = Some(Arc::new(charge));
         }
         let charge = self.publishing.charge.clone().expect("the charge was created above");

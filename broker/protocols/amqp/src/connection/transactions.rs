@@ -225,7 +225,7 @@ impl Connection {
     async fn await_copies(&mut self, is_done: fn(&Publishing) -> bool) -> Handled {
         if !self.serve_until(REQUEST_TIMEOUT, |connection| is_done(&connection.publishing)).await? {
             // The outcomes would be taken for those of the next commit, so the whole connection ends.
-            self.closer.closed.give();
+            self.closer.closed.trigger();
             return Err(Code::InternalError
                 .because("the queues did not confirm the messages of a commit in time")
                 .into());

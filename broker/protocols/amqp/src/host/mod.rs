@@ -133,7 +133,7 @@ impl Amqp {
                 Code::NotFound.because(format_args!("no vhost '{}'", names::virtual_host_of(namespace)))
             );
         }
-        self.state.layer.started.given().await;
+        self.state.layer.started.triggered().await;
         Ok(())
     }
 }

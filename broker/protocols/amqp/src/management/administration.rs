@@ -134,7 +134,7 @@ impl Call {
         if let Some(name) = name {
             return Ok(vec![self.administered(name).await?]);
         }
-        self.amqp.state.layer.started.given().await;
+        self.amqp.state.layer.started.triggered().await;
         let mut administered = self.amqp.service.access.administered_by(&self.caller);
         let mut hosts = Vec::new();
         for namespace in self.amqp.service.store.all_namespaces().await? {

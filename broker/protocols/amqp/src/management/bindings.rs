@@ -66,7 +66,7 @@ impl Call {
         destination: &Destination,
         name: &str,
     ) -> Answered {
-        let host = self.member(host).await?;
+        let host = self.listable_host(host).await?;
         let record = self.find_binding(&host, source, destination, name).await?;
         let Binding { key, arguments, .. } = &record.binding;
         Ok(Answer::Json(views::binding(&host, source, key, destination, arguments)))
@@ -79,7 +79,7 @@ impl Call {
         destination: &Destination,
         name: &str,
     ) -> Answered {
-        let host = self.member(host).await?;
+        let host = self.listable_host(host).await?;
         let record = self.find_binding(&host, source, destination, name).await?;
         host.unbind(source, destination, &record.binding.key, &record.binding.arguments).await?;
         Ok(Answer::Done { is_created: false })

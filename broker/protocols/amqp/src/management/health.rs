@@ -27,7 +27,7 @@ impl Call {
             ["protocol-listener", names] => self.check_protocols(names),
             // A broker holds no replica, so no quorum depends on it.
             ["node-is-quorum-critical"] => Ok(()),
-            _ if self.amqp.state.layer.started.is_given() => Ok(()),
+            _ if self.amqp.state.layer.started.is_triggered() => Ok(()),
             _ => Err("the broker has not read its queues and exchanges yet".to_owned()),
         };
         match outcome {

@@ -242,7 +242,9 @@ impl Call {
                 Ok(self.check_health(&["is-in-service"]).await)
             }
             ("GET", ["vhosts"]) => self.list_virtual_hosts().await,
-            ("GET", ["vhosts", host]) => Ok(Answer::Json(views::virtual_host(&self.member(host).await?))),
+            ("GET", ["vhosts", host]) => {
+                Ok(Answer::Json(views::virtual_host(&self.listable_host(host).await?)))
+            }
             ("PUT", ["vhosts", host]) => self.put_virtual_host(host).await,
             ("GET", ["definitions", host @ ..]) if host.len() < 2 => self.export(host.first().copied()).await,
             ("POST", ["definitions", host @ ..]) if host.len() < 2 => {
@@ -268,7 +270,7 @@ impl Call {
                 self.list_bindings(Some(host), None, Some(destination("q", name))).await
             }
             ("GET", ["exchanges", host, name]) => {
-                let host = self.member(host).await?;
+                let host = self.listable_host(host).await?;
                 let exchange = host.exchange(exchange_name(name)).await?;
                 Ok(Answer::Json(views::with_policies(
                     views::exchange(&host, &exchange.record),
@@ -369,7 +371,7 @@ impl Call {
     }
 
     /// Returns a virtual host whose exchanges and queues the caller may list.
-    async fn member(&self, name: &str) -> Result<Host, Exception> {
+    async fn listable_host(&self, name: &str) -> Result<Host, Exception> {
         let host = self.host(name).await?;
         host.check_member().await?;
         Ok(host)
@@ -378,7 +380,7 @@ impl Call {
     /// Returns the named virtual host like [`Self::member`], or else all that the caller may list.
     async fn members(&self, name: Option<&str>) -> Result<Vec<Host>, Exception> {
         if let Some(name) = name {
-            return Ok(vec![self.member(name).await?]);
+            return Ok(vec![self.listable_host(name).await?]);
         }
         let mut hosts = Vec::new();
         for namespace in self.amqp.service.store.all_namespaces().await? {

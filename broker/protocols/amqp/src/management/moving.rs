@@ -188,7 +188,7 @@ impl Call {
 
     /// Lists the queues that would get a message with the `routing_key` and the `headers` of the query. Nothing is published.
     pub(super) async fn show_route(&self, host: &str, exchange: &str) -> Answered {
-        let host = self.member(host).await?;
+        let host = self.listable_host(host).await?;
         let routing_key = self.parameter("routing_key").unwrap_or_default();
         names::check_short("a routing key", routing_key)?;
         let mut headers = Table::default();

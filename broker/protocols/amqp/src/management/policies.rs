@@ -92,7 +92,7 @@ impl Call {
     }
 
     pub(super) async fn show_policy(&self, kind: PolicyKind, host: &str, name: &str) -> Answered {
-        let views = policy_views(&self.member(host).await?, kind);
+        let views = policy_views(&self.listable_host(host).await?, kind);
         views
             .into_iter()
             .find(|view| view["name"] == name)

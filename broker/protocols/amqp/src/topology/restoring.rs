@@ -51,7 +51,7 @@ impl Amqp {
             return Ok(Vec::new());
         };
         let topology = &self.state.topology;
-        self.state.layer.started.given().await;
+        self.state.layer.started.triggered().await;
         let described = queue.describe();
         if let Some(earlier) = target_under(&policies_in(records, namespace), &queue) {
             let current = topology.read(namespace, |host| target_under(&host.policies, &queue));

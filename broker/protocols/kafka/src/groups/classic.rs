@@ -480,7 +480,7 @@ impl Classic {
             let member = self.members.get_mut(&id).expect("`joined` lists only current members");
             member.expires = out.now + member.session;
             member.sync_by = Some(sync_by);
-            for (reply, answer) in member.joining.take().into_iter().zip([answer]) {
+            if let Some(reply) = member.joining.take() {
                 out.answer(reply, Ok(answer));
             }
         }

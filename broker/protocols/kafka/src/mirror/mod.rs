@@ -155,7 +155,7 @@ pub(crate) async fn run(kafka: Kafka, stop: &Signal) {
     };
     tokio::select! {
         biased;
-        () = stop.given() => {}
+        () = stop.triggered() => {}
         () = follow => {}
     }
 }

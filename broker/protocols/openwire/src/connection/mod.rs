@@ -149,7 +149,7 @@ pub(crate) async fn serve(broker: OpenWire, stream: Stream, link: Link, login_de
         handshake::by(&broker, deadline, handshake::negotiate(&broker, &mut transport)).await?;
         // Java's client logs in only when the application first uses the connection.
         if !service.access.is_on() {
-            link.admitted.give();
+            link.admitted.trigger();
             deadline = None;
         }
         loop {
@@ -157,7 +157,7 @@ pub(crate) async fn serve(broker: OpenWire, stream: Stream, link: Link, login_de
                 handshake::by(&broker, deadline, handshake::open(&broker, &mut transport, &link, &closer));
             let (client, registered) = tokio::select! {
                 biased;
-                () = closer.closed.given() => return Err::<Infallible, _>(Failure::Closed),
+                () = closer.closed.triggered() => return Err::<Infallible, _>(Failure::Closed),
                 opened = Box::pin(opening) => opened?,
             };
             service.clients.set_session(id, &client.session, Some(&client.namespace));
@@ -173,7 +173,7 @@ pub(crate) async fn serve(broker: OpenWire, stream: Stream, link: Link, login_de
     };
     let failure = tokio::select! {
         biased;
-        () = closer.aborted.given() => return,
+        () = closer.aborted.triggered() => return,
         Err(failure) = converse => failure,
     };
     match &failure {
@@ -188,7 +188,7 @@ pub(crate) async fn serve(broker: OpenWire, stream: Stream, link: Link, login_de
     }
     tokio::select! {
         biased;
-        () = closer.aborted.given() => {}
+        () = closer.aborted.triggered() => {}
         _ = broker.within(LINGER_TIMEOUT, transport.socket.close()) => {}
     }
 }
@@ -198,7 +198,7 @@ impl<'a> Connection<'a> {
         let service = &broker.service;
         let abort = || {
             let aborted = closer.aborted.clone();
-            move || aborted.give()
+            move || aborted.trigger()
         };
         Box::new(Connection {
             broker: broker.clone(),
@@ -243,7 +243,7 @@ impl<'a> Connection<'a> {
         let ended = async {
             tokio::select! {
                 biased;
-                () = closed.given() => Code::Refused.because(CLOSED),
+                () = closed.triggered() => Code::Refused.because(CLOSED),
                 ended = session.ended(Renewal::ByClient) => Code::Security.because(ended),
             }
         };

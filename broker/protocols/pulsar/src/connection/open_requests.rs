@@ -35,9 +35,9 @@ impl OpenRequests {
         }
         let stop = Signal::new();
         if table.ended {
-            stop.give();
+            stop.trigger();
         } else if let Some(before) = table.open.insert(id, stop.clone()) {
-            before.give();
+            before.trigger();
         }
         Some(stop)
     }
@@ -46,7 +46,7 @@ impl OpenRequests {
     pub(crate) fn stop(&self, id: u64) {
         let mut table = self.table();
         if let Some(stop) = table.open.remove(&id) {
-            stop.give();
+            stop.trigger();
         }
     }
 
@@ -54,7 +54,7 @@ impl OpenRequests {
     /// the id may already belong to a newer request and is left alone.
     pub(crate) fn done(&self, id: u64, stop: &Signal) {
         let mut table = self.table();
-        if !stop.is_given() {
+        if !stop.is_triggered() {
             table.open.remove(&id);
         }
     }
@@ -64,7 +64,7 @@ impl OpenRequests {
         let mut table = self.table();
         table.ended = true;
         for (_, stop) in table.open.drain() {
-            stop.give();
+            stop.trigger();
         }
     }
 
@@ -82,7 +82,7 @@ mod tests {
         let requests = OpenRequests::new(1);
         let first = requests.begin(1).expect("the limit is not reached");
         let second = requests.begin(1).expect("the same id");
-        assert!(first.is_given() && !second.is_given());
+        assert!(first.is_triggered() && !second.is_triggered());
         requests.done(1, &first);
         assert!(requests.begin(2).is_none(), "the second request is still open");
         requests.done(1, &second);
@@ -94,7 +94,7 @@ mod tests {
         let requests = OpenRequests::new(9);
         let before = requests.begin(1).expect("the limit is not reached");
         requests.end();
-        assert!(before.is_given());
-        assert!(requests.begin(2).expect("the limit is not reached").is_given());
+        assert!(before.is_triggered());
+        assert!(requests.begin(2).expect("the limit is not reached").is_triggered());
     }
 }

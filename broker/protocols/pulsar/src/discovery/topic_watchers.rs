@@ -37,7 +37,7 @@ impl Context {
         self.spawn(request_permit, async move {
             let started = tokio::select! {
                 biased;
-                () = stop.given() => None,
+                () = stop.triggered() => None,
                 started = context.start_watching(&command) => Some(started),
             };
             match started {
@@ -46,7 +46,7 @@ impl Context {
                         let _charge = charge;
                         tokio::select! {
                             biased;
-                            () = stop.given() => {}
+                            () = stop.triggered() => {}
                             () = context.send_topic_updates(command.watcher_id, watch, feed) => {}
                         }
                     });

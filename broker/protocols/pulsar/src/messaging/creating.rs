@@ -69,7 +69,7 @@ impl Context {
         let mut entered = None;
         let outcome = tokio::select! {
             biased;
-            () = cancelled.given() => Err(cancelled_by_client()),
+            () = cancelled.triggered() => Err(cancelled_by_client()),
             outcome = async {
                 creation.turn.wait().await;
                 let charge = self.charge_for(&request)?;
@@ -79,7 +79,7 @@ impl Context {
             } => outcome,
         };
         let outcome = match outcome {
-            Ok(()) if cancelled.is_given() => Err(cancelled_by_client()),
+            Ok(()) if cancelled.is_triggered() => Err(cancelled_by_client()),
             outcome => outcome,
         };
         for topic in creation.topics_to_leave(entered.as_ref(), outcome.is_ok()) {

@@ -113,7 +113,7 @@ impl Sessions {
         }
         let cancelled = Signal::new();
         if table.ended {
-            cancelled.give();
+            cancelled.trigger();
         }
         table.closed.retain(|closed| *closed != key);
         let session = table.sessions.entry(key).or_default();
@@ -127,7 +127,7 @@ impl Sessions {
     /// caller must undo it.
     pub(crate) fn created(&self, id: &PendingId, topic: Handle, permit: Permit) -> bool {
         let mut table = self.table();
-        let is_active = !id.cancelled.is_given();
+        let is_active = !id.cancelled.is_triggered();
         if let Some(session) = table.sessions.get_mut(&id.key)
             && is_active
         {
@@ -149,7 +149,7 @@ impl Sessions {
     pub(crate) fn not_created(&self, creation: &Creation) {
         let mut table = self.table();
         if let Some(session) = table.sessions.get_mut(&creation.id.key)
-            && !creation.id.cancelled.is_given()
+            && !creation.id.cancelled.is_triggered()
         {
             session.creating = None;
             session.topic = None;
@@ -162,7 +162,7 @@ impl Sessions {
         let mut table = self.table();
         let session = table.sessions.get_mut(&(kind, id))?;
         if let Some(creating) = session.creating.take() {
-            creating.give();
+            creating.trigger();
         }
         let turn = session.take_turn(self, (kind, id));
         let topic = session.topic.take();
@@ -216,7 +216,7 @@ impl Sessions {
         table.ended = true;
         for session in table.sessions.values_mut() {
             if let Some(creating) = session.creating.take() {
-                creating.give();
+                creating.trigger();
             }
         }
         let topics = table.topics(|_| true);
@@ -323,7 +323,7 @@ mod tests {
         let mut creation = sessions.begin_creation(Kind::Producer, 0).expect("a new id");
         assert!(is_ready(&mut creation.turn).await);
         let (mut close, topic) = sessions.begin_close(Kind::Producer, 0).expect("pending");
-        assert!(topic.is_none() && creation.cancelled().is_given());
+        assert!(topic.is_none() && creation.cancelled().is_triggered());
         assert!(!is_ready(&mut close).await);
         drop(creation);
         assert!(is_ready(&mut close).await);
@@ -359,6 +359,6 @@ mod tests {
         let sessions = sessions();
         assert!(sessions.end().is_empty());
         let creation = sessions.begin_creation(Kind::Producer, 0).expect("a new id");
-        assert!(creation.cancelled().is_given());
+        assert!(creation.cancelled().is_triggered());
     }
 }

@@ -42,7 +42,7 @@ impl Context {
                     tokio::spawn(async move {
                         tokio::select! {
                             biased;
-                            () = stop.given() => {}
+                            () = stop.triggered() => {}
                             () = context.follow(id, feed) => {}
                         }
                     });

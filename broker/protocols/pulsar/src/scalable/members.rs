@@ -41,14 +41,14 @@ impl Context {
             let closed = "the consumer was closed, or replaced by a request with the same id";
             let joined = tokio::select! {
                 biased;
-                () = stop.given() => Err(PulsarError::not_ready(closed)),
+                () = stop.triggered() => Err(PulsarError::not_ready(closed)),
                 joined = context.join(&command) => joined,
             };
             match joined {
                 Ok(membership) => drop(tokio::spawn(async move {
                     tokio::select! {
                         biased;
-                        () = stop.given() => {}
+                        () = stop.triggered() => {}
                         () = context.send_assignments(id, membership) => {}
                     }
                 })),

@@ -39,7 +39,7 @@ impl Context {
         tokio::spawn(async move {
             tokio::select! {
                 biased;
-                () = stop.given() => {}
+                () = stop.triggered() => {}
                 Err(error) = context.watch_scalable_topics(request_permit, command) => {
                     context.scalable_watchers.done(id, &stop);
                     context.send(error_response(id, error));

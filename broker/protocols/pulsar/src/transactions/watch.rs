@@ -39,7 +39,7 @@ impl Context {
         tokio::spawn(async move {
             tokio::select! {
                 biased;
-                () = stop.given() => {}
+                () = stop.triggered() => {}
                 () = context.watch_coordinators(watch_id) => {}
             }
         });

@@ -19,7 +19,7 @@ use tonic::body::Body;
 
 use super::messages::{duration, timestamp, to_api, to_duration};
 use super::{Call, full_name, ok, queue, reply_with};
-use crate::Rocket;
+use crate::RocketMqBroker;
 use crate::access::Client;
 use crate::calls::{GroupWork, Pop};
 use crate::failure::{Kind, Outcome};
@@ -50,9 +50,9 @@ impl Receipt {
         format!("{} {} {}", self.partition.partition().unwrap_or(0), self.offset, self.attempt)
     }
 
-    async fn hide(&self, rocket: &Rocket, invisible_for: Duration) -> Outcome {
+    async fn hide(&self, rocketmq: &RocketMqBroker, invisible_for: Duration) -> Outcome {
         let work = GroupWork::Hide { offset: self.offset, attempt: Some(self.attempt), invisible_for };
-        rocket.ask_for(&self.partition, &self.group, work).await.map(drop)
+        rocketmq.ask_for(&self.partition, &self.group, work).await.map(drop)
     }
 }
 
@@ -80,10 +80,10 @@ pub(super) struct Renewals(Mutex<BTreeMap<Receipt, Holder>>);
 
 impl Renewals {
     /// Runs until it is dropped.
-    pub(super) async fn run(&self, rocket: &Rocket) {
+    pub(super) async fn run(&self, rocketmq: &RocketMqBroker) {
         loop {
-            rocket.service.clock.sleep(RENEWAL_INTERVAL).await;
-            let now = rocket.now();
+            rocketmq.service.clock.sleep(RENEWAL_INTERVAL).await;
+            let now = rocketmq.now();
             self.0.lock().retain(|_, holder| now < holder.since + RENEWED_MAX);
             let due = Vec::from_iter(
                 self.0
@@ -97,7 +97,7 @@ impl Renewals {
                 let Some(client) = client else { return };
                 let renewed = async {
                     client.check_consumer(&receipt.partition.without_partition(), &receipt.group).await?;
-                    receipt.hide(rocket, LEASE).await
+                    receipt.hide(rocketmq, LEASE).await
                 };
                 if renewed
                     .await
@@ -143,7 +143,7 @@ impl Call {
         let (queue, offset, attempt) =
             parse().ok_or_else(|| Kind::StaleReceipt.because("the receipt handle is not valid"))?;
         let receipt = Receipt {
-            partition: self.rocket().partition_of(&topic, queue).await?,
+            partition: self.rocketmq().partition_of(&topic, queue).await?,
             group,
             offset,
             attempt: attempt.into(),
@@ -158,9 +158,12 @@ impl Call {
         request: api::AssignmentRequest,
     ) -> Outcome<api::AssignmentResponse> {
         let (topic, group) = self.consumed(request.topic.as_ref(), request.group.as_ref()).await?;
-        let is_ordered = self.rocket().group_settings(topic.namespace(), &group).await?.is_ordered;
-        let ids =
-            if is_ordered { 0..self.rocket().describe(&topic).await?.queues().cast_signed() } else { -1..0 };
+        let is_ordered = self.rocketmq().group_settings(topic.namespace(), &group).await?.is_ordered;
+        let ids = if is_ordered {
+            0..self.rocketmq().describe(&topic).await?.queues().cast_signed()
+        } else {
+            -1..0
+        };
         let assignments = ids.map(|id| api::Assignment {
             queue: Some(queue(request.topic.as_ref(), id, request.endpoints.as_ref())),
         });
@@ -181,7 +184,7 @@ impl Call {
         let bytes: usize = messages.iter().map(prost::Message::encoded_len).sum();
         let first = api::ReceiveResponse { status, ..Default::default() };
         let last = api::ReceiveResponse {
-            sent_at: timestamp(self.rocket().service.clock.unix_ms()),
+            sent_at: timestamp(self.rocketmq().service.clock.unix_ms()),
             ..Default::default()
         };
         let items = [first]
@@ -195,7 +198,7 @@ impl Call {
         let response = reply_with(stream::iter(items));
         let Some(mut turn) = turn else { return response };
         let aborted = self.shared.aborted.clone();
-        let unsent = self.client.session.unsent(move || aborted.give());
+        let unsent = self.client.session.unsent(move || aborted.trigger());
         // The messages exist twice while they are being encoded.
         unsent.set(2 * bytes);
         turn.reserved.set(0);
@@ -205,15 +208,15 @@ impl Call {
     }
 
     async fn pop(&self, request: api::ReceiveRequest) -> Outcome<(Vec<api::Message>, Turn)> {
-        let rocket = self.rocket();
+        let rocketmq = self.rocketmq();
         let asked = request.queue.unwrap_or_default();
         let filter = request.filter.unwrap_or_default();
         let (topic, group) = self.consumed(asked.topic.as_ref(), request.group.as_ref()).await?;
-        let settings = rocket.group_settings(topic.namespace(), &group).await?;
-        let described = rocket.describe(&topic).await?;
+        let settings = rocketmq.group_settings(topic.namespace(), &group).await?;
+        let described = rocketmq.describe(&topic).await?;
         // A simple consumer names its queues in turn, and would wait at an empty one while others have messages.
         let partitions = match u32::try_from(asked.id) {
-            Ok(queue) if request.renews_itself => vec![rocket.partition_of(&topic, queue).await?],
+            Ok(queue) if request.renews_itself => vec![rocketmq.partition_of(&topic, queue).await?],
             _ => described.all_partitions(),
         };
         let invisible_for = duration(request.invisible_for)
@@ -226,7 +229,7 @@ impl Call {
             invisible_for,
             is_ordered: settings.is_ordered,
             starts_at_oldest: false,
-            retries_max: rocket.retries_max(&topic, &group, settings.retries_max).await?,
+            retries_max: rocketmq.retries_max(&topic, &group, settings.retries_max).await?,
         };
         let (encoded, turn) = self
             .shared
@@ -256,7 +259,7 @@ impl Call {
             {
                 renewals.insert(
                     receipt,
-                    Holder { client: Arc::clone(&self.client), since: rocket.now(), _charge },
+                    Holder { client: Arc::clone(&self.client), since: rocketmq.now(), _charge },
                 );
             }
         }
@@ -271,7 +274,7 @@ impl Call {
             let done = async {
                 let Receipt { partition, group, offset, .. } =
                     call.take_receipt(topic, group, &entry.receipt).await?;
-                call.rocket().ask_for(&partition, &group, GroupWork::Acknowledge { offset }).await
+                call.rocketmq().ask_for(&partition, &group, GroupWork::Acknowledge { offset }).await
             };
             let status = done.await.map_or_else(|failure| Some(call.status(&failure)), |_| ok());
             api::AckEntry { status, ..entry }
@@ -291,7 +294,7 @@ impl Call {
         let receipt =
             self.take_receipt(request.topic.as_ref(), request.group.as_ref(), &request.receipt).await?;
         receipt
-            .hide(self.rocket(), duration(request.invisible_for).unwrap_or_default().min(INVISIBLE_MAX))
+            .hide(self.rocketmq(), duration(request.invisible_for).unwrap_or_default().min(INVISIBLE_MAX))
             .await?;
         Ok(api::HideResponse { status: ok(), receipt: request.receipt })
     }
@@ -299,7 +302,7 @@ impl Call {
     pub(super) async fn give_up(self, request: api::DeadLetterRequest) -> Outcome<api::StatusResponse> {
         let Receipt { partition, group, offset, .. } =
             self.take_receipt(request.topic.as_ref(), request.group.as_ref(), &request.receipt).await?;
-        self.rocket().ask_for(&partition, &group, GroupWork::GiveUp { offset }).await?;
+        self.rocketmq().ask_for(&partition, &group, GroupWork::GiveUp { offset }).await?;
         Ok(api::StatusResponse { status: ok() })
     }
 }

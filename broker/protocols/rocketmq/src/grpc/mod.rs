@@ -35,7 +35,7 @@ use self::consuming::Renewals;
 use crate::access::{Claimed, Client, Door};
 use crate::failure::{Failure, Kind, Outcome};
 use crate::receiving::Receiver;
-use crate::{Rocket, RocketMqProtocol, names};
+use crate::{RocketMqBroker, RocketMqProtocol, names};
 
 const SERVICE: &str = "/apache.rocketmq.v2.MessagingService/";
 /// The methods that the broker serves. A call of another method never reaches a handler, so the conformance suite can
@@ -102,7 +102,7 @@ impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Execut
             tokio::select! {
                 biased;
                 _ = work => {}
-                () = ended.given() => {}
+                () = ended.triggered() => {}
             }
         });
     }
@@ -113,7 +113,7 @@ struct Ending(Signal);
 
 impl Drop for Ending {
     fn drop(&mut self) {
-        self.0.give();
+        self.0.trigger();
     }
 }
 
@@ -145,12 +145,12 @@ pub(crate) async fn serve(door: &Arc<Door>, stream: Stream, closer: &Closer) {
             }
             return;
         }
-        () = shared.renewals.run(&door.rocket) => {}
-        () = closer.closed.given() => {}
+        () = shared.renewals.run(&door.rocketmq) => {}
+        () = closer.closed.triggered() => {}
     }
-    shared.receiver.closing.give();
+    shared.receiver.closing.trigger();
     connection.as_mut().graceful_shutdown();
-    door.rocket.within(DRAIN_TIMEOUT, connection).await;
+    door.rocketmq.within(DRAIN_TIMEOUT, connection).await;
 }
 
 /// Authenticates a call. Its `authorization` header is `SCHEME Credential=KEY/…, SignedHeaders=…, Signature=HEX`.
@@ -174,10 +174,10 @@ async fn admit(shared: Arc<Shared>, headers: &HeaderMap) -> Outcome<Call> {
 
 async fn respond(shared: Arc<Shared>, request: http::Request<Incoming>) -> http::Response<Body> {
     let (head, body) = request.into_parts();
-    let rocket = shared.door.rocket.clone();
+    let rocketmq = shared.door.rocketmq.clone();
     let call = admit(shared, &head.headers)
         .await
-        .inspect_err(|failure| rocket.service.meters.count_error(RocketMqProtocol::NAME, failure.kind));
+        .inspect_err(|failure| rocketmq.service.meters.count_error(RocketMqProtocol::NAME, failure.kind));
     let method = head.uri.path().strip_prefix(SERVICE).unwrap_or_default().to_owned();
     let request = http::Request::from_parts(head, body);
     let served = if GRPC_METHODS.contains(&&*method) { &*method } else { "" };
@@ -284,12 +284,12 @@ impl Call {
         Ok(())
     }
 
-    fn rocket(&self) -> &Rocket {
-        &self.client.rocket
+    fn rocketmq(&self) -> &RocketMqBroker {
+        &self.client.rocketmq
     }
 
     fn status(&self, failure: &Failure) -> api::Status {
-        self.rocket().service.meters.count_error(RocketMqProtocol::NAME, failure.kind);
+        self.rocketmq().service.meters.count_error(RocketMqProtocol::NAME, failure.kind);
         tracing::debug!(peer = self.client.peer, reason = failure.reason, "a RocketMQ gRPC call has failed");
         status_of(failure)
     }

@@ -28,12 +28,12 @@ impl Call {
     pub(super) async fn route(self, request: api::RouteRequest) -> Outcome<api::RouteResponse> {
         let topic = self.topic(request.topic.as_ref())?;
         self.client.check_lookup(&topic).await?;
-        let described = match self.rocket().describe(&topic).await {
+        let described = match self.rocketmq().describe(&topic).await {
             Err(failure)
                 if failure.kind == Kind::NoTopic && self.client.check_producer(&topic).await.is_ok() =>
             {
-                self.rocket().service.check_creation(&self.client.caller, &topic).await?;
-                self.rocket().create_by_use(&topic, NEW_QUEUES).await?
+                self.rocketmq().service.check_creation(&self.client.caller, &topic).await?;
+                self.rocketmq().create_by_use(&topic, NEW_QUEUES).await?
             }
             described => described?,
         };
@@ -65,10 +65,10 @@ impl Call {
     /// Receives the request of a send. A large one is charged while it arrives, and is refused as soon as its start shows
     /// that the client may not send it.
     async fn read_send(&self, mut body: Incoming) -> Outcome<(Bytes, Received)> {
-        let service = &self.rocket().service;
+        let service = &self.rocketmq().service;
         let bytes_max = service.config.max_message_bytes + REQUEST_BYTES_MAX;
         let aborted = self.shared.aborted.clone();
-        let mut intake = Intake::new(&service.request_memory, move || aborted.give());
+        let mut intake = Intake::new(&service.request_memory, move || aborted.trigger());
         let mut buffer = BytesMut::new();
         loop {
             if let Some(&[is_compressed, a, b, c, d]) = buffer.first_chunk() {
@@ -113,7 +113,7 @@ impl Call {
         };
         let topic = self.topic(Some(&topic))?;
         self.client.check_producer(&topic).await?;
-        Ok(self.rocket().service.payer_of_message(&topic).await)
+        Ok(self.rocketmq().service.payer_of_message(&topic).await)
     }
 
     async fn send_one(&self, given: api::Message) -> Outcome<api::SendResult> {

@@ -34,13 +34,13 @@ struct Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        self.call.rocket().leave_all(&self.contact);
+        self.call.rocketmq().leave_all(&self.contact);
     }
 }
 
 impl Call {
     pub(super) async fn telemetry(self, request: http::Request<Incoming>) -> http::Response<Body> {
-        let (contact, notices) = self.rocket().state.clients.connect();
+        let (contact, notices) = self.rocketmq().state.clients.connect();
         let session = Session {
             call: self,
             commands: received(request, REQUEST_BYTES_MAX),
@@ -60,7 +60,7 @@ impl Session {
         loop {
             let settings = tokio::select! {
                 biased;
-                () = self.call.shared.receiver.closing.given() => return None,
+                () = self.call.shared.receiver.closing.triggered() => return None,
                 command = self.commands.message() => command.ok()??.settings,
                 notice = self.notices.recv() => {
                     if let Some(command) = self.check_back(notice?) {
@@ -101,7 +101,7 @@ impl Session {
 
 /// Adds the broker's part to a client's settings, and registers a producer for check-backs.
 async fn complete(call: &Call, contact: &Contact, mut settings: api::Settings) -> Outcome<api::Settings> {
-    let rocket = call.rocket();
+    let rocketmq = call.rocketmq();
     let client = &call.client;
     // The stream outlives the check of its call.
     client.check_entry().await?;
@@ -111,10 +111,10 @@ async fn complete(call: &Call, contact: &Contact, mut settings: api::Settings) -
         for topic in &publishing.topics {
             let topic = call.topic(Some(topic))?;
             if client.check_producer(&topic).await.is_ok() {
-                rocket.join(contact, Role::Producer, topic.local(), Member::default(), client)?;
+                rocketmq.join(contact, Role::Producer, topic.local(), Member::default(), client)?;
             }
         }
-        publishing.body_bytes_max = rocket.service.config.max_message_bytes.try_into().unwrap_or(i32::MAX);
+        publishing.body_bytes_max = rocketmq.service.config.max_message_bytes.try_into().unwrap_or(i32::MAX);
         let backoff = api::ExponentialBackoff {
             initial: to_duration(Duration::from_millis(10)),
             max: to_duration(Duration::from_secs(1)),
@@ -125,13 +125,13 @@ async fn complete(call: &Call, contact: &Contact, mut settings: api::Settings) -
     }
     if let Some(subscription) = &mut settings.subscription {
         let name = full_name(subscription.group.as_ref());
-        let group = rocket.group_settings(&client.namespace, check_group(&name)?).await?;
+        let group = rocketmq.group_settings(&client.namespace, check_group(&name)?).await?;
         subscription.is_ordered = Some(group.is_ordered);
         subscription.batch_size = Some(BATCH_SIZE);
         subscription.polling_timeout = subscription.polling_timeout.or(to_duration(POLLING_TIMEOUT));
         let mut delays = Vec::from_iter(group.retry_delays_ms.iter().copied().map(Duration::from_millis));
         if delays.is_empty() {
-            delays.extend((0..RETRIES_DEFAULT).map(|retry| rocket.timing().retry_delay(retry)));
+            delays.extend((0..RETRIES_DEFAULT).map(|retry| rocketmq.timing().retry_delay(retry)));
         }
         let listed = api::ListedBackoff { delays: delays.into_iter().filter_map(to_duration).collect() };
         settings.retry_policy = Some(api::RetryPolicy {

@@ -19,7 +19,7 @@ use super::reading::{Found, Purpose};
 use crate::calls::{Answer, GroupWork, Pull, Pulled, Reply};
 use crate::failure::{Kind, Outcome};
 use crate::filter::STEPS_PER_TURN;
-use crate::{Rocket, names};
+use crate::{RocketMqBroker, names};
 
 /// Interval at which a group in use compares its offset with the subscription, although it has nothing to store.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -136,11 +136,11 @@ impl Group {
 
     pub(super) async fn work(
         &self,
-        rocket: &Rocket,
+        rocketmq: &RocketMqBroker,
         partition: &Partition,
         work: &GroupWork,
     ) -> Outcome<Reply> {
-        let now = rocket.now();
+        let now = rocketmq.now();
         {
             let mut progress = self.progress.lock();
             progress.used_at = now;
@@ -157,13 +157,13 @@ impl Group {
             }
         }
         match work {
-            GroupWork::Pull(pull) => return self.pull(rocket, partition, pull).await,
-            GroupWork::Pop(pop) => return self.pop(rocket, partition, pop).await,
+            GroupWork::Pull(pull) => return self.pull(rocketmq, partition, pull).await,
+            GroupWork::Pop(pop) => return self.pop(rocketmq, partition, pop).await,
             GroupWork::Offset { starts_young } => {
-                return Ok(Answer::Offset(self.offset(rocket, partition, *starts_young).await?).into());
+                return Ok(Answer::Offset(self.offset(rocketmq, partition, *starts_young).await?).into());
             }
             GroupWork::Reset { unix_ms } => {
-                return Ok(Answer::Offset(self.reset(rocket, partition, *unix_ms).await?).into());
+                return Ok(Answer::Offset(self.reset(rocketmq, partition, *unix_ms).await?).into());
             }
             GroupWork::Lock { client } => {
                 return Ok(Answer::Flag(
@@ -174,13 +174,13 @@ impl Group {
             GroupWork::Unlock { client } => partition.locks.unlock(&self.name, client),
             // A wait without a timeout only gives the group its offset in this queue.
             GroupWork::Wait { offset: None, timeout: Duration::ZERO } => {
-                self.offset_or_start(rocket, partition, partition.default_start(rocket)).await?;
+                self.offset_or_start(rocketmq, partition, partition.default_start(rocketmq)).await?;
             }
             GroupWork::Wait { offset: None, timeout } => {
-                _ = rocket.within(*timeout, self.wait_for_pop()).await
+                _ = rocketmq.within(*timeout, self.wait_for_pop()).await
             }
             GroupWork::Wait { offset: Some(offset), timeout } => {
-                _ = rocket.within(*timeout, self.wait_for_pull(rocket, partition, *offset)).await
+                _ = rocketmq.within(*timeout, self.wait_for_pull(rocketmq, partition, *offset)).await
             }
             GroupWork::Commit { offset } => {
                 // An offset beyond the end belongs to a deleted topic of this name, so the group starts anew or stays.
@@ -190,7 +190,7 @@ impl Group {
                     self.progress.lock().commit(0);
                 }
                 if self.progress.lock().is_dirty {
-                    self.store(rocket, partition).await?;
+                    self.store(rocketmq, partition).await?;
                 }
             }
             GroupWork::Delete => {
@@ -204,30 +204,30 @@ impl Group {
             }
             GroupWork::Acknowledge { offset } => self.acknowledge(partition, *offset).await?,
             GroupWork::Hide { offset, attempt, invisible_for } => {
-                if self.hide(rocket, partition, *offset, *attempt, *invisible_for).await?.is_none() {
+                if self.hide(rocketmq, partition, *offset, *attempt, *invisible_for).await?.is_none() {
                     let reason = "the message was acknowledged, deleted or delivered again since the receipt was issued";
                     return Err(Kind::StaleReceipt.because(reason));
                 }
             }
-            GroupWork::GiveUp { offset } => self.give_up(rocket, partition, *offset).await?,
+            GroupWork::GiveUp { offset } => self.give_up(rocketmq, partition, *offset).await?,
         }
         Ok(Answer::Done.into())
     }
 
-    pub(super) async fn on_tick(&self, rocket: &Rocket, partition: &Partition) {
+    pub(super) async fn on_tick(&self, rocketmq: &RocketMqBroker, partition: &Partition) {
         let is_due = {
             let progress = self.progress.lock();
-            let now = rocket.now();
+            let now = rocketmq.now();
             progress.is_dirty
                 || (now < progress.consumed_until
                     && progress.checked_at.is_none_or(|at| now >= at + CHECK_INTERVAL))
         };
-        if is_due && let Err(error) = self.store(rocket, partition).await {
+        if is_due && let Err(error) = self.store(rocketmq, partition).await {
             tracing::debug!(topic = %partition.name, group = self.name, %error, "could not store a RocketMQ group's offset; retrying");
         }
         let is_consuming = {
             let progress = self.progress.lock();
-            progress.stored.is_some() && rocket.now() < progress.consumed_until
+            progress.stored.is_some() && rocketmq.now() < progress.consumed_until
         };
         if is_due && is_consuming {
             self.register(partition).await;
@@ -239,25 +239,25 @@ impl Group {
     }
 
     /// Compares the group with its subscription, and stores its offset if that has changed.
-    pub(super) async fn store(&self, rocket: &Rocket, partition: &Partition) -> Outcome {
+    pub(super) async fn store(&self, rocketmq: &RocketMqBroker, partition: &Partition) -> Outcome {
         let _turn = self.storing.lock().await;
-        self.store_in_turn(rocket, partition).await
+        self.store_in_turn(rocketmq, partition).await
     }
 
-    async fn store_in_turn(&self, rocket: &Rocket, partition: &Partition) -> Outcome {
-        self.refresh(rocket, partition).await?;
+    async fn store_in_turn(&self, rocketmq: &RocketMqBroker, partition: &Partition) -> Outcome {
+        self.refresh(rocketmq, partition).await?;
         let Some(offset) = self.progress.lock().due() else { return Ok(()) };
-        self.move_subscription(rocket, partition, offset, true).await?;
+        self.move_subscription(rocketmq, partition, offset, true).await?;
         self.progress.lock().confirm(offset);
         if partition.topic.pending_reset(&self.name).await?.is_some() {
             // The reset has overtaken the commit.
-            self.refresh(rocket, partition).await?;
+            self.refresh(rocketmq, partition).await?;
         }
         Ok(())
     }
 
     /// Reads the subscription, and wakes the consumers if they must follow it. The caller holds `storing`.
-    async fn refresh(&self, rocket: &Rocket, partition: &Partition) -> Outcome {
+    async fn refresh(&self, rocketmq: &RocketMqBroker, partition: &Partition) -> Outcome {
         // The offset is read second, so it is at least as new as the reset.
         let mut reset = partition.topic.pending_reset(&self.name).await?;
         let current = partition.topic.subscription_index(&self.name).await?;
@@ -267,7 +267,7 @@ impl Group {
             partition.topic.clear_pending_reset(&self.name, epoch).await?;
         }
         let mut progress = self.progress.lock();
-        progress.checked_at = Some(rocket.now());
+        progress.checked_at = Some(rocketmq.now());
         if progress.compare(current, reset) {
             self.changed.notify_waiters();
         }
@@ -281,7 +281,7 @@ impl Group {
     /// The caller holds `storing`.
     async fn move_subscription(
         &self,
-        rocket: &Rocket,
+        rocketmq: &RocketMqBroker,
         partition: &Partition,
         offset: u64,
         is_commit: bool,
@@ -292,10 +292,10 @@ impl Group {
         if is_new {
             // A retry topic is created by its first message, so no administrator can subscribe its group beforehand.
             let is_own_retries = names::group_of_retries(&partition.name) == Some(self.name.as_str());
-            if !is_own_retries && !rocket.service.may_create_subscription(&partition.name).await? {
+            if !is_own_retries && !rocketmq.service.may_create_subscription(&partition.name).await? {
                 return Err(Kind::NoGroup.because(format_args!("{} has no subscription {:?}, and its namespace does not allow subscription auto-creation", partition.name, self.name)));
             }
-            rocket.service.count_outside_consumers(&partition.name, &partition.topic).await;
+            rocketmq.service.count_outside_consumers(&partition.name, &partition.topic).await;
         }
         let mut reader = partition.take_reader(u64::MAX).await?;
         if is_commit {
@@ -323,14 +323,14 @@ impl Group {
     /// Returns the group's offset, and creates its subscription at `start` if it has none.
     pub(super) async fn offset_or_start(
         &self,
-        rocket: &Rocket,
+        rocketmq: &RocketMqBroker,
         partition: &Partition,
         start: impl Future<Output = Outcome<u64>>,
     ) -> Outcome<u64> {
-        self.store(rocket, partition).await?;
+        self.store(rocketmq, partition).await?;
         let _turn = self.storing.lock().await;
         if self.progress.lock().stored.is_none() {
-            self.move_subscription(rocket, partition, start.await?, false).await?;
+            self.move_subscription(rocketmq, partition, start.await?, false).await?;
         }
         self.progress
             .lock()
@@ -338,29 +338,39 @@ impl Group {
             .ok_or_else(|| Kind::Unavailable.because("the group's subscription was just deleted"))
     }
 
-    async fn offset(&self, rocket: &Rocket, partition: &Partition, starts_young: bool) -> Outcome<u64> {
+    async fn offset(
+        &self,
+        rocketmq: &RocketMqBroker,
+        partition: &Partition,
+        starts_young: bool,
+    ) -> Outcome<u64> {
         let stored = {
             let _turn = self.storing.lock().await;
-            self.store_in_turn(rocket, partition).await?;
+            self.store_in_turn(rocketmq, partition).await?;
             self.progress.lock().stored
         };
         match stored {
             Some(offset) => Ok(offset),
-            None if starts_young && partition.is_young(rocket).await? => Ok(0),
+            None if starts_young && partition.is_young(rocketmq).await? => Ok(0),
             None => Err(Kind::NotFound
                 .because(format_args!("group {:?} has no offset in {}", self.name, partition.name))),
         }
     }
 
-    async fn reset(&self, rocket: &Rocket, partition: &Partition, unix_ms: Option<u64>) -> Outcome<u64> {
+    async fn reset(
+        &self,
+        rocketmq: &RocketMqBroker,
+        partition: &Partition,
+        unix_ms: Option<u64>,
+    ) -> Outcome<u64> {
         let offset = partition.offset_at(unix_ms.unwrap_or(u64::MAX)).await?;
         let _turn = self.storing.lock().await;
-        self.move_subscription(rocket, partition, offset, false).await?;
+        self.move_subscription(rocketmq, partition, offset, false).await?;
         // A popping group may hold or have acknowledged later messages, although its offset stays.
         self.progress.lock().stored = None;
         self.detach();
         partition.topic.reset_to_index(&self.name, offset).await?;
-        self.refresh(rocket, partition).await?;
+        self.refresh(rocketmq, partition).await?;
         Ok(offset)
     }
 
@@ -376,7 +386,7 @@ impl Group {
         Ok(progress.moved_to.take())
     }
 
-    async fn pull(&self, rocket: &Rocket, partition: &Partition, pull: &Pull) -> Outcome<Reply> {
+    async fn pull(&self, rocketmq: &RocketMqBroker, partition: &Partition, pull: &Pull) -> Outcome<Reply> {
         let filter = pull.filter.parse()?;
         let mut bounds = partition.bounds();
         if pull.offset > bounds.end {
@@ -389,9 +399,9 @@ impl Group {
         }
         // Only a group with consumers is compared with its subscription at each interval.
         let is_unchecked =
-            self.progress.lock().checked_at.is_none_or(|at| rocket.now() >= at + CHECK_INTERVAL);
+            self.progress.lock().checked_at.is_none_or(|at| rocketmq.now() >= at + CHECK_INTERVAL);
         if is_unchecked && partition.topic.pending_reset(&self.name).await?.is_some() {
-            Box::pin(self.store(rocket, partition)).await?;
+            Box::pin(self.store(rocketmq, partition)).await?;
         }
         let has_moved = {
             let mut progress = self.progress.lock();
@@ -448,7 +458,7 @@ impl Group {
         };
         Ok(Reply {
             answer: Answer::Pulled { status, next, bounds },
-            payload: partition.encode(rocket, &selected),
+            payload: partition.encode(rocketmq, &selected),
         })
     }
 
@@ -463,13 +473,13 @@ impl Group {
     }
 
     /// Waits until a pull from `offset` may find something.
-    async fn wait_for_pull(&self, rocket: &Rocket, partition: &Partition, offset: u64) {
+    async fn wait_for_pull(&self, rocketmq: &RocketMqBroker, partition: &Partition, offset: u64) {
         if self.progress.lock().is_paused {
-            return rocket.service.clock.sleep(PAUSE_CHECK_INTERVAL).await;
+            return rocketmq.service.clock.sleep(PAUSE_CHECK_INTERVAL).await;
         }
-        let throttled_for = partition.readers.throttled_until.lock().saturating_sub(rocket.now());
+        let throttled_for = partition.readers.throttled_until.lock().saturating_sub(rocketmq.now());
         if !throttled_for.is_zero() {
-            rocket.service.clock.sleep(throttled_for).await;
+            rocketmq.service.clock.sleep(throttled_for).await;
         }
         let changed = self.changed.notified();
         if self.progress.lock().moved_to.is_some() {
@@ -492,12 +502,12 @@ impl Partition {
     }
 
     /// Returns the offset of a new group that has not asked for the oldest message.
-    pub(super) async fn default_start(&self, rocket: &Rocket) -> Outcome<u64> {
-        Ok(if self.is_young(rocket).await? { 0 } else { self.bounds().end })
+    pub(super) async fn default_start(&self, rocketmq: &RocketMqBroker) -> Outcome<u64> {
+        Ok(if self.is_young(rocketmq).await? { 0 } else { self.bounds().end })
     }
 
     /// Returns whether the partition still has its first message, and is short or recent.
-    async fn is_young(&self, rocket: &Rocket) -> Outcome<bool> {
+    async fn is_young(&self, rocketmq: &RocketMqBroker) -> Outcome<bool> {
         if self.bounds().start > 0 {
             return Ok(false);
         }
@@ -507,7 +517,7 @@ impl Partition {
         Ok(self
             .find(0)
             .await?
-            .is_none_or(|first| rocket.service.clock.unix_ms() < first.message.stored_ms + YOUNG_MS))
+            .is_none_or(|first| rocketmq.service.clock.unix_ms() < first.message.stored_ms + YOUNG_MS))
     }
 }
 

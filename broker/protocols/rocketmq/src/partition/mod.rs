@@ -33,7 +33,7 @@ pub(crate) use self::group::Activity;
 use self::group::Group;
 use crate::calls::{Answer, Bounds, GroupWork, Pulled, Reply, Work};
 use crate::failure::{Kind, Outcome};
-use crate::{Rocket, holding, names};
+use crate::{RocketMqBroker, holding, names};
 
 const TICK: Duration = Duration::from_secs(1);
 /// Number of ticks without work after which a partition is closed.
@@ -88,7 +88,7 @@ async fn keep_for_replay(topic: &Handle) -> Result<(), TopicError> {
     }
 }
 
-impl Rocket {
+impl RocketMqBroker {
     pub(crate) async fn work_here(&self, name: &TopicName, work: &Work, payload: &Bytes) -> Outcome<Reply> {
         let mut open = self.state.partitions.get(name);
         if let Some(partition) = &open
@@ -200,8 +200,8 @@ impl Rocket {
 
 /// Does a partition's background work until it is idle or its topic has closed.
 #[magnetar_common::boxed]
-async fn tend(rocket: Rocket, partition: Arc<Partition>) {
-    let registry = &rocket.state.partitions;
+async fn tend(rocketmq: RocketMqBroker, partition: Arc<Partition>) {
+    let registry = &rocketmq.state.partitions;
     let remove_if = |is_due: &dyn Fn() -> bool| {
         let mut open = registry.open.lock();
         let is_removed = is_due();
@@ -214,8 +214,8 @@ async fn tend(rocket: Rocket, partition: Arc<Partition>) {
         let mut idle_ticks = 0;
         // The registry and this task hold the partition. Any other holder is working on it.
         while !remove_if(&|| idle_ticks >= IDLE_TICKS_MAX && Arc::strong_count(&partition) <= 2) {
-            rocket.service.clock.sleep(TICK).await;
-            let has_state = partition.on_tick(&rocket).await;
+            rocketmq.service.clock.sleep(TICK).await;
+            let has_state = partition.on_tick(&rocketmq).await;
             idle_ticks = if partition.is_used.swap(false, Ordering::Relaxed) || has_state {
                 0
             } else {
@@ -225,7 +225,7 @@ async fn tend(rocket: Rocket, partition: Arc<Partition>) {
     };
     let background = async {
         match &partition.schedule {
-            Some(schedule) => Box::pin(schedule.run(&rocket)).await,
+            Some(schedule) => Box::pin(schedule.run(&rocketmq)).await,
             None => tick_until_idle.await,
         }
     };
@@ -249,7 +249,7 @@ impl Partition {
     /// A new owner fences the log and every cursor, and stored messages never change, so appends and reads are safe. Work
     /// that depends on a subscription first writes its cursor, which shows that there is no new owner.
     #[magnetar_common::boxed]
-    async fn may_serve_without_lease(&self, rocket: &Rocket, work: &Work) -> Outcome<bool> {
+    async fn may_serve_without_lease(&self, rocketmq: &RocketMqBroker, work: &Work) -> Outcome<bool> {
         let subscription = match work {
             Work::Append | Work::Release(_) => return Ok(true),
             Work::Read { offset } => return Ok(*offset < self.bounds().end),
@@ -262,7 +262,7 @@ impl Partition {
             _ => return Ok(false),
         };
         let write = self.topic.acknowledge_for(subscription, Acks { cumulative: false, entries: Vec::new() });
-        match rocket.within(OWNERSHIP_CHECK_TIMEOUT, write).await {
+        match rocketmq.within(OWNERSHIP_CHECK_TIMEOUT, write).await {
             Some(written) => Ok(written.is_ok()),
             None => {
                 Err(Kind::Unavailable.because("the broker could not confirm that it still owns the queue"))
@@ -276,15 +276,15 @@ impl Partition {
         Ok(self.bounds())
     }
 
-    async fn work(self: &Arc<Self>, rocket: &Rocket, work: &Work) -> Outcome<Reply> {
+    async fn work(self: &Arc<Self>, rocketmq: &RocketMqBroker, work: &Work) -> Outcome<Reply> {
         Ok(match work {
             Work::Append => unreachable!("the caller appends"),
             Work::Bounds => Answer::Bounds(self.fresh_bounds().await?).into(),
             Work::OffsetAt { unix_ms } => Answer::Offset(self.offset_at(*unix_ms).await?).into(),
             Work::Read { offset } => {
-                Reply::with_payload(self.encode(rocket, [&self.message_at(*offset).await?]))
+                Reply::with_payload(self.encode(rocketmq, [&self.message_at(*offset).await?]))
             }
-            Work::Search(search) => Reply::with_payload(self.encode(rocket, &self.search(search).await?)),
+            Work::Search(search) => Reply::with_payload(self.encode(rocketmq, &self.search(search).await?)),
             Work::Groups => Answer::Names(
                 self.topic
                     .subscriptions()
@@ -298,36 +298,39 @@ impl Partition {
                 Answer::Names(self.first_topics(*from..*until).await?).into()
             }
             Work::ClaimSearch { search, broker } => {
-                Answer::Flag(self.searches.claim(*search, broker, rocket.now())).into()
+                Answer::Flag(self.searches.claim(*search, broker, rocketmq.now())).into()
             }
-            Work::OfGroup(name, work) => self.group(name)?.work(rocket, self, work).await?,
+            Work::OfGroup(name, work) => self.group(name)?.work(rocketmq, self, work).await?,
             Work::TargetOf(held) => {
                 let found = self.schedule()?.read(holding::position_of(*held)).await?;
                 let found =
                     found.ok_or_else(|| Kind::NotFound.because("the message is not held any more"))?;
                 Answer::Names(vec![found.target.without_partition().local().to_owned()]).into()
             }
-            Work::Decide { .. } | Work::Release(_) => {
-                rocket.uncancelled(Arc::clone(self).work_in_steps(rocket.clone(), work.clone())).await?.into()
-            }
+            Work::Decide { .. } | Work::Release(_) => rocketmq
+                .uncancelled(Arc::clone(self).work_in_steps(rocketmq.clone(), work.clone()))
+                .await?
+                .into(),
         })
     }
 
     /// Does the work that would leave a duplicate if it were cancelled between two of its steps.
     #[magnetar_common::boxed]
-    async fn work_in_steps(self: Arc<Self>, rocket: Rocket, work: Work) -> Outcome<Answer> {
+    async fn work_in_steps(self: Arc<Self>, rocketmq: RocketMqBroker, work: Work) -> Outcome<Answer> {
         match work {
             Work::Decide { held, id, releases } => {
-                rocket.decide_here(self.schedule()?, held, &id, releases).await.map(Answer::Flag)
+                rocketmq.decide_here(self.schedule()?, held, &id, releases).await.map(Answer::Flag)
             }
-            Work::Release(release) => Ok(Answer::Offset(self.store_released(&rocket, release).await? as u64)),
+            Work::Release(release) => {
+                Ok(Answer::Offset(self.store_released(&rocketmq, release).await? as u64))
+            }
             _ => unreachable!("the caller does all other work"),
         }
     }
 
-    async fn store_released(&self, rocket: &Rocket, release: Release) -> Outcome<usize> {
-        let append = |entry| async move { Ok(self.begin_append(rocket, entry).await?.map_ok(drop)) };
-        self.arrivals.store(&self.topic, &self.account, rocket.now(), release, append).await
+    async fn store_released(&self, rocketmq: &RocketMqBroker, release: Release) -> Outcome<usize> {
+        let append = |entry| async move { Ok(self.begin_append(rocketmq, entry).await?.map_ok(drop)) };
+        self.arrivals.store(&self.topic, &self.account, rocketmq.now(), release, append).await
     }
 
     fn schedule(&self) -> Outcome<&Schedule> {
@@ -351,15 +354,15 @@ impl Partition {
     }
 
     /// Returns whether the partition has state that closing it would lose.
-    async fn on_tick(&self, rocket: &Rocket) -> bool {
+    async fn on_tick(&self, rocketmq: &RocketMqBroker) -> bool {
         self.readers.drop_unused();
-        self.arrivals.forget_if_idle(rocket.now());
+        self.arrivals.forget_if_idle(rocketmq.now());
         let groups = Vec::from_iter(self.groups.lock().values().cloned());
         futures::future::join_all(
-            groups.into_iter().map(|group| async move { group.on_tick(rocket, self).await }),
+            groups.into_iter().map(|group| async move { group.on_tick(rocketmq, self).await }),
         )
         .await;
-        let now = rocket.now();
+        let now = rocketmq.now();
         let has_locks = self.locks.expire(&self.topic, now).await;
         let mut groups = self.groups.lock();
         groups.retain(|_, group| Arc::strong_count(group) > 1 || !group.is_idle(now));

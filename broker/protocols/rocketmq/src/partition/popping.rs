@@ -28,7 +28,7 @@ use super::reading::{Found, INLINE_DECODING_BYTES};
 use crate::calls::{Pop, Reply};
 use crate::failure::{Failure, Kind, Outcome};
 use crate::filter::STEPS_PER_TURN;
-use crate::{Rocket, entries, sending};
+use crate::{RocketMqBroker, entries, sending};
 
 const POP_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of messages that one pop examines, if its filter selects none of them.
@@ -124,7 +124,7 @@ impl Group {
     /// Returns the engine, and attaches it if necessary. `pop` has the settings, unless the caller only settles a message.
     async fn engine(
         &self,
-        rocket: &Rocket,
+        rocketmq: &RocketMqBroker,
         partition: &Partition,
         pop: Option<&Pop>,
     ) -> Outcome<Arc<Engine>> {
@@ -138,14 +138,14 @@ impl Group {
         let _turn = self.attaching.lock().await;
         match attached() {
             Some(engine) => Ok(engine),
-            None => self.attach(rocket, partition, pop).await,
+            None => self.attach(rocketmq, partition, pop).await,
         }
     }
 
     #[magnetar_common::boxed]
     async fn attach(
         &self,
-        rocket: &Rocket,
+        rocketmq: &RocketMqBroker,
         partition: &Partition,
         pop: Option<&Pop>,
     ) -> Outcome<Arc<Engine>> {
@@ -154,14 +154,14 @@ impl Group {
             if pop.is_some_and(|pop| pop.starts_at_oldest) {
                 Ok(0)
             } else {
-                partition.default_start(rocket).await
+                partition.default_start(rocketmq).await
             }
         };
-        self.offset_or_start(rocket, partition, start).await?;
+        self.offset_or_start(rocketmq, partition, start).await?;
         // No message is exhausted before a pop has brought the group's limit.
         let retries_max = pop.map_or(u32::MAX, |pop| pop.retries_max);
         let dead_letters = DeadLetters {
-            rocket: rocket.clone(),
+            rocketmq: rocketmq.clone(),
             topic: partition.name.without_partition(),
             group: self.name.clone(),
             converter: partition.converter.clone(),
@@ -172,7 +172,7 @@ impl Group {
             dead_letters: Some(Arc::new(dead_letters)),
             ..QueueOptions::default()
         };
-        let key = ConsumerKey { connection: rocket.service.new_client_id(), consumer_id: 0 };
+        let key = ConsumerKey { connection: rocketmq.service.new_client_id(), consumer_id: 0 };
         let connection = InProcess::new(partition.topic.clone(), key.connection);
         partition.topic.attach_queue(&self.name, key, connection.client(), options).await?;
         let (popped, last_entry, batch) = Default::default();
@@ -196,9 +196,14 @@ impl Group {
         })
     }
 
-    pub(super) async fn pop(&self, rocket: &Rocket, partition: &Partition, pop: &Pop) -> Outcome<Reply> {
+    pub(super) async fn pop(
+        &self,
+        rocketmq: &RocketMqBroker,
+        partition: &Partition,
+        pop: &Pop,
+    ) -> Outcome<Reply> {
         let filter = pop.filter.parse()?;
-        let engine = self.engine(rocket, partition, Some(pop)).await?;
+        let engine = self.engine(rocketmq, partition, Some(pop)).await?;
         let terms = PullTerms {
             holder: NO_HOLDER,
             count_max: pop.count_max,
@@ -227,7 +232,7 @@ impl Group {
             engine.settle(skipped, Settlement::Acknowledge);
             if !messages.is_empty() {
                 engine.popped.lock().extend(messages.iter().map(|found| (found.offset, found.id)));
-                return Ok(Reply::with_payload(partition.encode(rocket, &messages)));
+                return Ok(Reply::with_payload(partition.encode(rocketmq, &messages)));
             }
         }
         if steps >= STEPS_PER_TURN {
@@ -266,13 +271,13 @@ impl Group {
     /// Makes a message invisible for another time. Returns `None` if it has left, or was delivered again after `attempt`.
     pub(super) async fn hide(
         &self,
-        rocket: &Rocket,
+        rocketmq: &RocketMqBroker,
         partition: &Partition,
         offset: u64,
         attempt: Option<u32>,
         invisible_for: Duration,
     ) -> Outcome<Option<MessageId>> {
-        let engine = self.engine(rocket, partition, None).await?;
+        let engine = self.engine(rocketmq, partition, None).await?;
         let Some(message) = self.id_at(partition, offset).await? else { return Ok(None) };
         let (reply, is_extended) = oneshot::channel();
         engine.send(QueueCommand::Extend { message, attempt, invisible_for, reply });
@@ -281,10 +286,15 @@ impl Group {
 
     /// Sends a message to the dead letters, and waits until it has durably left its queue. An ordered consumer goes on to
     /// the next message after that.
-    pub(super) async fn give_up(&self, rocket: &Rocket, partition: &Partition, offset: u64) -> Outcome {
-        let message = match self.hide(rocket, partition, offset, None, REJECTING_TIME).await? {
+    pub(super) async fn give_up(
+        &self,
+        rocketmq: &RocketMqBroker,
+        partition: &Partition,
+        offset: u64,
+    ) -> Outcome {
+        let message = match self.hide(rocketmq, partition, offset, None, REJECTING_TIME).await? {
             Some(message) => {
-                self.engine(rocket, partition, None).await?.settle(vec![message], Settlement::Reject);
+                self.engine(rocketmq, partition, None).await?.settle(vec![message], Settlement::Reject);
                 message
             }
             None => return Ok(()),
@@ -301,14 +311,14 @@ impl Group {
                 .flatten()
                 .any(is_left)
             {
-                rocket.service.clock.sleep(LEAVING_POLL_INTERVAL).await;
+                rocketmq.service.clock.sleep(LEAVING_POLL_INTERVAL).await;
             }
             partition
                 .topic
                 .acknowledge_for(&self.name, Acks { cumulative: false, entries: vec![message.into()] })
                 .await
         };
-        let left = rocket.within(REJECTING_TIME, has_left).await;
+        let left = rocketmq.within(REJECTING_TIME, has_left).await;
         Ok(left.ok_or_else(|| Kind::Unavailable.because("the dead letter is not stored yet"))??)
     }
 }
@@ -320,7 +330,7 @@ fn has_part(parts: &[u64], index: u32) -> bool {
 /// Stores a group's dead letters.
 #[derive(Clone)]
 struct DeadLetters {
-    rocket: Rocket,
+    rocketmq: RocketMqBroker,
     topic: TopicName,
     group: String,
     converter: Converter,
@@ -336,7 +346,7 @@ impl DeadLetterTarget for DeadLetters {
         _: Exit,
         attempts: u32,
     ) -> BoxFuture<'static, Result<(), String>> {
-        let DeadLetters { rocket, topic, group, converter, latest } = self.clone();
+        let DeadLetters { rocketmq, topic, group, converter, latest } = self.clone();
         let (turn, done) = oneshot::channel();
         let previous = latest.lock().replace(done);
         let store = async move {
@@ -347,7 +357,7 @@ impl DeadLetterTarget for DeadLetters {
             let index = id.part.map_or(0, |part| part.index as usize).min(messages.len().saturating_sub(1));
             let Some(mut message) = messages.get_mut(index).and_then(Option::take) else { return Ok(()) };
             message.retries = attempts;
-            sending::store_dead_letter(&rocket, &topic, &group, message).await
+            sending::store_dead_letter(&rocketmq, &topic, &group, message).await
         };
         store.map(|stored: Outcome| stored.map_err(|failure| failure.reason)).boxed()
     }

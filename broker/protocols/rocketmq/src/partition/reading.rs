@@ -21,7 +21,7 @@ use crate::calls::Search;
 use crate::failure::{Kind, Outcome};
 use crate::names::{self, Physical};
 use crate::sending::first_topic;
-use crate::{Rocket, entries};
+use crate::{RocketMqBroker, entries};
 
 const READ_BYTES: usize = 256 << 10;
 /// The expansion limit for decoding a read on the caller's thread. Entries beyond it are decoded on a worker thread.
@@ -354,7 +354,7 @@ impl Partition {
     /// Encodes messages as a pull returns them.
     pub(super) fn encode<'a>(
         &self,
-        rocket: &Rocket,
+        rocketmq: &RocketMqBroker,
         messages: impl IntoIterator<Item = &'a Found, IntoIter: Clone>,
     ) -> Bytes {
         let whole = self.name.without_partition();
@@ -368,7 +368,7 @@ impl Partition {
                 queue: self.name.partition().unwrap_or(0),
                 offset: *offset,
                 physical_offset,
-                host: rocket.addresses().in_ids,
+                host: rocketmq.addresses().in_ids,
             };
             if message.properties.get(REQUESTER).is_none() {
                 message.put(&place, &mut out);

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Partition;
-use crate::Rocket;
+use crate::RocketMqBroker;
 use crate::calls::Answer;
 use crate::failure::{Kind, Outcome};
 
@@ -34,15 +34,15 @@ impl Partition {
     /// Sends an entry, and returns a future that resolves when it is durable. Dropping that does not stop the entry.
     pub(super) async fn begin_append(
         &self,
-        rocket: &Rocket,
+        rocketmq: &RocketMqBroker,
         entry: Bytes,
     ) -> Outcome<impl Future<Output = Outcome<Answer>> + use<>> {
         let (sender, receipt) = oneshot::channel();
         {
             let mut writer = self.writer.0.lock().await;
-            let changes = rocket.service.policies.changes().count();
-            if writer.as_ref().is_none_or(|open| open.closed.is_given() || open.checked != changes) {
-                Box::pin(self.refresh(rocket, &mut writer, changes)).await?;
+            let changes = rocketmq.service.policies.changes().count();
+            if writer.as_ref().is_none_or(|open| open.closed.is_triggered() || open.checked != changes) {
+                Box::pin(self.refresh(rocketmq, &mut writer, changes)).await?;
             }
             let open = writer.as_mut().expect("the producer was opened above");
             open.next_tag += 1;
@@ -59,10 +59,15 @@ impl Partition {
         })
     }
 
-    async fn refresh(&self, rocket: &Rocket, writer: &mut Option<Open>, changes: u64) -> Outcome {
-        if let Some(open) = writer.as_mut().filter(|open| !open.closed.is_given()) {
+    async fn refresh(&self, rocketmq: &RocketMqBroker, writer: &mut Option<Open>, changes: u64) -> Outcome {
+        if let Some(open) = writer.as_mut().filter(|open| !open.closed.is_triggered()) {
             // A producer goes on while the policies cannot be read.
-            match rocket.service.reads.unless_silent(rocket.service.producer_schema(&self.name, None)).await {
+            match rocketmq
+                .service
+                .reads
+                .unless_silent(rocketmq.service.producer_schema(&self.name, None))
+                .await
+            {
                 Ok(Err(error @ ClientError::SchemaRequired)) => return Err(error.into()),
                 Ok(_) => open.checked = changes,
                 Err(_) => {}
@@ -73,7 +78,7 @@ impl Partition {
         let options =
             ProducerOptions { client_version: "RocketMQ clients".into(), ..ProducerOptions::default() };
         let producer =
-            Producer::attach(&rocket.service, &self.name, self.topic.clone(), &options, events).await?;
+            Producer::attach(&rocketmq.service, &self.name, self.topic.clone(), &options, events).await?;
         let open = Open {
             producer,
             pending: Pending::default(),
@@ -81,7 +86,7 @@ impl Partition {
             closed: Signal::new(),
             checked: changes,
         };
-        rocket.spawn(pass_receipts(received, Arc::clone(&open.pending), open.closed.clone()));
+        rocketmq.spawn(pass_receipts(received, Arc::clone(&open.pending), open.closed.clone()));
         *writer = Some(open);
         Ok(())
     }
@@ -99,7 +104,7 @@ async fn pass_receipts(mut events: mpsc::UnboundedReceiver<ProducerEvent>, pendi
                     let _ = sender.send(result);
                 }
             }
-            ProducerEvent::Closed { .. } => closed.give(),
+            ProducerEvent::Closed { .. } => closed.trigger(),
         }
     }
 }

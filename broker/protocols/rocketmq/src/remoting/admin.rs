@@ -46,7 +46,7 @@ struct ConsumeMode {
 impl Request<'_> {
     /// Creates a topic, or adds queues to it. Every topic takes every type of message.
     pub(super) async fn update_topic(&self) -> Outcome<Command> {
-        let rocket = self.rocket;
+        let rocketmq = self.rocketmq;
         let topic = self.topic()?;
         self.client.check_administrator().await?;
         if self.optional::<u8>("perm")?.is_some_and(|bits| bits & READ_AND_WRITE != READ_AND_WRITE) {
@@ -54,8 +54,8 @@ impl Request<'_> {
                 .because("a topic is always readable and writable; use Magnetar's permissions instead"));
         }
         let queues = self.required::<u32>("writeQueueNums")?.max(self.required("readQueueNums")?);
-        let described = match rocket.describe_within(&topic, Duration::ZERO).await {
-            Err(failure) if failure.kind == Kind::NoTopic => rocket.create(&topic, queues).await?,
+        let described = match rocketmq.describe_within(&topic, Duration::ZERO).await {
+            Err(failure) if failure.kind == Kind::NoTopic => rocketmq.create(&topic, queues).await?,
             described => described?,
         };
         if queues == described.queues() || names::is_implicit(&topic) {
@@ -67,8 +67,8 @@ impl Request<'_> {
             return Err(Kind::Invalid
                 .because(format_args!("topic {topic} has {} queues; {rule}", described.queues())));
         }
-        partitions::grow(&rocket.service, &topic, queues).await?;
-        rocket.describe_within(&topic, Duration::ZERO).await.map(|_| success())
+        partitions::grow(&rocketmq.service, &topic, queues).await?;
+        rocketmq.describe_within(&topic, Duration::ZERO).await.map(|_| success())
     }
 
     /// Serves the name server's only setting, which marks a topic as ordered. It needs no storage, because every queue is.
@@ -83,21 +83,21 @@ impl Request<'_> {
     /// Returns the retry topics of the groups that are connected here, or have an offset in one of these topics. Tools
     /// find groups by them.
     pub(super) async fn retry_topics(&self, topics: &BTreeSet<TopicName>) -> Outcome<BTreeSet<TopicName>> {
-        let store = &self.rocket.service.store;
+        let store = &self.rocketmq.service.store;
         let namespace = &self.client.namespace;
         let mut stored = store.topics(namespace).await?;
         stored.retain(|partition| topics.contains(&partition.without_partition()));
         let cursors = |partition: TopicName| async move { store.cursors(&partition).await };
         let names: Vec<Vec<String>> =
             stream::iter(stored).map(cursors).buffered(TOPICS_AT_A_TIME).try_collect().await?;
-        let connected = self.rocket.state.clients.consumer_groups(namespace);
+        let connected = self.rocketmq.state.clients.consumer_groups(namespace);
         let groups = names.iter().flatten().filter(|name| !is_internal_cursor(name)).chain(&connected);
         Ok(groups.filter_map(|group| names::retries_of(namespace, group).ok()).collect())
     }
 
     /// Deletes a topic although clients use it. A tool also deletes topics that may not exist.
     pub(super) async fn delete_topic(&self) -> Outcome<Command> {
-        let service = &self.rocket.service;
+        let service = &self.rocketmq.service;
         let topic = self.topic()?;
         self.client.check_administrator().await?;
         if service.store.partitions(&topic).await?.is_some() {
@@ -105,7 +105,7 @@ impl Request<'_> {
         } else if service.store.topic_exists(&topic).await? {
             service.delete_plain(&topic).await?;
         }
-        drop(self.rocket.describe_within(&topic, Duration::ZERO).await);
+        drop(self.rocketmq.describe_within(&topic, Duration::ZERO).await);
         Ok(success())
     }
 
@@ -139,7 +139,7 @@ impl Request<'_> {
             settings.retry_delays_ms = delays.clone();
             Some(settings)
         };
-        self.rocket
+        self.rocketmq
             .change_group(&self.client.namespace, names::check_group(&config.group_name)?, change)
             .await
             .map(|()| success())
@@ -154,7 +154,7 @@ impl Request<'_> {
             settings.popped_topics.extend((mode == "POP").then(|| topic.clone()));
             Some(settings)
         };
-        self.rocket
+        self.rocketmq
             .change_group(&self.client.namespace, names::check_group(&consumer_group)?, change)
             .await
             .map(|()| success())
@@ -165,11 +165,11 @@ impl Request<'_> {
         let group = names::check_group(self.text("groupName")?)?;
         self.client.check_administrator().await?;
         for topic in self.topics_with(group).await? {
-            for partition in self.rocket.describe(&topic).await?.all_partitions() {
-                self.rocket.ask_for(&partition, group, GroupWork::Delete).await?;
+            for partition in self.rocketmq.describe(&topic).await?.all_partitions() {
+                self.rocketmq.ask_for(&partition, group, GroupWork::Delete).await?;
             }
         }
-        self.rocket.change_group(&self.client.namespace, group, |_| None).await.map(|()| success())
+        self.rocketmq.change_group(&self.client.namespace, group, |_| None).await.map(|()| success())
     }
 
     pub(super) async fn reset_offsets(&self) -> Outcome<Command> {
@@ -181,13 +181,13 @@ impl Request<'_> {
         }
         let unix_ms = self.unsigned("timestamp")?;
         let only = self.unsigned("queueId")?;
-        let partitions = self.rocket.describe(&topic).await?.all_partitions();
+        let partitions = self.rocketmq.describe(&topic).await?.all_partitions();
         // A mistyped name would get a subscription, which keeps messages for ever.
-        let mut exists = self.rocket.stored_settings(&self.client.namespace, group).await?.is_some();
+        let mut exists = self.rocketmq.stored_settings(&self.client.namespace, group).await?.is_some();
         for partition in &partitions {
-            exists = exists || self.rocket.service.store.has_subscription(partition, group).await?;
+            exists = exists || self.rocketmq.service.store.has_subscription(partition, group).await?;
         }
-        if !exists && self.rocket.members(group_name(&self.client.namespace, group)).await?.is_empty() {
+        if !exists && self.rocketmq.members(group_name(&self.client.namespace, group)).await?.is_empty() {
             return Err(Kind::NoGroup
                 .because(format_args!("group {group:?} does not exist; create it with updateSubGroup")));
         }
@@ -195,7 +195,7 @@ impl Request<'_> {
         for partition in partitions {
             if only.is_none_or(|only| only == u64::from(partition.partition().unwrap_or(0))) {
                 let offset =
-                    self.rocket.ask_for(&partition, group, GroupWork::Reset { unix_ms }).await?.offset()?;
+                    self.rocketmq.ask_for(&partition, group, GroupWork::Reset { unix_ms }).await?.offset()?;
                 offsets.push((partition, json!(offset)));
             }
         }
@@ -204,7 +204,7 @@ impl Request<'_> {
 
     /// Returns the namespace's topics that RocketMQ's clients can name.
     pub(super) async fn all_topics(&self) -> Outcome<BTreeSet<TopicName>> {
-        let store = &self.rocket.service.store;
+        let store = &self.rocketmq.service.store;
         let namespace = &self.client.namespace;
         let stored = store
             .topics(namespace)
@@ -219,7 +219,7 @@ impl Request<'_> {
 
     /// Returns the topics in which a group has an offset.
     pub(super) async fn topics_with(&self, group: &str) -> Outcome<Vec<TopicName>> {
-        let service = &self.rocket.service;
+        let service = &self.rocketmq.service;
         let stored = service.store.topics(&self.client.namespace).await?.into_iter();
         let stored = Vec::from_iter(stored.filter(|topic| {
             self.client

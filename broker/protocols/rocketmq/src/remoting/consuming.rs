@@ -157,13 +157,13 @@ impl Request<'_> {
             start: group.consume_from_where,
             ..known
         };
-        self.rocket.join(&self.shared.contact, role, name, member, self.client)
+        self.rocketmq.join(&self.shared.contact, role, name, member, self.client)
     }
 
     pub(super) fn leave(&self) -> Command {
         for (role, field) in [(Role::Producer, "producerGroup"), (Role::Consumer, "consumerGroup")] {
             if let Some(group) = self.command.field(field) {
-                self.rocket.leave(&self.shared.contact, role, group_name(&self.client.namespace, group));
+                self.rocketmq.leave(&self.shared.contact, role, group_name(&self.client.namespace, group));
             }
         }
         success()
@@ -171,7 +171,7 @@ impl Request<'_> {
 
     pub(super) async fn members(&self, group: &str) -> Outcome<Vec<Member>> {
         self.client.check_member(group).await?;
-        self.rocket.members(group_name(&self.client.namespace, group)).await
+        self.rocketmq.members(group_name(&self.client.namespace, group)).await
     }
 
     pub(super) async fn list_members(&self) -> Outcome<Command> {
@@ -198,10 +198,10 @@ impl Request<'_> {
         let topic = self.text("topic")?;
         let version = self.optional("subVersion")?.unwrap_or(0);
         let name = || group_name(&self.client.namespace, group);
-        let mut known = self.rocket.state.clients.filter(&self.shared.contact, name(), topic);
+        let mut known = self.rocketmq.state.clients.filter(&self.shared.contact, name(), topic);
         if known.is_none() {
             // After a change of its route, a client pulls from this broker long before it sends a heartbeat here.
-            let members = self.rocket.members(name()).await?.into_iter();
+            let members = self.rocketmq.members(name()).await?.into_iter();
             known = members
                 .filter_map(|mut member| member.filters.remove(topic))
                 .find(|(_, announced)| *announced == version);
@@ -253,7 +253,7 @@ impl Request<'_> {
         let positions = &self.shared.receiver.positions;
         let incarnation = self.incarnation(&partition).await?;
         if !positions.on_pull(&partition, group, incarnation, pull.offset) {
-            let bounds = self.rocket.ask(&partition, Work::Bounds).await?.bounds()?;
+            let bounds = self.rocketmq.ask(&partition, Work::Bounds).await?.bounds()?;
             return Ok(pull_response(Pulled::Moved, bounds.start, bounds).into());
         }
         let wait = if flags & MAY_WAIT == 0 { Duration::ZERO } else { self.millis("suspendTimeoutMillis")? };
@@ -265,7 +265,7 @@ impl Request<'_> {
 
     /// Returns the incarnation of a partition's topic. That of an implicit topic is unknown, and never changes.
     async fn incarnation(&self, partition: &TopicName) -> Outcome<u64> {
-        Ok(self.rocket.describe(&partition.without_partition()).await?.incarnation.unwrap_or(0))
+        Ok(self.rocketmq.describe(&partition.without_partition()).await?.incarnation.unwrap_or(0))
     }
 
     pub(super) async fn get_offset(&self) -> Outcome<Command> {
@@ -274,7 +274,7 @@ impl Request<'_> {
         let starts_young = self.command.field("setZeroIfNotFound") != Some("false");
         Ok(success().with(
             "offset",
-            self.rocket.ask_for(&partition, group, GroupWork::Offset { starts_young }).await?.offset()?,
+            self.rocketmq.ask_for(&partition, group, GroupWork::Offset { starts_young }).await?.offset()?,
         ))
     }
 
@@ -287,7 +287,7 @@ impl Request<'_> {
             if names::group_of_retries(&partition).is_some() {
                 self.client.check_commit(&partition, group, offset).await?;
             }
-            self.rocket.ask_for(&partition, group, GroupWork::Commit { offset }).await?;
+            self.rocketmq.ask_for(&partition, group, GroupWork::Commit { offset }).await?;
         }
         Ok(success())
     }
@@ -295,8 +295,8 @@ impl Request<'_> {
     pub(super) async fn find_offset(&self) -> Outcome<Command> {
         let topic = self.topic()?;
         self.client.check_lookup(&topic).await?;
-        let partition = self.rocket.partition_of(&topic, self.required("queueId")?).await?;
-        let bounds = self.rocket.ask(&partition, Work::Bounds).await?.bounds()?;
+        let partition = self.rocketmq.partition_of(&topic, self.required("queueId")?).await?;
+        let bounds = self.rocketmq.ask(&partition, Work::Bounds).await?.bounds()?;
         let offset = match self.command.code {
             code::START_TIME => {
                 return Ok(success().with(
@@ -312,7 +312,7 @@ impl Request<'_> {
                     self.command.field("boundaryType").is_some_and(|kind| kind.eq_ignore_ascii_case("upper")),
                 );
                 let unix_ms = self.unsigned("timestamp")?.unwrap_or(0) + upper;
-                self.rocket
+                self.rocketmq
                     .ask(&partition, Work::OffsetAt { unix_ms })
                     .await?
                     .offset()?
@@ -326,7 +326,7 @@ impl Request<'_> {
     /// Returns the time at which a message was stored, if it can be read.
     pub(super) async fn stored_ms(&self, partition: &TopicName, offset: u64) -> Option<u64> {
         let _turn = self.shared.receiver.turn(self.client).await;
-        let read = self.rocket.ask(partition, Work::Read { offset }).await.ok()?;
+        let read = self.rocketmq.ask(partition, Work::Read { offset }).await.ok()?;
         Some(Message::decode_all(read.payload).ok()?.pop()?.1.stored_ms)
     }
 
@@ -345,8 +345,8 @@ impl Request<'_> {
         let change = |queue: Queue| async move {
             let topic = self.client.topic(&queue.topic).ok()?;
             self.client.check_puller(&topic, group).await.ok()?;
-            let partition = self.rocket.partition_of(&topic, queue.queue_id.try_into().ok()?).await.ok()?;
-            self.rocket.ask_for(&partition, group, work.clone()).await.ok()?.is_true().then_some(queue)
+            let partition = self.rocketmq.partition_of(&topic, queue.queue_id.try_into().ok()?).await.ok()?;
+            self.rocketmq.ask_for(&partition, group, work.clone()).await.ok()?.is_true().then_some(queue)
         };
         let locked: Vec<_> = stream::iter(mq_set).map(change).buffered(CONCURRENT_LOCKS).collect().await;
         Ok(success()
@@ -358,9 +358,9 @@ impl Request<'_> {
         let OfGroup { consumer_group: group, client_id, topic: name, message_model, .. } = self.json()?;
         let topic = self.client.topic(&name)?;
         self.client.check_puller(&topic, &group).await?;
-        let queues = 0..self.rocket.describe(&topic).await?.queues().cast_signed();
+        let queues = 0..self.rocketmq.describe(&topic).await?.queues().cast_signed();
         let pops =
-            self.rocket.group_settings(&self.client.namespace, &group).await?.popped_topics.contains(&name);
+            self.rocketmq.group_settings(&self.client.namespace, &group).await?.popped_topics.contains(&name);
         let (mode, assigned) = if message_model.as_deref() == Some("BROADCASTING") {
             ("PULL", Vec::from_iter(queues))
         } else if pops {
@@ -388,10 +388,10 @@ impl Request<'_> {
         self.client.check_consumer(&topic, group).await?;
         let partitions = match self.unsigned("queueId")? {
             Some(_) => vec![self.consumed_queue().await?.0],
-            None => self.rocket.describe(&topic).await?.all_partitions(),
+            None => self.rocketmq.describe(&topic).await?.all_partitions(),
         };
         let invisible_for = self.millis("invisibleTime")?.min(INVISIBLE_MAX);
-        let settings = self.rocket.group_settings(&self.client.namespace, group).await?;
+        let settings = self.rocketmq.group_settings(&self.client.namespace, group).await?;
         let pop = Pop {
             count_max: self.count_max()?,
             filter: Expression::new(
@@ -401,7 +401,7 @@ impl Request<'_> {
             invisible_for,
             is_ordered: self.command.field("order") == Some("true"),
             starts_at_oldest: self.command.field("initMode") == Some("0"),
-            retries_max: self.rocket.retries_max(&topic, group, settings.retries_max).await?,
+            retries_max: self.rocketmq.retries_max(&topic, group, settings.retries_max).await?,
         };
         let (messages, turn) =
             self.shared.receiver.pop(self.client, partitions, group, pop, self.millis("pollTime")?).await?;
@@ -418,7 +418,7 @@ impl Request<'_> {
 
     fn with_invisibility(&self, command: Command, invisible_for: Duration) -> Command {
         command
-            .with("popTime", self.rocket.service.clock.unix_ms())
+            .with("popTime", self.rocketmq.service.clock.unix_ms())
             .with("invisibleTime", invisible_for.as_millis())
             .with("reviveQid", 0)
     }
@@ -434,7 +434,7 @@ impl Request<'_> {
         } else {
             GroupWork::Acknowledge { offset }
         };
-        self.rocket.ask_for(&partition, group, work).await?;
+        self.rocketmq.ask_for(&partition, group, work).await?;
         Ok(self.with_invisibility(success(), invisible_for))
     }
 }

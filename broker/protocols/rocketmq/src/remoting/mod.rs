@@ -92,8 +92,8 @@ struct Connection {
 }
 
 pub(crate) async fn serve(door: &Arc<Door>, stream: Stream, closer: &Closer) {
-    let rocket = &door.rocket;
-    let (contact, notices) = rocket.state.clients.connect();
+    let rocketmq = &door.rocketmq;
+    let (contact, notices) = rocketmq.state.clients.connect();
     let aborted = closer.aborted.clone();
     let mut connection = Connection {
         shared: Arc::new(Shared {
@@ -103,7 +103,7 @@ pub(crate) async fn serve(door: &Arc<Door>, stream: Stream, closer: &Closer) {
             producing: Default::default(),
         }),
         socket: Socket::new(stream),
-        intake: Intake::new(&rocket.service.request_memory, move || aborted.give()),
+        intake: Intake::new(&rocketmq.service.request_memory, move || aborted.trigger()),
         large: Large::None,
         running: FuturesUnordered::new(),
         running_bytes: 0,
@@ -117,11 +117,11 @@ pub(crate) async fn serve(door: &Arc<Door>, stream: Stream, closer: &Closer) {
     };
     tokio::select! {
         biased;
-        () = closer.closed.given() => {}
+        () = closer.closed.triggered() => {}
         Err(error) = connection.run() => tracing::debug!(peer = door.link.peer, %error, "a RocketMQ connection ended"),
     }
-    rocket.leave_all(&connection.shared.contact);
-    connection.shared.receiver.closing.give();
+    rocketmq.leave_all(&connection.shared.contact);
+    connection.shared.receiver.closing.trigger();
     // A client may close its connection right after a one-way request, which must still take effect.
     let drain = async {
         while let Some(done) = connection.running.next().await {
@@ -129,11 +129,11 @@ pub(crate) async fn serve(door: &Arc<Door>, stream: Stream, closer: &Closer) {
             connection.turns.clear();
         }
     };
-    rocket.within(DRAIN_TIMEOUT, drain).await;
+    rocketmq.within(DRAIN_TIMEOUT, drain).await;
     connection.running.clear();
-    connection.intake = Intake::new(&rocket.service.request_memory, || ());
+    connection.intake = Intake::new(&rocketmq.service.request_memory, || ());
     connection.socket.input = Default::default();
-    rocket.within(DRAIN_TIMEOUT, connection.socket.close()).await;
+    rocketmq.within(DRAIN_TIMEOUT, connection.socket.close()).await;
 }
 
 fn invalid(reason: impl ToString) -> io::Error {
@@ -142,8 +142,8 @@ fn invalid(reason: impl ToString) -> io::Error {
 
 impl Connection {
     async fn run(&mut self) -> io::Result<Infallible> {
-        let rocket = self.shared.door.rocket.clone();
-        let mut tick = rocket.service.clock.sleep(TICK);
+        let rocketmq = self.shared.door.rocketmq.clone();
+        let mut tick = rocketmq.service.clock.sleep(TICK);
         loop {
             self.update_charges();
             while self.may_read() && self.take_frame()? {
@@ -188,8 +188,8 @@ impl Connection {
                 }
                 Some(notice) = self.notices.recv(), if takes_notices => self.on_notice(notice),
                 () = &mut tick => {
-                    tick = rocket.service.clock.sleep(TICK);
-                    rocket.leave_if_silent(&self.shared.contact);
+                    tick = rocketmq.service.clock.sleep(TICK);
+                    rocketmq.leave_if_silent(&self.shared.contact);
                     self.asked.retain(|_, waiting| !waiting.is_closed());
                 }
                 exchanged = self.socket.exchange(is_reading) => {
@@ -232,7 +232,7 @@ impl Connection {
         }
         if self.unsent.is_none() {
             let aborted = self.aborted.clone();
-            self.unsent = door.latest().map(|client| client.session.unsent(move || aborted.give()));
+            self.unsent = door.latest().map(|client| client.session.unsent(move || aborted.trigger()));
         }
         if let Some(unsent) = &self.unsent {
             unsent.set(self.socket.unsent_bytes());
@@ -271,10 +271,14 @@ impl Connection {
     fn prepare_large(&mut self, sizes: Sizes) -> io::Result<()> {
         let input = &self.socket.input;
         let door = &self.shared.door;
-        let bytes_max = door.rocket.service.config.max_message_bytes + FRAME_PADDING_BYTES;
+        let bytes_max = door.rocketmq.service.config.max_message_bytes + FRAME_PADDING_BYTES;
         let head = input.get(..sizes.head).map(Command::decode_head);
         if sizes.frame > bytes_max && (head.is_some() || input.len() > UNCHARGED_BYTES) {
-            door.rocket.service.note_above_limit(crate::RocketMqProtocol::NAME, &door.link.peer, sizes.frame);
+            door.rocketmq.service.note_above_limit(
+                crate::RocketMqProtocol::NAME,
+                &door.link.peer,
+                sizes.frame,
+            );
             let reason = format!("a request must have at most {bytes_max} bytes");
             if let Some(Ok(request)) = head {
                 self.send(
@@ -297,7 +301,7 @@ impl Connection {
     fn send(&mut self, command: Command) {
         let door = &self.shared.door;
         if command.body.len() + FRAME_PADDING_BYTES > CLIENT_FRAME_BYTES
-            && LARGE_RESPONSES.count(door.rocket.service.clock.now()).is_some()
+            && LARGE_RESPONSES.count(door.rocketmq.service.clock.now()).is_some()
         {
             tracing::warn!(
                 peer = door.link.peer,
@@ -359,6 +363,6 @@ impl Connection {
 /// A connection may also end because it is dropped, and a member that stayed would keep queues that nobody reads.
 impl Drop for Shared {
     fn drop(&mut self) {
-        self.door.rocket.leave_all(&self.contact);
+        self.door.rocketmq.leave_all(&self.contact);
     }
 }

@@ -79,13 +79,13 @@ impl Request<'_> {
     pub(super) async fn send(&self) -> Outcome<Command> {
         let client = self.client;
         let topic = self.client.topic(self.text(self.name(TOPIC))?)?;
-        self.shared.producing.get_or_init(|| self.rocket.state.producers.enter());
+        self.shared.producing.get_or_init(|| self.rocketmq.state.producers.enter());
         let new_queues = self.count(NEW_QUEUES)?.unwrap_or(1).max(1);
         let partition = client.partition_for_send(&topic, self.count(QUEUE)?, Some(new_queues)).await?;
         let flags = self.count(SYSTEM_FLAG)?.unwrap_or(0);
         let message = self.message()?;
         let sent = success().with("queueId", partition.partition().unwrap_or(0));
-        let host = self.rocket.addresses().in_ids;
+        let host = self.rocketmq.addresses().in_ids;
         if self.command.code == code::SEND_BATCH || self.command.field(self.name(IS_BATCH)) == Some("true") {
             if codec(flags).is_some() {
                 return Err(Kind::IllegalMessage.because("a batch cannot be compressed"));
@@ -106,9 +106,9 @@ impl Request<'_> {
             client.check_sent(&topic, std::slice::from_ref(&message)).await?;
             let mut letter = message;
             if let Some(codec) = codec(flags) {
-                letter.body = Box::pin(self.rocket.inflate(letter.body, codec)).await?;
+                letter.body = Box::pin(self.rocketmq.inflate(letter.body, codec)).await?;
             }
-            Box::pin(store_dead_letter(self.rocket, &topic, group, letter)).await?;
+            Box::pin(store_dead_letter(self.rocketmq, &topic, group, letter)).await?;
             return Ok(sent.with("msgId", message::id(host, 0)).with("queueOffset", 0));
         }
         // A consumer that sends a committed message on to its retry topic leaves the property in it.
@@ -134,7 +134,7 @@ impl Request<'_> {
     /// Returns the limit for a message that a consumer sends to its retry topic.
     async fn retries_max_of(&self, retries: &TopicName, group: &str, message: &Message) -> Outcome<u32> {
         let own = self.count(RETRIES_MAX)?.unwrap_or(RETRIES_DEFAULT);
-        self.rocket.retries_max(&first_topic(message, retries), group, own).await
+        self.rocketmq.retries_max(&first_topic(message, retries), group, own).await
     }
 
     pub(super) async fn end_transaction(&self) -> Outcome<Command> {
@@ -178,8 +178,10 @@ impl Request<'_> {
         client.check_member(group).await?;
         let (queue, offset) = physical.queue_and_offset();
         let _turn = self.shared.receiver.turn(self.client).await;
-        let read =
-            self.rocket.ask(&self.rocket.partition_of(&topic, queue).await?, Work::Read { offset }).await?;
+        let read = self
+            .rocketmq
+            .ask(&self.rocketmq.partition_of(&topic, queue).await?, Work::Read { offset })
+            .await?;
         let (place, message) = Message::decode_all(read.payload)?
             .pop()
             .ok_or_else(|| Kind::NotFound.because("the message does not exist"))?;
@@ -195,15 +197,15 @@ impl Request<'_> {
         }
         let own = match self.unsigned("maxReconsumeTimes")? {
             Some(given) => given.try_into().unwrap_or(u32::MAX),
-            None => self.rocket.group_settings(&client.namespace, group).await?.retries_max,
+            None => self.rocketmq.group_settings(&client.namespace, group).await?.retries_max,
         };
-        let retries_max = self.rocket.retries_max(&first_topic(&message, &topic), group, own).await?;
+        let retries_max = self.rocketmq.retries_max(&first_topic(&message, &topic), group, own).await?;
         let level = self.unsigned("delayLevel")?.filter(|_| message.retries < retries_max);
         let delay = level.map(|level| {
             if level == 0 {
-                self.rocket.timing().retry_delay(message.retries)
+                self.rocketmq.timing().retry_delay(message.retries)
             } else {
-                self.rocket.timing().level_delay(level.try_into().unwrap_or(u32::MAX))
+                self.rocketmq.timing().level_delay(level.try_into().unwrap_or(u32::MAX))
             }
         });
         client.retry(group, &place, message, delay).await?;
@@ -221,19 +223,19 @@ impl Request<'_> {
             .ok_or_else(|| Kind::IllegalMessage.because("the reply does not name its requester"))?;
         let copied = [PRODUCER, TOPIC, QUEUE, SYSTEM_FLAG, BORN_MS, FLAG, PROPERTIES, RETRIES]
             .map(|names| Some((names[0].to_owned(), self.command.field(self.name(names))?.to_owned())));
-        let host = self.rocket.addresses().in_ids;
+        let host = self.rocketmq.addresses().in_ids;
         let added = [
             ("defaultTopic", "TBW102".to_owned()),
             (NEW_QUEUES[0], "1".to_owned()),
             ("bornHost", message.born_host.to_string()),
             ("storeHost", host.to_string()),
-            ("storeTimestamp", self.rocket.service.clock.unix_ms().to_string()),
+            ("storeTimestamp", self.rocketmq.service.clock.unix_ms().to_string()),
         ];
         let fields = copied.into_iter().flatten().chain(added.map(|(name, value)| (name.to_owned(), value)));
         let request = clients::Request { code: code::DELIVER_REPLY, fields: fields.collect() };
         let call =
             ClientCall::Request { namespace: namespace.to_string(), client: requester.to_owned(), request };
-        self.rocket
+        self.rocketmq
             .call_a_client(call, message.body)
             .await
             .ok_or_else(|| Kind::Invalid.because("the requester is not connected any more"))?;

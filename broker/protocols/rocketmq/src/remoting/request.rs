@@ -16,7 +16,7 @@ use crate::access::{Claimed, Client, Door};
 use crate::clients::Contact;
 use crate::failure::{Failure, Kind, Outcome};
 use crate::receiving::{Receiver, Turn};
-use crate::{Rocket, RocketMqProtocol};
+use crate::{RocketMqBroker, RocketMqProtocol};
 
 /// Maximum size of a body in JSON. Decoding it takes several times as much memory.
 const JSON_BYTES_MAX: usize = 1 << 20;
@@ -97,7 +97,7 @@ impl From<Command> for Response {
 
 pub(super) struct Request<'a> {
     pub(super) shared: &'a Shared,
-    pub(super) rocket: &'a Rocket,
+    pub(super) rocketmq: &'a RocketMqBroker,
     pub(super) client: &'a Arc<Client>,
     pub(super) command: &'a Command,
 }
@@ -150,10 +150,10 @@ pub(super) async fn payer(door: Arc<Door>, head: Option<Command>) -> Result<Paye
         }
     };
     // A signature covers the body, so only an earlier request can show that the client has the secret.
-    let is_proven = door.link.admitted.is_given();
+    let is_proven = door.link.admitted.is_triggered();
     Ok(match head.field("topic").or(head.field("b")).and_then(|name| client.topic(name).ok()) {
         Some(topic) if is_proven && client.check_producer(&topic).await.is_ok() => {
-            door.rocket.service.payer_of_message(&topic).await
+            door.rocketmq.service.payer_of_message(&topic).await
         }
         _ => Payer::new(None, &client.caller),
     })
@@ -161,11 +161,11 @@ pub(super) async fn payer(door: Arc<Door>, head: Option<Command>) -> Result<Paye
 
 /// Handles a request, and returns its response unless it is one-way.
 pub(super) async fn respond(shared: &Shared, command: Command) -> Option<Response> {
-    let rocket = &shared.door.rocket;
+    let rocketmq = &shared.door.rocketmq;
     shared.door.name_client(|| format!("{} remoting {}", command.language, command.version));
     let outcome =
         match shared.door.admit(claimed(&command), |secret| signature::is_signed(&command, secret)).await {
-            Ok(client) => Request { shared, rocket, client: &client, command: &command }.handle().await,
+            Ok(client) => Request { shared, rocketmq, client: &client, command: &command }.handle().await,
             Err(failure) => Err(failure),
         };
     let response = outcome.unwrap_or_else(|failure| {
@@ -173,7 +173,7 @@ pub(super) async fn respond(shared: &Shared, command: Command) -> Option<Respons
         if !matches!(command.code, code::ROUTE | code::GET_OFFSET)
             || !matches!(failure.kind, Kind::NoTopic | Kind::NotFound)
         {
-            rocket.service.meters.count_error(RocketMqProtocol::NAME, failure.kind);
+            rocketmq.service.meters.count_error(RocketMqProtocol::NAME, failure.kind);
         }
         tracing::debug!(
             peer = shared.door.link.peer,
@@ -300,6 +300,6 @@ impl Request<'_> {
         let topic = self.topic()?;
         let group = self.text("consumerGroup")?;
         self.client.check_puller(&topic, group).await?;
-        Ok((self.rocket.partition_of(&topic, self.required("queueId")?).await?, group))
+        Ok((self.rocketmq.partition_of(&topic, self.required("queueId")?).await?, group))
     }
 }

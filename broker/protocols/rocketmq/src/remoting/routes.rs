@@ -13,7 +13,7 @@ use super::request::{Request, success};
 use crate::catalog::no_topic;
 use crate::failure::Outcome;
 use crate::names::{BROKER, CLUSTER, STANDBY_BROKER};
-use crate::{Rocket, RocketMqProtocol};
+use crate::{RocketMqBroker, RocketMqProtocol};
 
 /// The topic whose route a producer uses for a topic that its first message will create.
 const TEMPLATE_TOPIC: &str = "TBW102";
@@ -25,7 +25,7 @@ const WRITE: u8 = 2;
 const INHERIT: u8 = 1;
 pub(super) const READ_AND_WRITE: u8 = READ | WRITE;
 
-impl Rocket {
+impl RocketMqBroker {
     /// Returns the address of the broker that follows this one, unless that is the same address.
     pub(crate) fn standby_address(&self, is_tls: bool, own: &str) -> Option<String> {
         let mut others = self.all_addresses(is_tls);
@@ -47,7 +47,7 @@ fn broker(name: &str, address: &str) -> Value {
 
 impl Request<'_> {
     pub(super) fn own_address(&self) -> &str {
-        self.rocket.addresses().advertised[usize::from(self.shared.door.link.is_encrypted)]
+        self.rocketmq.addresses().advertised[usize::from(self.shared.door.link.is_encrypted)]
             .as_deref()
             .unwrap_or_default()
     }
@@ -58,7 +58,7 @@ impl Request<'_> {
             TEMPLATE_TOPIC => {
                 // A producer uses these queues until it reads the new topic's own route.
                 let partitions =
-                    self.rocket.service.topics.first_use(&topic).await?.ok_or_else(|| no_topic(&topic))?;
+                    self.rocketmq.service.topics.first_use(&topic).await?.ok_or_else(|| no_topic(&topic))?;
                 (
                     if partitions == 0 { TEMPLATE_QUEUES } else { partitions.min(TEMPLATE_QUEUES) },
                     READ_AND_WRITE | INHERIT,
@@ -68,16 +68,16 @@ impl Request<'_> {
             CLUSTER | REPLY_TOPIC => (1, READ_AND_WRITE, false),
             _ => {
                 self.client.check_lookup(&topic).await?;
-                (self.rocket.describe(&topic).await?.queues(), READ_AND_WRITE, true)
+                (self.rocketmq.describe(&topic).await?.queues(), READ_AND_WRITE, true)
             }
         };
         let is_tls = self.shared.door.link.is_encrypted;
         let successor = self
-            .rocket
+            .rocketmq
             .standby_address(is_tls, self.own_address())
-            .filter(|_| self.rocket.state.draining.is_given());
+            .filter(|_| self.rocketmq.state.draining.is_triggered());
         let own = successor.as_deref().unwrap_or(self.own_address());
-        let standby = self.rocket.standby_address(is_tls, own).filter(|_| has_standby);
+        let standby = self.rocketmq.standby_address(is_tls, own).filter(|_| has_standby);
         let lanes = Vec::from_iter(
             [(BROKER, own, permissions)]
                 .into_iter()
@@ -95,7 +95,7 @@ impl Request<'_> {
     /// Returns the address that every broker shows to tools as the cluster's only one. A tool takes a message for consumed
     /// only if that is also the message's host.
     pub(super) fn address_for_tools(&self) -> String {
-        let first = self.rocket.all_addresses(self.shared.door.link.is_encrypted).pop_first();
+        let first = self.rocketmq.all_addresses(self.shared.door.link.is_encrypted).pop_first();
         first.unwrap_or_else(|| self.own_address().to_owned())
     }
 

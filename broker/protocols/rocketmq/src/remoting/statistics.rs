@@ -62,7 +62,7 @@ impl Request<'_> {
             ("brokerVersionDesc", "Magnetar".to_owned()),
             ("brokerVersion", VERSION.to_string()),
             ("brokerActive", true.to_string()),
-            ("earliestMessageTimeStamp", self.rocket.service.clock.unix_ms().to_string()),
+            ("earliestMessageTimeStamp", self.rocketmq.service.clock.unix_ms().to_string()),
         ];
         table.extend(facts.map(|(name, value)| (name.to_owned(), json!(value))));
         with_json(&json!({ "table": table }))
@@ -82,7 +82,7 @@ impl Request<'_> {
     async fn looked_up(&self) -> Outcome<Vec<TopicName>> {
         let topic = self.topic()?;
         self.client.check_lookup(&topic).await?;
-        Ok(self.rocket.describe(&topic).await?.all_partitions())
+        Ok(self.rocketmq.describe(&topic).await?.all_partitions())
     }
 
     pub(super) async fn topic_settings(&self) -> Outcome<Command> {
@@ -101,7 +101,7 @@ impl Request<'_> {
     pub(super) async fn topic_statistics(&self) -> Outcome<Command> {
         let mut queues = Vec::new();
         for partition in self.looked_up().await? {
-            let bounds = self.rocket.ask(&partition, Work::Bounds).await?.bounds()?;
+            let bounds = self.rocketmq.ask(&partition, Work::Bounds).await?.bounds()?;
             let last_ms = self.time_before(&partition, bounds.end).await;
             queues.push((
                 partition,
@@ -114,7 +114,7 @@ impl Request<'_> {
     pub(super) async fn groups_of_topic(&self) -> Outcome<Command> {
         let mut groups = BTreeSet::new();
         for partition in self.looked_up().await? {
-            groups.extend(self.rocket.ask(&partition, Work::Groups).await?.names()?);
+            groups.extend(self.rocketmq.ask(&partition, Work::Groups).await?.names()?);
         }
         Ok(with_json(&json!({ "groupList": groups })))
     }
@@ -122,7 +122,7 @@ impl Request<'_> {
     pub(super) async fn group_settings(&self) -> Outcome<Command> {
         let group = self.text("group")?;
         self.client.check_member(group).await?;
-        let settings = self.rocket.group_settings(&self.client.namespace, group).await?;
+        let settings = self.rocketmq.group_settings(&self.client.namespace, group).await?;
         Ok(with_json(
             &json!({ "groupName": group, "consumeEnable": true, "retryMaxTimes": settings.retries_max, "consumeMessageOrderly": settings.is_ordered }),
         ))
@@ -138,16 +138,16 @@ impl Request<'_> {
         let mut queues = Vec::new();
         for topic in topics {
             self.client.check_puller(&topic, group).await?;
-            for partition in self.rocket.describe(&topic).await?.all_partitions() {
+            for partition in self.rocketmq.describe(&topic).await?.all_partitions() {
                 let offset = match self
-                    .rocket
+                    .rocketmq
                     .ask_for(&partition, group, GroupWork::Offset { starts_young: false })
                     .await
                 {
                     Err(failure) if failure.kind == Kind::NotFound => 0,
                     reply => reply?.offset()?,
                 };
-                let end = self.rocket.ask(&partition, Work::Bounds).await?.bounds()?.end;
+                let end = self.rocketmq.ask(&partition, Work::Bounds).await?.bounds()?.end;
                 let last_ms = self.time_before(&partition, offset).await;
                 queues.push((partition, json!({ "brokerOffset": end, "consumerOffset": offset, "pullOffset": offset, "lastTimestamp": last_ms })));
             }
@@ -187,7 +187,7 @@ impl Request<'_> {
             client: client.to_owned(),
             request,
         };
-        let status = self.rocket.call_a_client(call, Default::default()).await;
+        let status = self.rocketmq.call_a_client(call, Default::default()).await;
         Ok(success()
             .with_body(status.ok_or_else(|| {
                 Kind::Invalid.because("the consumer is not connected, or has not answered")
@@ -205,14 +205,16 @@ impl Request<'_> {
         }
         let (queue, offset) = physical.queue_and_offset();
         let turn = self.shared.receiver.turn(self.client).await;
-        let read =
-            self.rocket.ask(&self.rocket.partition_of(&topic, queue).await?, Work::Read { offset }).await?;
+        let read = self
+            .rocketmq
+            .ask(&self.rocketmq.partition_of(&topic, queue).await?, Work::Read { offset })
+            .await?;
         Ok(Response { command: success().with_body(self.for_tools(read.payload)?), turn: Some(turn) })
     }
 
     /// Gives encoded messages the host that tools know as the cluster's broker, instead of their queue's owner.
     fn for_tools(&self, encoded: Bytes) -> Outcome<Bytes> {
-        let host = self.address_for_tools().parse().unwrap_or(self.rocket.addresses().in_ids);
+        let host = self.address_for_tools().parse().unwrap_or(self.rocketmq.addresses().in_ids);
         let mut out = BytesMut::with_capacity(encoded.len());
         for (Place { topic, queue, offset, physical_offset, .. }, message) in Message::decode_all(encoded)? {
             message.put(&Place { topic: &*topic, queue, offset, physical_offset, host }, &mut out);
@@ -222,14 +224,14 @@ impl Request<'_> {
 
     /// Returns false if the other broker of the client's route answers the same search.
     async fn must_answer(&self, first_queue: &TopicName, search: &Search) -> bool {
-        let rocket = self.rocket;
+        let rocketmq = self.rocketmq;
         let broker = self.own_address().to_owned();
-        if rocket.standby_address(self.shared.door.link.is_encrypted, &broker).is_none() {
+        if rocketmq.standby_address(self.shared.door.link.is_encrypted, &broker).is_none() {
             return true;
         }
         let host = self.client.peer.rsplit_once(':').map_or("", |(host, _)| host);
         let search = crc32(json!([host, search]).to_string().as_bytes());
-        let claimed = rocket.ask(first_queue, Work::ClaimSearch { search, broker }).await;
+        let claimed = rocketmq.ask(first_queue, Work::ClaimSearch { search, broker }).await;
         claimed.map_or(true, |reply| reply.is_true())
     }
 
@@ -243,7 +245,7 @@ impl Request<'_> {
             count_max: self.unsigned("maxNum")?.unwrap_or(1).clamp(1, FOUND_MAX) as usize,
         };
         let mut found = BytesMut::new();
-        let mut partitions = self.rocket.describe(&topic).await?.all_partitions();
+        let mut partitions = self.rocketmq.describe(&topic).await?.all_partitions();
         if !self.must_answer(&partitions[0], &search).await {
             partitions.clear();
         }
@@ -251,7 +253,7 @@ impl Request<'_> {
         for partition in partitions {
             if found.len() < FOUND_BYTES_MAX {
                 found.extend_from_slice(
-                    &self.rocket.ask(&partition, Work::Search(search.clone())).await?.payload,
+                    &self.rocketmq.ask(&partition, Work::Search(search.clone())).await?.payload,
                 );
             }
         }
@@ -261,7 +263,7 @@ impl Request<'_> {
             success().with_body(self.for_tools(found.freeze())?)
         };
         let command = command
-            .with("indexLastUpdateTimestamp", self.rocket.service.clock.unix_ms())
+            .with("indexLastUpdateTimestamp", self.rocketmq.service.clock.unix_ms())
             .with("indexLastUpdatePhyoffset", 0);
         Ok(Response { command, turn: Some(turn) })
     }

@@ -13,7 +13,7 @@ use crate::dispatch::{MessageId, Part};
 use crate::error::TopicError;
 use crate::handle::Handle;
 use crate::request::ConsumerKey;
-use crate::subscription::filter::{Filters, Wish};
+use crate::subscription::filter::{Filters, Selectors};
 use crate::subscription::state::Subscription;
 use crate::subscription::{Context, Subscriptions};
 
@@ -37,8 +37,8 @@ impl Handle {
         metadata: &BTreeMap<String, String>,
         resumes_after: Option<MessageId>,
     ) -> Result<QueueBrowser, TopicError> {
-        let wish = Wish::parse(metadata)?;
-        let wishes = if wish.is_all() { Vec::new() } else { vec![Arc::new(wish)] };
+        let selectors = Selectors::parse(metadata)?;
+        let wishes = if selectors.is_all() { Vec::new() } else { vec![Arc::new(selectors)] };
         Ok(QueueBrowser {
             topic: self.clone(),
             key,
@@ -59,9 +59,9 @@ impl QueueBrowser {
         let key = self.key;
         let waiting = self
             .topic
-            .run_sync(move |Topic { subscriptions, base, .. }| {
+            .run_sync(move |Topic { subscriptions, state, .. }| {
                 let subscription = subscriptions.queue_of(key)?;
-                let cx = base.context(None);
+                let cx = state.context(None);
                 let unacknowledged = |entry: Entry| Some((subscription.browsable_parts(&entry, &cx)?, entry));
                 Ok(Vec::from_iter(stored.into_iter().filter_map(unacknowledged)))
             })
@@ -91,8 +91,8 @@ impl QueueBrowser {
 
     async fn read(&mut self, bytes_max: usize) -> Result<Vec<Entry>, TopicError> {
         let QueueBrowser { key, next, end, .. } = *self;
-        let started = self.topic.run_sync(move |Topic { subscriptions, base, .. }| {
-            let cx = base.context(None);
+        let started = self.topic.run_sync(move |Topic { subscriptions, state, .. }| {
+            let cx = state.context(None);
             let first = subscriptions.queue_of(key)?.first_position(cx.ledgers());
             let from = next.map_or(first, |next| next.max(first));
             let Some(mut source) = cx.source else { return Ok(None) };

@@ -5,7 +5,7 @@ use magnetar_broker_log::managed_ledger::MarkDelete;
 use magnetar_proto_base::ids::Position;
 
 use super::Exit;
-use crate::base::Base;
+use crate::state::TopicState;
 use crate::subscription::state::Subscription;
 
 /// The time to live of a queue without one.
@@ -53,7 +53,7 @@ impl QueueTtl {
 
 impl Subscription {
     /// Saves the options of the attached queue that matter without it.
-    pub(super) fn note_options(&mut self, base: &Base) {
+    pub(super) fn note_options(&mut self, state: &TopicState) {
         let options = &self.queue().options;
         let refuses_when_full = options.refuses_when_full();
         let has_dead_letters = options.is_always_attached && options.dead_letters.is_some();
@@ -65,13 +65,13 @@ impl Subscription {
             history.refuses_when_full = refuses_when_full;
             history.has_dead_letters = has_dead_letters;
         }
-        let has_new_ttl = self.queue_ttl.set(ttl_ms, base.log.last_confirmed(), self.cursor.mark_delete());
+        let has_new_ttl = self.queue_ttl.set(ttl_ms, state.log.last_confirmed(), self.cursor.mark_delete());
         let Some(durability) = &mut self.durability else { return };
         if has_new_ttl {
             // After a crash, the messages that were stored before this write would keep the former time to live.
-            durability.changed_now(base.now());
+            durability.changed_now(state.now());
         } else if is_changed {
-            durability.changed(None, base.now());
+            durability.changed(None, state.now());
         }
     }
 

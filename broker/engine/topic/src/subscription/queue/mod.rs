@@ -33,7 +33,6 @@ use super::state::Subscription;
 use super::{Context, Subscriptions};
 use crate::accounts::{Charge, Purpose};
 use crate::actor::Topic;
-use crate::base::Base;
 use crate::client::{Attached, Client};
 use crate::departed::RemovedClient;
 use crate::dispatch::{Amount, ConsumerId, MessageId, Ranking};
@@ -43,6 +42,7 @@ use crate::mailbox::Message;
 use crate::operation::{Operation, Requester, Subject};
 use crate::request::{Acked, ConsumerKey, KeySharedPolicy, Name, StartPosition, SubscriptionType};
 use crate::retention::ReaderKind;
+use crate::state::TopicState;
 
 /// Maximum time for which a queue waits for the clients of its previous owner. They retry twice a second.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(2);
@@ -119,16 +119,16 @@ struct Succession {
 
 impl Succession {
     /// Takes the clients of the last queue out of the saved state.
-    fn begin(history: &mut QueueHistory, base: &Base) -> Succession {
+    fn begin(history: &mut QueueHistory, state: &TopicState) -> Succession {
         let had_consumers = std::mem::take(&mut history.had_consumers);
         let awaited = BTreeSet::from_iter(std::mem::take(&mut history.holders));
         Succession {
             is_resuming: !awaited.is_empty(),
             awaited,
-            awaited_until: base.now() + RESUME_TIMEOUT,
+            awaited_until: state.now() + RESUME_TIMEOUT,
             resumed_ms: 0,
             consumers_expected_until_ms: if had_consumers {
-                base.now_ms() + RESUME_TIMEOUT.as_millis() as u64
+                state.now_ms() + RESUME_TIMEOUT.as_millis() as u64
             } else {
                 0
             },
@@ -263,14 +263,14 @@ impl Handle {
         self.ask(|reply| {
             Message::Request(Box::new(move |topic| {
                 topic.upkeep.note_use();
-                let is_missing = topic.base.log.is_stored() && !topic.subscriptions.contains(&name);
-                let is_ready = !is_missing && !topic.subscriptions.is_changing(&name, &topic.base);
+                let is_missing = topic.state.log.is_stored() && !topic.subscriptions.contains(&name);
+                let is_ready = !is_missing && !topic.subscriptions.is_changing(&name, &topic.state);
                 let prepared = name.clone();
                 let attach = move |topic: &mut Topic, outcome: Result<(), TopicError>| {
                     let is_compacted = topic.compacted().is_some();
-                    let Topic { subscriptions, base, .. } = topic;
+                    let Topic { subscriptions, state, .. } = topic;
                     let opened = outcome.and_then(|()| {
-                        subscriptions.attach_queue(&name, key, client, options, is_compacted, base)
+                        subscriptions.attach_queue(&name, key, client, options, is_compacted, state)
                     });
                     drop(reply.send(opened));
                 };
@@ -294,8 +294,8 @@ impl Handle {
 impl Operation {
     async fn prepare_queue(&self, name: Name) -> Result<(), TopicError> {
         let wanted = name.clone();
-        let plan = self.step(move |Topic { subscriptions, base, .. }| {
-            let start = || super::subscribing::cursor_at(base, &StartPosition::Latest, None).mark_delete();
+        let plan = self.step(move |Topic { subscriptions, state, .. }| {
+            let start = || super::subscribing::cursor_at(state, &StartPosition::Latest, None).mark_delete();
             Ok((!subscriptions.contains(&wanted)).then(start))
         });
         match plan.await? {
@@ -315,11 +315,11 @@ impl Subscriptions {
         client: Arc<dyn Client>,
         options: QueueOptions,
         is_compacted: bool,
-        base: &mut Base,
+        state: &mut TopicState,
     ) -> Result<QueueOpened, TopicError> {
-        if !self.contains(name) && !base.log.is_stored() {
-            let cursor = super::subscribing::cursor_at(base, &StartPosition::Latest, None);
-            self.insert(name, cursor, None, BTreeMap::new(), SubscriptionType::Shared, base)?;
+        if !self.contains(name) && !state.log.is_stored() {
+            let cursor = super::subscribing::cursor_at(state, &StartPosition::Latest, None);
+            self.insert(name, cursor, None, BTreeMap::new(), SubscriptionType::Shared, state)?;
         }
         self.next_consumer += 1;
         let id = ConsumerId(self.next_consumer);
@@ -330,7 +330,8 @@ impl Subscriptions {
             )));
         }
         if subscription.consumers.is_empty() {
-            subscription.read_compacted = is_compacted && base.record.kind_of(name) == ReaderKind::ShareGroup;
+            subscription.read_compacted =
+                is_compacted && state.record.kind_of(name) == ReaderKind::ShareGroup;
         }
         if subscription.kind != SubscriptionType::Shared {
             if !subscription.consumers.is_empty() {
@@ -338,15 +339,15 @@ impl Subscriptions {
                     format!("subscription '{name}' has consumers of type {}", subscription.kind.name());
                 return Err(TopicError::ConsumerBusy { message, holder: None });
             }
-            subscription.change_type(SubscriptionType::Shared, KeySharedPolicy::default(), base);
+            subscription.change_type(SubscriptionType::Shared, KeySharedPolicy::default(), state);
         }
-        subscription.restart_dispatch(base);
-        subscription.note_active(base.now_ms());
+        subscription.restart_dispatch(state);
+        subscription.note_active(state.now_ms());
         let history = subscription.history.get_or_insert_with(|| {
-            let generation = base.env.environment.random.next_u64() | 1;
+            let generation = state.env.environment.random.next_u64() | 1;
             Box::new(QueueHistory {
                 generation,
-                doubtful_through: base.log.last_confirmed(),
+                doubtful_through: state.log.last_confirmed(),
                 ..QueueHistory::default()
             })
         });
@@ -362,8 +363,8 @@ impl Subscriptions {
             client,
             epoch: 0,
             holders: BTreeMap::new(),
-            succession: Succession::begin(history, base),
-            unserved_ms: if had_clients { 0 } else { base.now_ms() },
+            succession: Succession::begin(history, state),
+            unserved_ms: if had_clients { 0 } else { state.now_ms() },
             opening: Opening::Unneeded,
             active: None,
             claimants: BTreeSet::new(),
@@ -372,7 +373,7 @@ impl Subscriptions {
             reservation: None,
             turns: 0,
             ranking: (options.priority_max > 0 || options.limit.is_set()).then(Ranking::default),
-            inherited: base.readable_up_to(),
+            inherited: state.readable_up_to(),
             stage: Stage::Delivering,
             leaving: BTreeMap::new(),
             leaving_order: VecDeque::new(),
@@ -386,12 +387,12 @@ impl Subscriptions {
             watchers: Vec::new(),
             waiting: Vec::new(),
             awaiting_dead_letters: Vec::new(),
-            charge: base.charge.account().charge(Purpose::Queues, 0),
+            charge: state.charge.account().charge(Purpose::Queues, 0),
             options,
         }));
-        subscription.note_options(base);
-        subscription.restore_rejections(&base.context(None));
-        subscription.restore_deadlines(&base.context(None));
+        subscription.note_options(state);
+        subscription.restore_rejections(&state.context(None));
+        subscription.restore_deadlines(&state.context(None));
         self.consumers.insert(key, (name.clone(), id));
         Ok(opened)
     }
@@ -422,7 +423,7 @@ impl Subscription {
     }
 
     /// Takes all messages from their holders, and reads the backlog again from its start.
-    fn restart_dispatch(&mut self, base: &Base) {
+    fn restart_dispatch(&mut self, state: &TopicState) {
         let pool = self.dispatcher.pool_mut();
         for message in Vec::from_iter(pool.pending.messages()) {
             pool.end_lease(message);
@@ -430,7 +431,7 @@ impl Subscription {
         }
         pool.replay = Default::default();
         self.dead_letters.clear();
-        self.rewind(base.log.ledgers());
+        self.rewind(state.log.ledgers());
     }
 
     /// Turns the queue back into a plain subscription, whose cursor keeps what the next queue must know.

@@ -27,7 +27,8 @@ use crate::retention::TopicRecord;
 use crate::storage_quota::StorageMeter;
 use crate::transactions::Transactions;
 
-pub(super) struct Base {
+/// The state that all parts of a topic share.
+pub(super) struct TopicState {
     pub(super) name: Name,
     pub(super) partition: Option<i32>,
     pub(super) env: TopicEnv,
@@ -101,7 +102,7 @@ pub(super) struct PendingWork {
     pub(super) expire_groups: bool,
 }
 
-impl Base {
+impl TopicState {
     pub(super) fn now(&self) -> Duration {
         self.env.environment.clock.now()
     }
