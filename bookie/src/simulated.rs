@@ -27,7 +27,7 @@ use crate::server::{Call, SteppedServer, complete};
 use crate::shards::layout::{self, ShardDirs};
 
 /// Path of the journal directory in the simulated bookie's storage.
-pub const JOURNAL: &str = "/journal";
+pub(crate) const JOURNAL: &str = "/journal";
 /// Path of the entry log directory in the simulated bookie's storage.
 pub const LEDGERS: &str = "/ledgers";
 

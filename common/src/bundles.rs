@@ -9,7 +9,7 @@ use std::fmt;
 use std::str::FromStr;
 
 /// Default number of bundles in a namespace, as in Pulsar.
-pub const DEFAULT_BUNDLES: u32 = 4;
+pub(crate) const DEFAULT_BUNDLES: u32 = 4;
 /// Maximum number of bundles in a namespace. Each bundle needs an ownership record in the metadata store.
 pub const BUNDLES_MAX: u32 = 65_536;
 

@@ -43,7 +43,7 @@ pub const COOKIES: &str = "/ledgers/cookies";
 pub const LEDGER_IDS: &str = "/ledgers/idgen";
 /// Parent key of the counters that generate 64-bit ledger ids. Once it exists, all new ledger ids come from
 /// these counters.
-pub const LEDGER_IDS_LONG: &str = "/ledgers/idgen-long";
+pub(crate) const LEDGER_IDS_LONG: &str = "/ledgers/idgen-long";
 /// Key of the cluster's instance id, which is written once.
 pub const INSTANCE_ID: &str = "/ledgers/INSTANCEID";
 /// Key of the record that describes the ledger metadata layout to BookKeeper's tools.

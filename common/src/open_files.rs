@@ -74,7 +74,7 @@ pub fn limit() -> usize {
 
 /// Returns how many descriptors all stores of the process may cache for reading. This is half of the share
 /// that is reserved from connections, and at least 8.
-pub fn kept_for_reading() -> usize {
+pub(crate) fn kept_for_reading() -> usize {
     (limit() / 16).max(8)
 }
 

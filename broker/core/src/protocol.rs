@@ -406,7 +406,7 @@ impl BrokerService {
     }
 
     /// Calls [`Groups::forget`] for every protocol, and forgets a deleted namespace's transactional ids.
-    pub async fn forget_groups(self: &Arc<Self>, deleted: Deleted<'_>) -> Result<(), StoreError> {
+    pub(crate) async fn forget_groups(self: &Arc<Self>, deleted: Deleted<'_>) -> Result<(), StoreError> {
         if let Deleted::Namespace(namespace) = deleted {
             crate::transactions::forget_namespace(self, namespace).await?;
         }

@@ -64,7 +64,7 @@ impl SparingStorage {
 
     /// Wraps `below`, and keeps at most `long_files_max` descriptors open for files from
     /// [`Storage::open_for_long`].
-    pub fn with_long_files(below: Arc<dyn Storage>, long_files_max: usize) -> Self {
+    pub(crate) fn with_long_files(below: Arc<dyn Storage>, long_files_max: usize) -> Self {
         let shared = Shared { reserve: Mutex::default(), long: DescriptorCache::new(long_files_max) };
         shared.refill();
         SparingStorage { below, shared: Arc::new(shared) }

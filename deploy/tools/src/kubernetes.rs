@@ -39,7 +39,7 @@ struct Rejected {
 }
 
 /// Returns whether the API server has rejected a request with this status.
-pub fn has_status(error: &anyhow::Error, status: StatusCode) -> bool {
+pub(crate) fn has_status(error: &anyhow::Error, status: StatusCode) -> bool {
     error.downcast_ref::<Rejected>().is_some_and(|rejected| rejected.status == status)
 }
 

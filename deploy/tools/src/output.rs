@@ -30,7 +30,7 @@ pub fn print_bytes(parts: &[&[u8]]) -> anyhow::Result<()> {
 }
 
 /// Clears the terminal, then prints `text`.
-pub fn print_screen(text: &str) -> anyhow::Result<()> {
+pub(crate) fn print_screen(text: &str) -> anyhow::Result<()> {
     written(io::stdout().write_all(b"\x1b[H\x1b[2J"))?;
     print(text)
 }

@@ -22,7 +22,7 @@ pub struct Approval {
     pub yes: bool,
     /// With --dry-run, exit with 0 if nothing would change, with 4 for a change, and with 5 for a change with a warning
     #[arg(long, global = true)]
-    pub detailed_exit_code: bool,
+    pub(crate) detailed_exit_code: bool,
     #[arg(skip)]
     pub prints_json: bool,
 }

@@ -20,7 +20,7 @@ pub fn password(path: impl AsRef<Path>) -> io::Result<String> {
 }
 
 /// Returns the advice for a text that is not valid TOML at `offset`, if its line has a character that cannot be seen.
-pub fn invisible_cause(text: &str, offset: usize) -> Option<String> {
+pub(crate) fn invisible_cause(text: &str, offset: usize) -> Option<String> {
     let line = text.split('\n').nth(text.get(..offset)?.matches('\n').count())?;
     text::invisible_character(line).map(|character| format!("the line contains {character}, so type it anew"))
 }

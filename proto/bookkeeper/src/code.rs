@@ -34,7 +34,7 @@ pub enum Code {
 impl Code {
     /// Returns the code's number in protocol version 2. `UnknownLedgerState` is sent as an I/O error, because
     /// Apache's client closes the connection on its own number. The quorum logic treats both codes alike.
-    pub const fn to_v2(self) -> i32 {
+    pub(crate) const fn to_v2(self) -> i32 {
         match self {
             Self::Ok => 0,
             Self::NoLedger => 1,
@@ -51,7 +51,7 @@ impl Code {
 
     /// Converts a protocol version 2 number to a code. An unknown number becomes [`Code::Io`], which proves
     /// nothing about stored data.
-    pub const fn from_v2(number: i32) -> Self {
+    pub(crate) const fn from_v2(number: i32) -> Self {
         match number {
             0 => Self::Ok,
             1 => Self::NoLedger,

@@ -115,7 +115,7 @@ impl BodyHeader {
 
 impl DigestType {
     /// Returns the size of the digest in an entry body, in bytes.
-    pub const fn digest_bytes(self) -> usize {
+    pub(crate) const fn digest_bytes(self) -> usize {
         match self {
             Self::Crc32 => 8,
             Self::Hmac => MAX_DIGEST_BYTES,

@@ -18,10 +18,6 @@ mod generated {
     include!(concat!(env!("OUT_DIR"), "/magnetar.bookkeeper.rs"));
 }
 
-/// The priority of requests that a bookie serves first. A read-only bookie still accepts adds with this
-/// priority.
-pub const HIGH_PRIORITY: u32 = 100;
-
 /// Builds the header of a request with the default priority.
 pub fn request_header(operation: OperationType, txn_id: u64) -> BkPacketHeader {
     BkPacketHeader {

@@ -12,7 +12,7 @@ pub struct Quorum {
 }
 
 /// Maximum ensemble size. A set of slots is stored as the bits of a `u64`.
-pub const ENSEMBLE_MAX: usize = 64;
+pub(crate) const ENSEMBLE_MAX: usize = 64;
 
 /// The error when the quorum sizes do not satisfy 64 >= E >= Qw >= Qa >= 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -128,13 +128,13 @@ impl Quorum {
     }
 
     /// Returns whether an entry cannot reach the ack quorum after `failures` of its writes have failed.
-    pub fn is_out_of_reach(self, failures: usize) -> bool {
+    pub(crate) fn is_out_of_reach(self, failures: usize) -> bool {
         failures > self.write - self.ack
     }
 
     /// Returns whether `denials` "no such entry" responses from a write set prove that the entry never
     /// reached the ack quorum.
-    pub fn proves_absence(self, denials: usize) -> bool {
+    pub(crate) fn proves_absence(self, denials: usize) -> bool {
         denials > self.write - self.ack
     }
 

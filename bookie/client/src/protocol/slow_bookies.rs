@@ -122,7 +122,7 @@ impl<K: Ord + Clone> SlowBookies<K> {
 
     /// Evaluates the latency window that ends at `now`. `samples` has the add latency of each bookie that had
     /// adds, and `registered` lists all registered bookies.
-    pub fn on_window(&mut self, now: Duration, samples: &[(K, Duration)], registered: &[K]) {
+    pub(crate) fn on_window(&mut self, now: Duration, samples: &[(K, Duration)], registered: &[K]) {
         // A bookie that is no longer registered is forgotten, so it is not probed and has a clean history if
         // it returns.
         self.bookies
@@ -175,7 +175,7 @@ impl<K: Ord + Clone> SlowBookies<K> {
     }
 
     /// Records the result of a probe. `latency` is `None` if the probe failed.
-    pub fn on_probe(&mut self, now: Duration, bookie: &K, latency: Option<Duration>) {
+    pub(crate) fn on_probe(&mut self, now: Duration, bookie: &K, latency: Option<Duration>) {
         let quick = latency.is_some_and(|latency| latency <= self.threshold(self.typical_latency) / 2);
         let config = self.config;
         let Some(known) = self.bookies.get_mut(bookie) else { return };
@@ -193,18 +193,18 @@ impl<K: Ord + Clone> SlowBookies<K> {
     }
 
     /// Returns whether the bookie is quarantined as slow.
-    pub fn is_quarantined(&self, bookie: &K) -> bool {
+    pub(crate) fn is_quarantined(&self, bookie: &K) -> bool {
         self.bookies.get(bookie).is_some_and(|known| matches!(known.state, State::Quarantined { .. }))
     }
 
     /// Returns whether any bookie is quarantined as slow.
-    pub fn any_quarantined(&self) -> bool {
+    pub(crate) fn any_quarantined(&self) -> bool {
         self.bookies.values().any(|known| matches!(known.state, State::Quarantined { .. }))
     }
 
     /// Takes a permit for one ledger to replace a slow bookie. Returns false if the rate limit does not allow
     /// a replacement yet.
-    pub fn may_replace(&mut self, now: Duration) -> bool {
+    pub(crate) fn may_replace(&mut self, now: Duration) -> bool {
         let may = now >= self.next_replacement;
         if may {
             self.next_replacement = now + self.config.replacement_pause;

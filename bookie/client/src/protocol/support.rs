@@ -17,7 +17,7 @@ pub enum Support {
 
 impl Support {
     /// Returns whether the request may be sent to the bookie at `now`.
-    pub fn may_ask(self, now: Duration) -> bool {
+    pub(crate) fn may_ask(self, now: Duration) -> bool {
         !matches!(self, Self::MissingUntil(until) if now < until)
     }
 
@@ -28,13 +28,13 @@ impl Support {
 
     /// Records that the bookie rejected the request as unsupported. The request is not sent again before
     /// `until`.
-    pub fn on_refusal(&mut self, until: Duration) {
+    pub(crate) fn on_refusal(&mut self, until: Duration) {
         *self = Self::MissingUntil(until);
     }
 
     /// Records that the bookie did not respond. This counts as "unsupported" only if the bookie has never
     /// responded to the request, because otherwise it has probably just crashed.
-    pub fn on_silence(&mut self, until: Duration) {
+    pub(crate) fn on_silence(&mut self, until: Duration) {
         if *self != Self::Known {
             self.on_refusal(until);
         }

@@ -182,7 +182,7 @@ impl WriterMachine {
 
     /// Appends a recovered entry, like [`append`](Self::append). `length` is the ledger length up to and
     /// including the entry, from the entry's original header.
-    pub fn append_at(&mut self, payload: Bytes, length: u64) -> Result<EntryId, WriterFailure> {
+    pub(crate) fn append_at(&mut self, payload: Bytes, length: u64) -> Result<EntryId, WriterFailure> {
         self.push(None, payload, length)
     }
 
@@ -303,7 +303,7 @@ impl WriterMachine {
 
     /// Reports that the bookie in `slot` is much slower than its peers. The writer replaces it if another
     /// bookie is available.
-    pub fn on_slow(&mut self, slot: usize) {
+    pub(crate) fn on_slow(&mut self, slot: usize) {
         if self.failure().is_none() {
             self.suspects.insert(slot);
             self.consider_change();
@@ -353,7 +353,7 @@ impl WriterMachine {
 
     /// Returns the number of entries held in memory: the unconfirmed entries, plus those retained during an
     /// ensemble change.
-    pub fn in_flight_entries(&self) -> usize {
+    pub(crate) fn in_flight_entries(&self) -> usize {
         self.pending.len()
     }
 

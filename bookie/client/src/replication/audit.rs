@@ -90,12 +90,12 @@ impl AuditMachine {
 
     /// Changes the delay after which a bookie counts as lost. The new delay also applies to bookies that are
     /// already unavailable.
-    pub fn on_delay(&mut self, delay: Duration) {
+    pub(crate) fn on_delay(&mut self, delay: Duration) {
         self.settings.delay = delay;
     }
 
     /// Updates the set of registered bookies, both writable and read-only.
-    pub fn on_registered(&mut self, now: Duration, registered: BTreeSet<BookieId>) {
+    pub(crate) fn on_registered(&mut self, now: Duration, registered: BTreeSet<BookieId>) {
         for gone in self.registered.difference(&registered) {
             self.away.entry(gone.clone()).or_insert(now);
         }
@@ -108,7 +108,7 @@ impl AuditMachine {
     }
 
     /// Updates the set of bookies that operators have asked to drain.
-    pub fn on_draining(&mut self, draining: BTreeSet<BookieId>) {
+    pub(crate) fn on_draining(&mut self, draining: BTreeSet<BookieId>) {
         for bookie in self.draining.difference(&draining) {
             self.seen.remove(bookie);
             self.audited.remove(bookie);
@@ -130,7 +130,7 @@ impl AuditMachine {
     }
 
     /// Returns the time at which to poll again if no event arrives earlier.
-    pub fn next_wake(&self) -> Duration {
+    pub(crate) fn next_wake(&self) -> Duration {
         let away = self
             .away
             .iter()
@@ -149,7 +149,7 @@ impl AuditMachine {
     /// Records the result of a scan; `found` is `None` if the scan failed. A scan that marked new ledgers is
     /// repeated after a backoff, because writers and workers that were unaware of the loss may have added the
     /// same bookies to ledgers that were already scanned.
-    pub fn on_audited(&mut self, now: Duration, audit: &Audit, found: Option<AuditResult>) {
+    pub(crate) fn on_audited(&mut self, now: Duration, audit: &Audit, found: Option<AuditResult>) {
         let Some(AuditResult { named, news }) = found else {
             self.not_before = now + self.settings.retry;
             return;

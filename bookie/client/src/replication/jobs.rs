@@ -52,7 +52,7 @@ impl Jobs {
     /// Returns whether an open ledger may be fenced and recovered. The first call starts a period of `grace`
     /// in which the writer may replace the lost bookies itself. The ledger is not due again until that period
     /// ends.
-    pub fn may_recover(&mut self, now: Duration, ledger: LedgerId, grace: Duration) -> bool {
+    pub(crate) fn may_recover(&mut self, now: Duration, ledger: LedgerId, grace: Duration) -> bool {
         let waiting = self.waiting.entry(ledger).or_default();
         let over = *waiting.grace_until.get_or_insert(now + grace);
         if now < over {

@@ -96,7 +96,7 @@ impl BrokerRecord {
     }
 
     /// Returns a record with this broker's id, addresses and announcements, and all other fields from `report`.
-    pub fn with_load_of(&self, report: &BrokerRecord) -> BrokerRecord {
+    pub(crate) fn with_load_of(&self, report: &BrokerRecord) -> BrokerRecord {
         BrokerRecord {
             broker_id: self.broker_id.clone(),
             web_service_url: self.web_service_url.clone(),

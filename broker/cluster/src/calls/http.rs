@@ -251,7 +251,7 @@ impl PeerClient {
 
     /// Makes one call, and follows the redirects that `may_follow` accepts.
     #[magnetar_common::boxed]
-    pub async fn call_following(
+    pub(crate) async fn call_following(
         &self,
         caller: Option<&Caller>,
         broker: &Owner,

@@ -139,7 +139,7 @@ impl Calls {
 
     /// Returns the broker that serves the topic, or `None` if it is this broker.
     #[magnetar_common::boxed]
-    pub async fn remote_owner(&self, topic: &TopicName) -> Result<Option<Owner>, StoreError> {
+    pub(crate) async fn remote_owner(&self, topic: &TopicName) -> Result<Option<Owner>, StoreError> {
         if !self.ownership.is_shared() {
             return Ok(None);
         }

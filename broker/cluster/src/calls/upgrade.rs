@@ -34,7 +34,7 @@ impl Calls {
     }
 
     /// Returns the value that a broker's record announces under this name, if the broker is registered and has one.
-    pub fn announced_by(&self, broker: &Owner, announcement: &str) -> Option<String> {
+    pub(crate) fn announced_by(&self, broker: &Owner, announcement: &str) -> Option<String> {
         let brokers = self.cluster.as_ref()?.directory().now();
         let record = brokers.values().find(|record| record.web_service_url == broker.http_url)?;
         record.protocols.get(announcement).cloned()

@@ -276,7 +276,7 @@ impl TopicRegistry {
     /// Concurrently closes every topic of a bundle that this broker is releasing, and returns their clients,
     /// which have not been redirected yet. The bundle must already be marked as not owned, so that no new
     /// load starts. Loads in progress are closed when they finish.
-    pub async fn close_bundle(
+    pub(crate) async fn close_bundle(
         &self,
         namespace: &NamespaceName,
         range: BundleRange,
@@ -292,7 +292,7 @@ impl TopicRegistry {
     }
 
     /// Closes those loaded topics of a bundle that another broker has opened since they were loaded here.
-    pub async fn close_taken_over(
+    pub(crate) async fn close_taken_over(
         &self,
         namespace: &NamespaceName,
         range: BundleRange,
@@ -309,7 +309,7 @@ impl TopicRegistry {
 
     /// Preloads topics before their clients arrive. For topics whose flag is true, also opens a ledger for
     /// writing. A topic that fails to load is retried on its first client request.
-    pub async fn load_ahead(self: &Arc<Self>, topics: impl IntoIterator<Item = (TopicName, bool)>) {
+    pub(crate) async fn load_ahead(self: &Arc<Self>, topics: impl IntoIterator<Item = (TopicName, bool)>) {
         let load = |(topic, writable): (TopicName, bool)| async move {
             let purpose = if writable { Purpose::Publish } else { Purpose::Read };
             let loaded: Result<(), LoadError> = async {

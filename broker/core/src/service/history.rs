@@ -17,7 +17,7 @@ use crate::jobs::Job;
 
 /// Interval between two points. All brokers take them at multiples of it, so that their points can be added.
 pub const STEP_SECONDS: u64 = 10;
-pub const SPAN_SECONDS: u64 = 3_600;
+pub(crate) const SPAN_SECONDS: u64 = 3_600;
 
 /// Maximum number of topics with a history, which takes 12 MB. Half are chosen by rate and half by backlog.
 const TOPICS_MAX: usize = 1_000;

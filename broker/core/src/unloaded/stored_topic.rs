@@ -148,12 +148,12 @@ impl StoredTopic {
         if self.compaction().is_none() && policies.compacts() && !cleanup.expires_compacted {
             return None;
         }
-        let log = self.ledgers.next_trim_of(slowest, decision.retention, !decision.keeps_newest, now_ms);
+        let log = self.ledgers.next_trim(slowest, decision.retention, !decision.keeps_newest, now_ms);
         let log = if decision.consumed_behind_unread(list).is_empty() { log } else { Some(now_ms) };
         let Some((mark, summary)) = self.compaction() else { return log };
         let replaced = summary.replaces_log_at_ms.filter(|_| {
             let slowest = slowest.map_or(mark, |slowest| slowest.min(mark));
-            self.ledgers.next_trim_of(Some(slowest), Retention::NONE, true, now_ms).is_some()
+            self.ledgers.next_trim(Some(slowest), Retention::NONE, true, now_ms).is_some()
         });
         let (began_ms, closed_ms) = list.span(mark.ledger_id);
         let expiring = limits

@@ -69,7 +69,7 @@ impl Members {
         }
     }
 
-    pub fn set_unacked_max(&mut self, max: u32) {
+    pub(crate) fn set_unacked_max(&mut self, max: u32) {
         for m in &mut self.0 {
             m.blocked = m.unacked >= max;
         }
@@ -97,7 +97,7 @@ impl Members {
         ready.min_by_key(|member| (member.priority, member.turn)).map(|member| member.id)
     }
 
-    pub fn any_available(&self) -> bool {
+    pub(crate) fn any_available(&self) -> bool {
         self.0.iter().any(Member::available)
     }
 

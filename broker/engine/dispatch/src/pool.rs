@@ -44,7 +44,7 @@ impl Pool {
     }
 
     /// Returns whether the replay set is small enough for new entries to be read.
-    pub fn may_look_ahead(&self) -> bool {
+    pub(crate) fn may_look_ahead(&self) -> bool {
         let per_consumer = self.limits.look_ahead_per_consumer.saturating_mul(self.members.len().max(1));
         self.replay.len() < per_consumer.min(self.limits.look_ahead_per_subscription)
     }

@@ -68,7 +68,7 @@ impl Ranking {
     }
 
     /// Adds the entries of another ranking, each as one message of 0 bytes. An entry that both have keeps its priority in both.
-    pub fn add_entries_of(&mut self, other: &Ranking) {
+    pub(crate) fn add_entries_of(&mut self, other: &Ranking) {
         for (priority, level) in &other.levels {
             for (ledger, added) in level {
                 let entries = self.levels.entry(*priority).or_default().entry(*ledger).or_default();

@@ -56,7 +56,7 @@ impl Replay {
     }
 
     /// Returns whether the set contains an entry with this tag.
-    pub fn has_tag(&self, tag: u32) -> bool {
+    pub(crate) fn has_tag(&self, tag: u32) -> bool {
         self.per_tag.contains_key(&tag)
     }
 

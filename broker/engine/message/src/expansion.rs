@@ -23,7 +23,7 @@ impl Expansion {
 
     /// The highest expansion limit. It does not depend on the machine, so that all brokers convert an entry
     /// to the same bytes.
-    pub const LARGEST_BYTES: usize = 192 << 20;
+    pub(crate) const LARGEST_BYTES: usize = 192 << 20;
 
     /// Creates a budget of `limit` bytes.
     pub fn new(limit: usize) -> Self {

@@ -110,9 +110,6 @@ pub use upkeep::{AtRest, READER_GRACE_PERIOD};
 pub use validity::Validity;
 pub use why::Why;
 
-/// Name of the cursor that stores the producers' sequence ids for deduplication.
-pub const DEDUPLICATION_CURSOR: &str = publishing::DEDUPLICATION_CURSOR;
-
 /// The filters in a subscription's properties.
 #[derive(Clone)]
 pub struct SubscriptionFilters(Option<std::sync::Arc<subscription::Filters>>);

@@ -34,7 +34,7 @@ pub const SOURCE_POSITION: &str = "__MSG_PROP_REPL_SOURCE_POSITION";
 /// Number of a source's latest ledgers whose entries a topic recognizes as duplicates.
 pub const SOURCE_LEDGERS_KEPT: usize = 2;
 /// The types of the markers with which clusters exchange the positions of subscriptions.
-pub const MARKERS: RangeInclusive<i32> = 10..=13;
+pub(crate) const MARKERS: RangeInclusive<i32> = 10..=13;
 
 /// Delay before a failed change of the replicators' subscriptions is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(2);

@@ -222,13 +222,13 @@ impl Peer {
         self.send_with(text, api::MessageMetadata::default());
     }
 
-    pub fn send_with(&mut self, text: &str, metadata: api::MessageMetadata) {
+    pub(crate) fn send_with(&mut self, text: &str, metadata: api::MessageMetadata) {
         let publish = self.next_publish(text, metadata);
         self.topic.publish(publish);
     }
 
     /// Returns the next message of producer 0, without publishing it.
-    pub fn next_publish(&mut self, text: &str, metadata: api::MessageMetadata) -> Publish {
+    pub(crate) fn next_publish(&mut self, text: &str, metadata: api::MessageMetadata) -> Publish {
         let metadata = api::MessageMetadata {
             producer_name: "p".into(),
             sequence_id: self.sent,
@@ -310,7 +310,7 @@ impl Peer {
         self.pending_now()
     }
 
-    pub fn pending_now(&mut self) -> Vec<TopicEvent> {
+    pub(crate) fn pending_now(&mut self) -> Vec<TopicEvent> {
         let buffered = std::mem::take(&mut self.buffered);
         buffered.into_iter().chain(std::iter::from_fn(|| self.connection.try_next())).collect()
     }
@@ -320,7 +320,7 @@ impl Peer {
         self.ack_with(consumer, Acks { cumulative: false, entries: whole(positions) }).await.unwrap();
     }
 
-    pub async fn ack_with(&mut self, consumer: u64, acks: Acks) -> Result<(), AckError> {
+    pub(crate) async fn ack_with(&mut self, consumer: u64, acks: Acks) -> Result<(), AckError> {
         self.topic.ack(self.consumer(consumer), acks, Some(self.waiter(consumer, 7)));
         let mut others = VecDeque::new();
         loop {

@@ -321,7 +321,7 @@ pub fn is_access_key(key: &str) -> bool {
 }
 
 /// Fails for a permission to write or read an internal topic. This is the only check if authentication is disabled.
-pub fn check_not_internal(caller: &Caller, permission: &Permission) -> Result<(), Denied> {
+pub(crate) fn check_not_internal(caller: &Caller, permission: &Permission) -> Result<(), Denied> {
     if permission.internal_topic().is_some() {
         let role = caller.principal().unwrap_or("anonymous").to_owned();
         return Err(Denied::Forbidden { role, permission: permission.clone().into() });

@@ -39,7 +39,7 @@ impl NamespaceStore {
 
     /// Checks the namespace's topic limit before the first schema or policy is stored under a name that has
     /// no persistent topic.
-    pub async fn check_topic_limit_for_name(&self, topic: &TopicName) -> Result<(), StoreError> {
+    pub(crate) async fn check_topic_limit_for_name(&self, topic: &TopicName) -> Result<(), StoreError> {
         let (_, ceiling) = self.topic_limits(topic.namespace()).await?;
         if ceiling.is_none() || self.has_persistent_topic(topic).await? {
             return Ok(());

@@ -66,7 +66,7 @@ impl NamespaceStore {
 
     /// Deletes a topic's topic-level policies, if it has any.
     #[magnetar_common::boxed]
-    pub async fn delete_topic_policies(&self, topic: &TopicName) -> Result<(), StoreError> {
+    pub(crate) async fn delete_topic_policies(&self, topic: &TopicName) -> Result<(), StoreError> {
         let op = Op::Delete { key: topic_policies_key(topic), expect: Expect::Any };
         match self.records.write(vec![op]).await {
             Ok(()) | Err(MetadataError::NotFound { .. }) => Ok(()),

@@ -178,7 +178,10 @@ impl RecordType {
     }
 
     /// Adds a function that gets the key of a record which is unreadable and has no earlier form.
-    pub fn reporting_unreadable(self, report: impl Fn(&NamespaceName, &str) + Send + Sync + 'static) -> Self {
+    pub(crate) fn reporting_unreadable(
+        self,
+        report: impl Fn(&NamespaceName, &str) + Send + Sync + 'static,
+    ) -> Self {
         RecordType { on_unreadable: Box::new(report), ..self }
     }
 }

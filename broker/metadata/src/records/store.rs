@@ -158,7 +158,7 @@ impl RecordStore {
     }
 
     /// Resolves once the copies have every change up to the next one of this key.
-    pub fn caught_up_with(&self, key: &str) -> oneshot::Receiver<()> {
+    pub(crate) fn caught_up_with(&self, key: &str) -> oneshot::Receiver<()> {
         let (reply, caught_up) = oneshot::channel();
         let mut awaited = self.awaited.lock();
         awaited.retain(|(_, reply)| !reply.is_closed());

@@ -127,7 +127,7 @@ impl<T> Producer<T> {
     }
 
     /// Returns the next receipt if one has already arrived.
-    pub fn try_receipt(&mut self) -> Option<Result<Receipt<T>, ClientError>> {
+    pub(crate) fn try_receipt(&mut self) -> Option<Result<Receipt<T>, ClientError>> {
         let event = self.attachment.events.try_recv().ok()?;
         Some(self.handle(Some(event)))
     }

@@ -66,7 +66,7 @@ impl Folder {
     }
 
     /// Opens the folder that a tool's `--credentials` names. A cluster's whole directory stands for its administrator.
-    pub fn of_tool(path: &Path) -> Result<Self> {
+    pub(crate) fn of_tool(path: &Path) -> Result<Self> {
         if super::has_authority(path) {
             Self::existing(&path.join(crate::credentials::FIRST_USER))
         } else {

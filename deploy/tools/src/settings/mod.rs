@@ -119,7 +119,7 @@ fn variable(role: &str, id: &str) -> String {
 }
 
 /// Returns the value of `--flag value` or `--flag=value`. The last occurrence wins, as in clap.
-pub fn flag_value(arguments: &[OsString], flag: &str) -> Option<OsString> {
+pub(crate) fn flag_value(arguments: &[OsString], flag: &str) -> Option<OsString> {
     let mut value = None;
     let mut words = arguments.iter();
     while let Some(word) = words.next() {

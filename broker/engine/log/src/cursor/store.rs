@@ -149,8 +149,9 @@ impl CursorStore {
 
     /// Creates a cursor like [`Self::create`], but returns [`CursorError::Fenced`] if another broker has taken `log`
     /// over. A former owner could otherwise add a cursor to a deleted topic, and a new topic would inherit it.
+    #[cfg(test)]
     #[magnetar_common::boxed]
-    pub async fn create_as_owner(
+    pub(crate) async fn create_as_owner(
         env: &MlEnv,
         config: &MlConfig,
         log: &mut ManagedLedger,

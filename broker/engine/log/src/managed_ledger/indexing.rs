@@ -46,7 +46,7 @@ impl ManagedLedger {
     /// Closes the current ledger once all appended entries are confirmed. The next ledger is opened on
     /// demand.
     #[magnetar_common::boxed]
-    pub async fn close_ledger(&mut self) -> Result<(), MlError> {
+    pub(crate) async fn close_ledger(&mut self) -> Result<(), MlError> {
         let was_stopping = self.stopping;
         let stopped = self.stop().await;
         self.stopping = was_stopping;
@@ -63,7 +63,7 @@ impl ManagedLedger {
 
     /// Durably makes `first` the first index of an indexed log that has never had an entry.
     #[magnetar_common::boxed]
-    pub async fn start_indexes_at(&mut self, first: u64) -> Result<(), MlError> {
+    pub(crate) async fn start_indexes_at(&mut self, first: u64) -> Result<(), MlError> {
         self.record_first_index(first);
         self.wait_durable(self.info.generation()).await
     }

@@ -115,7 +115,8 @@ pub struct LedgerList {
 
 impl LedgerList {
     /// Returns the position of entry number `n` after `mark`, counted from 0, if that entry is confirmed.
-    pub fn nth_after(&self, mark: MarkDelete, n: u64) -> Option<Position> {
+    #[cfg(test)]
+    pub(crate) fn nth_after(&self, mark: MarkDelete, n: u64) -> Option<Position> {
         let first = self.next_after(mark);
         let mut index = first.entry_id.0.checked_add(n)?;
         for (id, _) in self.iter().filter(|(id, _)| *id >= first.ledger_id) {

@@ -74,21 +74,12 @@ pub struct Found {
     id: Option<LedgerId>,
 }
 
-impl Found {
-    /// Returns whether the last owner closed the managed ledger, or true if there was no owner.
-    pub fn was_closed(&self, name: &str) -> bool {
-        self.record.as_ref().is_none_or(|record| {
-            super::StoredLedgers::decode(name, &record.bytes).is_ok_and(|stored| stored.is_closed())
-        })
-    }
-}
-
 impl ManagedLedger {
     /// Reopens the managed ledger after [`MlEvent::Failed`](super::MlEvent::Failed). Unconfirmed entries may
     /// or may not have survived, and existing readers must be replaced. If this fails, the managed ledger
     /// stays in the failed state.
     #[magnetar_common::boxed]
-    pub async fn reopen(&mut self) -> Result<(), MlError> {
+    pub(crate) async fn reopen(&mut self) -> Result<(), MlError> {
         *self = Self::open(self.env.clone(), &self.name, self.config.clone()).await?;
         Ok(())
     }
@@ -128,7 +119,12 @@ impl ManagedLedger {
     /// Opens like [`open`](Self::open), using the metadata that [`look`](Self::look) has read. Reads the
     /// metadata again if it has changed since.
     #[magnetar_common::boxed]
-    pub async fn open_found(env: MlEnv, name: &str, config: MlConfig, found: Found) -> Result<Self, MlError> {
+    pub(crate) async fn open_found(
+        env: MlEnv,
+        name: &str,
+        config: MlConfig,
+        found: Found,
+    ) -> Result<Self, MlError> {
         let opened = Self::open_if(env, name, config, found, &Conditions::NONE).await?;
         Ok(opened.expect("opening without conditions always returns a managed ledger"))
     }

@@ -134,6 +134,7 @@ impl ManagedLedger {
     }
 
     /// Writes the pending changes of the record until `work` has ended. No append is confirmed meanwhile.
+    #[cfg(test)]
     pub(crate) async fn write_record_during<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
         loop {

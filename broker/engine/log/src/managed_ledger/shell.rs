@@ -227,7 +227,7 @@ impl ManagedLedger {
     ///
     /// Fails if no ledger can be created now, in which case the caller may retry, or if the managed ledger
     /// has failed.
-    pub async fn make_writable(&mut self) -> Result<(), MlError> {
+    pub(crate) async fn make_writable(&mut self) -> Result<(), MlError> {
         self.create_error = None;
         while !self.try_open_ledger()? {
             let step = self.step().await;

@@ -85,13 +85,7 @@ impl StoredLedgers {
     /// some can be trimmed now, and `None` if the passage of time alone releases none.
     ///
     /// `slowest` is the lowest durable mark-delete position, or `None` if the topic has no subscriptions.
-    pub fn next_trim(&self, slowest: Option<MarkDelete>, retention: Retention, now_ms: u64) -> Option<u64> {
-        self.next_trim_of(slowest, retention, slowest.is_some(), now_ms)
-    }
-
-    /// Returns the same as [`Self::next_trim`], but the caller decides whether the last ledger may be
-    /// deleted.
-    pub fn next_trim_of(
+    pub fn next_trim(
         &self,
         slowest: Option<MarkDelete>,
         retention: Retention,

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 /// Name of the entry filter policy in a policy record.
-pub const ENTRY_FILTERS: &str = "entryFilters";
+pub(crate) const ENTRY_FILTERS: &str = "entryFilters";
 
 /// Name of the built-in filter, which takes its arguments from each subscription's properties; see the
 /// `subscription::filter` module.
@@ -16,7 +16,7 @@ fn names(value: &Value) -> Option<Vec<&str>> {
 }
 
 /// Returns whether the value is a valid entry filter policy that lists only supported filters.
-pub fn are_entry_filters(value: &Value) -> bool {
+pub(crate) fn are_entry_filters(value: &Value) -> bool {
     names(value).is_some_and(|names| names.iter().all(|name| *name == BY_PROPERTIES))
 }
 

@@ -12,7 +12,7 @@ use super::cleanup::{Configs, Setting, stored};
 pub const OFFLOAD_POLICIES: &str = "offload_policies";
 
 /// The fields of that object that choose a store. The first one that is set counts.
-pub const BUCKET_FIELDS: [&str; 3] =
+pub(crate) const BUCKET_FIELDS: [&str; 3] =
     ["managedLedgerOffloadBucket", "s3ManagedLedgerOffloadBucket", "gcsManagedLedgerOffloadBucket"];
 
 /// A limit that a namespace can set by itself, or as a field of the `OffloadPolicies` object.

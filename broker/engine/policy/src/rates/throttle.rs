@@ -94,7 +94,7 @@ impl SharedThrottle {
     }
 
     /// Limits this broker to the fraction `part` of the group's rate.
-    pub fn set_part(&self, part: f64, now: Duration) {
+    pub(crate) fn set_part(&self, part: f64, now: Duration) {
         let mut common = self.lock();
         common.part = part;
         let rate = common.rate.part(part);

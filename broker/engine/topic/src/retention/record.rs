@@ -73,7 +73,7 @@ impl ReaderKind {
     }
 
     /// Returns whether the reader's position is at Kafka's coordinators.
-    pub fn is_at_coordinator(self) -> bool {
+    pub(crate) fn is_at_coordinator(self) -> bool {
         matches!(self, ReaderKind::KafkaGroup | ReaderKind::UnknownGroups)
     }
 }
@@ -149,7 +149,7 @@ impl TopicRecord {
     }
 
     /// Returns whether a queue or an AMQP stream is declared on the topic.
-    pub fn has_queue(&self) -> bool {
+    pub(crate) fn has_queue(&self) -> bool {
         self.subscriptions.values().any(|kind| matches!(kind, ReaderKind::Queue | ReaderKind::AmqpStream))
     }
 

@@ -95,7 +95,7 @@ pub struct Decision {
 
 impl Decision {
     /// Returns the place after which any reader needs the log, or `None` if no reader holds messages.
-    pub fn needed_after(&self) -> Option<MarkDelete> {
+    pub(crate) fn needed_after(&self) -> Option<MarkDelete> {
         self.needed_by(|_| true)
     }
 

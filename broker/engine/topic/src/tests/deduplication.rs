@@ -9,6 +9,7 @@ use magnetar_common::budget::ByteBudget;
 use magnetar_proto_pulsar::{api, entry};
 
 use crate::policies::{Fixed, TopicPolicies};
+use crate::publishing::DEDUPLICATION_CURSOR;
 use crate::testing::*;
 use crate::*;
 

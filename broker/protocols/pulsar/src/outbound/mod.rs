@@ -31,11 +31,11 @@ use crate::wire::error::error_of;
 /// Queue size above which no more messages should be dispatched to the connection. It is large enough to keep
 /// a fast network busy between two dispatcher runs, and small enough to afford for each of thousands of
 /// connections.
-pub const HIGH_WATER_BYTES: usize = 1024 * 1024;
+pub(crate) const HIGH_WATER_BYTES: usize = 1024 * 1024;
 
 /// Queue size below which dispatch resumes. It is half the high-water mark, so that dispatch does not stop
 /// and resume on every write.
-pub const LOW_WATER_BYTES: usize = HIGH_WATER_BYTES / 2;
+pub(crate) const LOW_WATER_BYTES: usize = HIGH_WATER_BYTES / 2;
 
 /// The high-water mark while the memory for the client's responses is scarce.
 const REDUCED_HIGH_WATER_BYTES: usize = 16 * 1024;
@@ -43,7 +43,7 @@ const REDUCED_HIGH_WATER_BYTES: usize = 16 * 1024;
 /// Queue size above which the client is disconnected for not reading. Each dispatcher stops at the high-water
 /// mark and overshoots by at most one entry or one run of small entries, so only unread responses can reach
 /// this size. Entries above the high-water mark do not count.
-pub const HARD_CAP_BYTES: usize = 64 * 1024 * 1024;
+pub(crate) const HARD_CAP_BYTES: usize = 64 * 1024 * 1024;
 
 const _: () = assert!(LOW_WATER_BYTES < HIGH_WATER_BYTES && HIGH_WATER_BYTES < HARD_CAP_BYTES);
 
@@ -90,19 +90,19 @@ impl ClientInfo {
 
     /// Returns whether the client ignores CLOSE_PRODUCER, as the Rust crate does. Its producers reconnect
     /// only when the connection closes.
-    pub fn ignores_close_producer(&self) -> bool {
+    pub(crate) fn ignores_close_producer(&self) -> bool {
         self.version.starts_with("pulsar-rs")
     }
 
     /// Returns whether `ChecksumError` is the only error that makes the client give up a message. After any other,
     /// the C++ core reconnects and resends all its pending messages until they time out.
-    pub fn resends_rejected_messages(&self) -> bool {
+    pub(crate) fn resends_rejected_messages(&self) -> bool {
         self.version.starts_with("Pulsar-CPP")
     }
 
     /// Returns whether the client discards the reason in an ERROR response to CONNECT. The C++ core, Go and
     /// the Rust crate do; the first two retry until they time out.
-    pub fn ignores_refused_connect(&self) -> bool {
+    pub(crate) fn ignores_refused_connect(&self) -> bool {
         ["Pulsar-CPP", "Pulsar-Go", "Pulsar Go", "pulsar-rs"]
             .iter()
             .any(|name| self.version.starts_with(name))
@@ -110,7 +110,7 @@ impl ClientInfo {
 
     /// Returns whether the client supports REACHED_END_OF_TOPIC. The C++ core (and so Python) and Go close
     /// the connection when they receive it.
-    pub fn knows_reached_end_of_topic(&self) -> bool {
+    pub(crate) fn knows_reached_end_of_topic(&self) -> bool {
         ["Pulsar-Java", "DotPulsar"].iter().any(|name| self.version.starts_with(name))
     }
 }
