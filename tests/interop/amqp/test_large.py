@@ -11,7 +11,7 @@ import time
 import confluent_kafka as rdkafka
 import pika
 import pulsar
-from site_of_amqp import SOON, STANDALONE, Case, Stage, receive, url_of, wait_for
+from site_of_amqp import SOON, Case, Stage, receive, url_of, wait_for
 from stage import full_run_only, metric, scrape
 
 # isort: split

@@ -61,7 +61,7 @@ pub(crate) async fn offsets_at_owner(
     topic: &TopicName,
 ) -> AdminResult<(u64, u64)> {
     let call = routes::read_topic(topic, TopicRead::KafkaOffsets).for_caller(caller);
-    Ok(service.calls.call_owner(topic, &call, || own_offsets(service, topic)).await.required()?)
+    service.calls.call_owner(topic, &call, || own_offsets(service, topic)).await.required()
 }
 
 impl From<GroupsError> for AdminError {

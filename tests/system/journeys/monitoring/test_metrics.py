@@ -14,7 +14,7 @@ from monitoring.prometheus import (
     amqp_channel,
     kafka_settings,
 )
-from stage import BINARY, IS_FULL, SOON, Stage, metric, wait_for
+from stage import BINARY, IS_FULL, SOON, Stage, wait_for
 
 PATHS = ("/metrics/summary", "/metrics/")
 DEFAULT = "persistent://public/default/"

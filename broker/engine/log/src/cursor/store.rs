@@ -4,7 +4,6 @@
 //! head, which is its record in the metadata store, points to that ledger.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,7 +26,7 @@ use super::snapshot::Snapshot;
 use super::state::Cursor;
 use crate::failure_log::FailureLog;
 use crate::managed_ledger::{
-    CheckedPut, LedgerList, ManagedLedger, MarkDelete, MlConfig, MlEnv, MlError, Owner, transact_deleting,
+    CheckedPut, LedgerList, MarkDelete, MlConfig, MlEnv, MlError, Owner, transact_deleting,
 };
 
 /// Number of entries after which a cursor ledger is rolled over. Recovery reads only the last record, but
@@ -134,7 +133,7 @@ pub struct CursorStore {
 
 impl CursorStore {
     /// Creates a cursor, which is durable when this returns. No cursor ledger is created before the first
-    /// [`Self::persist`]. The owner of a loaded topic must use [`Self::create_as_owner`] or `Owner::add_cursor`.
+    /// [`Self::persist`]. The owner of a loaded topic must use `Owner::add_cursor`.
     #[magnetar_common::boxed]
     pub async fn create(
         env: &MlEnv,
@@ -154,14 +153,14 @@ impl CursorStore {
     pub(crate) async fn create_as_owner(
         env: &MlEnv,
         config: &MlConfig,
-        log: &mut ManagedLedger,
+        log: &mut crate::managed_ledger::ManagedLedger,
         name: &str,
         snapshot: Snapshot,
         properties: BTreeMap<String, String>,
     ) -> Result<Self, CursorError> {
         let store = Self::at(env, config, log.name(), name);
         let mut owner = Owner::of(log);
-        owner.env.metadata = Arc::clone(&env.metadata);
+        owner.env.metadata = env.metadata.clone();
         log.write_record_during(store.write_first_head(Some(&mut owner), snapshot, properties)).await
     }
 

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use super::config::MlEnv;
 use super::error::MlError;
 use super::info_store::Status;
-use super::shell::{ManagedLedger, Step};
+use super::shell::ManagedLedger;
 
 /// Timeout for a pending write of the record. That write is retried for minutes while the metadata store is
 /// unavailable.
@@ -140,7 +140,7 @@ impl ManagedLedger {
         loop {
             tokio::select! {
                 biased;
-                recorded = self.info.next(), if self.failed.is_none() => self.on_step(Step::Recorded(recorded)),
+                recorded = self.info.next(), if self.failed.is_none() => self.on_step(super::shell::Step::Recorded(recorded)),
                 outcome = &mut work => return outcome,
             }
         }
