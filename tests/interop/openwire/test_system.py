@@ -47,10 +47,10 @@ class OtherProtocols(unittest.TestCase):
         self.jms.do(f"connect d {url_of(self.on.process)}", f"transact p {url}", "consume d ActiveMQ.DLQ")
         for queue in ("durable", "transient"):
             channel.queue_declare(queue, durable=queue == "durable")
-            self.jms.do(f"send s {queue} poison", f"consume p {queue}")
-            self.assertEqual(self.jms.ask("receive p"), "text poison {}")
+            self.jms.do(f"send s {queue} {queue}", f"consume p {queue}")
+            self.assertEqual(self.jms.ask("receive p"), f"text {queue} {{}}")
             self.jms.do("rollback p")
-            self.assertRegex(self.jms.ask("receive d"), f"^text poison .*{queue}")
+            self.assertRegex(self.jms.ask("receive d"), f"^text {queue} .*dlqDeliveryFailureCause=rejected")
 
     def test_a_partitioned_topic_is_the_topic_of_that_name_for_pulsar(self):
         self.on.admin("topics create-partitioned-topic events --partitions 3")

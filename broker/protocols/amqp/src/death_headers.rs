@@ -138,13 +138,12 @@ impl DeadLetter {
     /// Builds the entry. It names the topic of a durable queue, to which an operator can replay it.
     pub(crate) fn to_entry(&self, source: &Queue, now_ms: u64, delay_ms: u64) -> Bytes {
         let recent_deaths = self.recent_deaths.to_string();
-        let mut own = vec![(RECENT_DEATHS, recent_deaths.as_str())];
+        let mut own = vec![(RECENT_DEATHS, recent_deaths.as_str()), (notes::REASON, self.reason)];
         own.extend(self.blind_keys.as_deref().map(|keys| (BLIND_KEYS, keys)));
         if source.is_stored() {
             own.extend([
                 (notes::REAL_TOPIC, source.topic.as_str()),
                 (notes::REAL_SUBSCRIPTION, source.subscription()),
-                (notes::REASON, self.reason),
             ]);
         }
         self.message.to_entry_with(&own, &self.headers, now_ms, delay_ms)
