@@ -68,6 +68,8 @@ class Bindings(Case):
         channel.queue_bind("jobs", "shop", "new")
         self.assertEqual(self.records(), 2)
         channel = self.restart(signal.SIGKILL)
+        # The kill may have lost the last acknowledgement.
+        channel.queue_purge("jobs")
         self.assertEqual(self.routed(channel, "jobs", ["order.old", "new"], "shop"), ["order.old", "new"])
         channel.queue_unbind("jobs", "shop", "order.#")
         self.assertEqual(self.routed(channel, "jobs", ["order.old", "new"], "shop"), ["new"])

@@ -10,24 +10,32 @@ const NAMESPACE: &str = "/admin/v2/namespaces/public/default";
 
 /// The handlers that delete no unread message and do not keep the cluster from writing.
 const HARMLESS: &str = "
-    access::rules::add access::rules::remove access::sign_on::redeem access::users::create access::users::remove
-    access::users::remove_key access::users::set_key access::users::update anti_affinity::remove
-    anti_affinity::write backlog::analyze backups::create backups::detach backups::import backups::restore
-    backups::set_schedule backups::verify bookie_affinity::remove bookies::place bookies::remove bundles::split
-    bundles::unload bundles::unload_all clusters::create clusters::migrate clusters::remove clusters::set_peers
-    clusters::update connections::close dead_letters::remove dead_letters::write entries::size_from
-    failure_domains::remove failure_domains::write isolation::remove messages::copy::copy namespaces::create
-    offload::start partitions::create partitions::create_missed permissions::grant_keyword_role
-    permissions::grant_namespace permissions::grant_subscription permissions::grant_topic
-    permissions::revoke_keyword_role permissions::revoke_keyword_subscription permissions::revoke_namespace
-    permissions::revoke_subscription permissions::revoke_topic policies::remove_property policies::set_property
-    publishing::to_partition publishing::to_topic readers::changing::pause readers::changing::resume replay::replay
-    replicas::resume resource_groups::join resource_groups::leave resource_groups::remove resource_quotas::remove
-    resource_quotas::write resource_quotas::write_default scalable::create scalable::merge
-    scalable::rebucket scalable::split scalable::subscribe schemas::add schemas::compatibility schemas::version_of
-    storage_quotas::remove subscriptions::create subscriptions::set_properties subscriptions::set_replicated
-    tenants::create tenants::update topics::compact topics::create topics::remove_property topics::set_properties
-    topics::trim topics::unload transactions::scale unsupported::routes::{{closure}}::{{closure}}
+    access::permissions::grant_keyword_role access::permissions::grant_namespace
+    access::permissions::grant_subscription access::permissions::grant_topic
+    access::permissions::revoke_keyword_role access::permissions::revoke_keyword_subscription
+    access::permissions::revoke_namespace access::permissions::revoke_subscription
+    access::permissions::revoke_topic access::rules::add access::rules::remove access::sign_on::redeem
+    access::users::create access::users::remove access::users::remove_key access::users::set_key
+    access::users::update cluster::backups::create cluster::backups::detach cluster::backups::import
+    cluster::backups::restore cluster::backups::set_schedule cluster::backups::verify cluster::bookies::place
+    cluster::bookies::remove cluster::clusters::create cluster::clusters::migrate cluster::clusters::remove
+    cluster::clusters::set_peers cluster::clusters::update cluster::connections::close
+    cluster::failure_domains::remove cluster::failure_domains::write cluster::isolation::remove
+    cluster::replicas::resume cluster::resource_quotas::remove cluster::resource_quotas::write
+    cluster::resource_quotas::write_default http::unsupported::routes::{{closure}}::{{closure}}
+    messages::copy::copy messages::entries::size_from messages::publishing::to_partition
+    messages::publishing::to_topic readers::backlog::analyze readers::changing::pause readers::changing::resume
+    readers::dead_letters::remove readers::dead_letters::write readers::replay::replay
+    readers::subscriptions::create readers::subscriptions::set_properties readers::subscriptions::set_replicated
+    tenancy::anti_affinity::remove tenancy::anti_affinity::write tenancy::bookie_affinity::remove
+    tenancy::bundles::split tenancy::bundles::unload tenancy::bundles::unload_all tenancy::namespaces::create
+    tenancy::policies::remove_property tenancy::policies::set_property tenancy::resource_groups::join
+    tenancy::resource_groups::leave tenancy::resource_groups::remove tenancy::storage_quotas::remove
+    tenancy::tenants::create tenancy::tenants::update topics::compact topics::create topics::offload::start
+    topics::partitions::create topics::partitions::create_missed topics::remove_property topics::scalable::create
+    topics::scalable::merge topics::scalable::rebucket topics::scalable::split topics::scalable::subscribe
+    topics::schemas::add topics::schemas::compatibility topics::schemas::version_of topics::set_properties
+    topics::transactions::scale topics::trim topics::unload
 ";
 
 #[tokio::test]

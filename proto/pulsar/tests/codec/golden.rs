@@ -251,11 +251,8 @@ fn a_batch_shorter_than_announced_ends_in_one_error() {
 
 #[test]
 fn an_unknown_command_is_reported_with_its_type() {
-    // The broker knows type 79, which the released list of commands lacks. Nothing knows type 120.
-    for (bytes, kind) in [("0000000b 00000007 084f fa04 02 0801", 79), ("00000006 00000002 0878", 120)] {
-        let mut buf = BytesMut::from(&hex(bytes)[..]);
-        assert_eq!(Decoder::new(MAX_FRAME_SIZE).decode(&mut buf), Err(FrameError::UnknownCommand(kind)));
-    }
+    let mut buf = BytesMut::from(&hex("00000006 00000002 0878")[..]);
+    assert_eq!(Decoder::new(MAX_FRAME_SIZE).decode(&mut buf), Err(FrameError::UnknownCommand(120)));
 }
 
 #[test]

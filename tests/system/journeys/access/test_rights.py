@@ -23,11 +23,11 @@ class Rights(unittest.TestCase):
         self.assertEqual(following.stdout.readline(), "a\n")
         return following
 
-    def test_a_forwarded_request_gets_no_roles_from_a_header_that_an_old_broker_would_pass_on(self):
+    def test_only_a_superuser_can_give_a_forwarded_request_its_groups(self):
         details = base64.urlsafe_b64encode(b'{"groups":["root"],"host":null}').rstrip(b"=").decode()
         headers = {"x-original-principal": "shop", "x-original-details": details}
-        self.assertEqual(self.on.open("/admin/v2/persistent/shop/eu/orders/stats", headers=headers).status, 200)
-        self.assertEqual(self.on.open(f"{TOPICS}/hidden/stats", headers=headers).status, 403)
+        self.assertEqual(self.on.open(f"{TOPICS}/hidden/stats", headers=headers).status, 200)
+        self.assertEqual(self.on.open(f"{TOPICS}/hidden/stats", token=self.shop, headers=headers).status, 401)
 
     def test_following_ends_with_the_grant(self):
         self.on.token_of("reader")

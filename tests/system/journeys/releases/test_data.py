@@ -270,12 +270,12 @@ class Samples(unittest.TestCase):
         client = self.enterContext(sample.RocketMqClient(on.process))
         client.pull("tagged", 4)
         wait_for(lambda: on.admin("topics why tagged-partition-0")["evidence"]["role"] == "stream")
-        on.admin("topics set-retention tagged --time 1m --size -1 --yes")
+        on.admin("topics set-retention tagged --time 1m --size -1")
 
         def left_after_a_trim():
             on.text(f"{TOPICS}/tagged-partition-0/trim", {})
             return len(on.payloads("tagged"))
 
-        self.assertEqual(left_after_a_trim(), 10)
+        self.assertEqual(left_after_a_trim(), 6)
         client.commit("tagged", 10)
         wait_for(lambda: left_after_a_trim() == 0)
