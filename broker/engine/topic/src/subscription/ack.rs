@@ -5,6 +5,7 @@ use magnetar_broker_log::cursor::AckOutcome;
 use magnetar_proto_base::ids::Position;
 
 use super::durability::AckWaiter;
+use super::mode::Mode;
 use super::state::Subscription;
 use super::{Context, Subscriptions};
 use crate::client::AckError;
@@ -150,7 +151,7 @@ impl Subscription {
         if let Some(history) = &mut self.history {
             history.deadlines.forget(position);
         }
-        if let Some(queue) = &mut self.queue {
+        if let Mode::Queue(queue) = &mut self.mode {
             queue.forget(position);
             cx.topic.log.forget(position);
         }

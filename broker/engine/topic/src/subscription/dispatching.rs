@@ -6,16 +6,16 @@ use magnetar_broker_message::{Entry, Format};
 use magnetar_proto_base::ids::Position;
 
 use super::dead_letter::Verdict;
+use super::mode::Mode;
 use super::preparing::Prepared;
 use super::state::{DELAYED_REPLAY_MAX, Subscription, tag};
 use super::{Context, Exit, Subscriptions};
 use crate::client::{Addressee, Delivery};
-use crate::compaction;
 use crate::delivery::{ReadAhead, RunRequest, Runs, Source, after, expired_before_ms};
 use crate::dispatch::{ConsumerId, EntryInfo, Offer, Routing, STICKY_RANGE, Want};
 use crate::rates::{Allowance, Throttle};
-use crate::replication;
 use crate::request::SubscriptionType;
+use crate::{compaction, replication};
 
 /// The result of trying to dispatch one entry.
 #[derive(PartialEq, Eq)]
@@ -93,7 +93,7 @@ impl Subscription {
         self.skip_cut_off(cx);
         let is_paused = self.is_paused();
         // A paused queue still expires, ranks and counts its messages.
-        if !self.is_used() || (is_paused && self.queue.is_none()) {
+        if !self.is_used() || (is_paused && self.mode.is_plain()) {
             self.preparation = None;
             self.is_blocked = true;
             return;
@@ -104,34 +104,9 @@ impl Subscription {
         let sent_before = self.counters.rated();
         self.allowance =
             if is_paused { Allowance::NONE } else { self.throttle.allows(cx.now).and(shared.allows(cx.now)) };
-        if self.queue.is_some() {
-            self.dispatch_queue(cx, runs);
-        } else {
-            while !self.allowance.is_spent() {
-                self.unpark(cx);
-                self.pull_due(cx);
-                let progress = match self.dispatcher.want() {
-                    Want::Nothing => {
-                        // A subscription of a non-persistent topic is never parked, because each undeliverable
-                        // entry must be dropped for it.
-                        self.is_blocked = cx.topic.log.is_stored();
-                        false
-                    }
-                    Want::Replay(positions) => self.dispatch_replay(&positions, cx),
-                    Want::New => {
-                        let first = self.read_position;
-                        let before = self.counters.out.messages;
-                        let progress = self.dispatch_new(cx, runs);
-                        if self.counters.out.messages > before {
-                            cx.topic.note_delivery(first, self.counters.out.messages - before, cx.now_ms);
-                        }
-                        progress
-                    }
-                };
-                if !progress {
-                    break;
-                }
-            }
+        match self.mode {
+            Mode::Plain => self.dispatch_plain(cx, runs),
+            Mode::Queue(_) => self.dispatch_queue(cx, runs),
         }
         self.dispatcher.end_turn();
         self.reads.release(self.read_position);
@@ -160,9 +135,37 @@ impl Subscription {
         }
     }
 
+    fn dispatch_plain(&mut self, cx: &Context<'_>, runs: &mut Runs) {
+        while !self.allowance.is_spent() {
+            self.unpark(cx);
+            self.pull_due(cx);
+            let progress = match self.dispatcher.want() {
+                Want::Nothing => {
+                    // A subscription of a non-persistent topic is never parked, because each undeliverable
+                    // entry must be dropped for it.
+                    self.is_blocked = cx.topic.log.is_stored();
+                    false
+                }
+                Want::Replay(positions) => self.dispatch_replay(&positions, cx),
+                Want::New => {
+                    let first = self.read_position;
+                    let before = self.counters.out.messages;
+                    let progress = self.dispatch_new(cx, runs);
+                    if self.counters.out.messages > before {
+                        cx.topic.note_delivery(first, self.counters.out.messages - before, cx.now_ms);
+                    }
+                    progress
+                }
+            };
+            if !progress {
+                break;
+            }
+        }
+    }
+
     /// Returns whether a rate limit stops the dispatch. A queue goes on, because it also expires and ranks its messages.
     fn is_throttled(&self) -> bool {
-        self.allowance.is_spent() && self.queue.is_none()
+        self.allowance.is_spent() && self.mode.is_plain()
     }
 
     /// Drops the entries of a non-persistent topic that no consumer could receive.
@@ -378,7 +381,7 @@ impl Subscription {
     }
 
     fn reads_from(&self, compacted: &Source<'_>) -> bool {
-        self.read_compacted && self.queue.is_none() && self.read_position <= compacted.up_to
+        self.read_compacted && self.mode.is_plain() && self.read_position <= compacted.up_to
     }
 
     /// Dispatches the next entry of the compacted ledger. Returns false if no progress is possible now.
@@ -406,7 +409,7 @@ impl Subscription {
     /// moved back can be before them.
     fn skip_expired(&mut self, last: Position, cx: &Context<'_>) {
         if self.read_compacted {
-            if self.queue.is_none() {
+            if self.mode.is_plain() {
                 self.skip_compacted_out(after(last), cx);
             }
             self.read_position = after(last);
@@ -459,7 +462,7 @@ impl Subscription {
                 return Outcome::Handled;
             }
             // An entry that becomes a dead letter also waits until its queue is attached.
-            if !has_policies || self.queue.is_none() {
+            if !has_policies || self.mode.is_plain() {
                 self.expiry_retry_at = Some(cx.now + crate::validity::RETRY_DELAY);
                 return Outcome::Refused;
             }
@@ -522,7 +525,7 @@ impl Subscription {
                 }
                 return Outcome::Handled;
             }
-            _ if self.queue.is_some() => return self.offer_to_queue(entry, verdict.as_ref(), cx),
+            _ if self.mode.is_queue() => return self.offer_to_queue(entry, verdict.as_ref(), cx),
             // The entry cannot become a dead letter now, because an abort would need its pending messages again.
             Some(left) => ack_set = left,
             None => match self.check_dead_letter(entry, &ack_set, cx) {
@@ -581,7 +584,7 @@ impl Subscription {
         let mut delivery = self.prepare_delivery(entry, redelivery_count, ack_set, messages, cx);
         let Some(consumer) = self.consumers.get_mut(&id) else { return };
         delivery.consumer_id = consumer.key.consumer_id;
-        delivery.epoch = match &self.queue {
+        delivery.epoch = match self.mode.queue() {
             Some(queue) if queue.is_own(consumer.key) => Some(queue.epoch()),
             _ => consumer.epoch.filter(|_| self.kind.is_single()),
         };
@@ -612,7 +615,7 @@ impl Subscription {
         cx.topic.trace_delivery(entry, Some(&self.name));
         // A queue sends a batch once for each of its messages, and only that message's share counts.
         let mut bytes = entry.bytes.len();
-        if self.queue.is_some() && !ack_set.is_empty() {
+        if self.mode.is_queue() && !ack_set.is_empty() {
             bytes = bytes * messages as usize / entry.summary.num_messages.max(1) as usize;
         }
         self.counters.out.add(u64::from(messages), bytes);

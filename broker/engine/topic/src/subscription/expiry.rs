@@ -7,6 +7,7 @@ use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete};
 use magnetar_proto_base::ids::Position;
 
 use super::durability::{PendingWrite, RecordChange};
+use super::mode::Mode;
 use super::state::Subscription;
 use super::{Exit, Subscriptions};
 use crate::delivery::after;
@@ -161,7 +162,7 @@ impl Subscription {
         let before = self.backlog(list);
         self.cursor.ack_cumulative(last, None, list);
         self.dispatcher.acked_up_to(last);
-        if let Some(queue) = &mut self.queue {
+        if let Mode::Queue(queue) = &mut self.mode {
             queue.forget_up_to(last);
         }
         if self.read_position <= last {

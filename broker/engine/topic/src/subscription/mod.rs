@@ -12,6 +12,7 @@ mod end_of_topic;
 mod expiry;
 mod filter;
 mod jms_expiry;
+mod mode;
 mod name;
 mod needs;
 mod pausing;
@@ -312,7 +313,7 @@ impl Subscriptions {
         let Some(subscription) = self.by_name.get_mut(name) else { return Vec::new() };
         let mut clients: Vec<RemovedClient> =
             subscription.consumers.values().map(|consumer| consumer.removed_client()).collect();
-        if let Some((id, client)) = subscription.queue.as_ref().map(|queue| queue.removed_client()) {
+        if let Some((id, client)) = subscription.mode.queue().map(|queue| queue.removed_client()) {
             subscription.remove_consumer(id, cx);
             clients.push(client);
         }

@@ -152,7 +152,7 @@ impl Subscription {
         for ack in acks {
             // The message stays with its consumer, but does not count against the limits on unacknowledged messages.
             self.dispatcher.acked_partially(ack.position, ack.messages().unwrap_or(u32::MAX));
-            if self.queue.is_some() {
+            if self.mode.is_queue() {
                 self.end_leases_of(&ack);
             }
             self.cursor.pending_mut().add(owner, ack, is_cumulative);
@@ -240,7 +240,7 @@ impl Subscription {
     fn roll_back(&mut self, acks: &[PendingAck], cx: &Context<'_>) {
         let mut held = BTreeMap::<ConsumerId, Vec<Position>>::new();
         for position in acks.iter().map(|ack| ack.position) {
-            if self.queue.is_some() && self.dispatcher.holder(position).is_none() {
+            if self.mode.is_queue() && self.dispatcher.holder(position).is_none() {
                 self.withheld.remove(&position);
                 self.dispatcher.attempts_mut().add_one(position.into());
                 self.dispatcher.replay(position, None);

@@ -15,6 +15,7 @@ use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use prost::Message;
 
 use super::Subscriptions;
+use super::mode::Mode;
 use super::queue::{EarlierTtl, Exit, QueueTtl};
 use super::state::Subscription;
 use crate::dispatch::{Deadlines, MessageId, Part};
@@ -233,7 +234,7 @@ impl Subscription {
             protocol_state: self.protocol_state.clone(),
             ..Stored::default().with_origin(self.origin)
         };
-        if let Some(queue) = &self.queue {
+        if let Mode::Queue(queue) = &self.mode {
             stored.is_incomplete = queue.has_opened();
             stored.holders = queue.holder_names();
             for message in self.dispatcher.pool().pending.messages().take(RUNS_MAX * 10) {

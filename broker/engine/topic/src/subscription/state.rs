@@ -15,8 +15,8 @@ use super::consumer::Consumer;
 use super::dead_letter::DeadLetterQueue;
 use super::delayed::Delayed;
 use super::durability::Durability;
+use super::mode::Mode;
 use super::preparing::Preparation;
-use super::queue::Queue;
 use super::saved::QueueHistory;
 use super::selecting::KnownFilters;
 use super::selection::Selection;
@@ -95,8 +95,7 @@ pub(super) struct Subscription {
     /// The consumers' selectors and the entries that they have skipped. `None` while no consumer has a selector.
     pub(super) selection: Option<Box<Selection>>,
     pub(super) delayed: Delayed,
-    /// The options and the state of a queue, while a protocol uses the subscription as one.
-    pub(super) queue: Option<Box<Queue>>,
+    pub(super) mode: Mode,
     pub(super) history: Option<Box<QueueHistory>>,
     pub(super) queue_ttl: super::queue::QueueTtl,
     /// The routing tags of the entries that were due for redelivery while open transactions had acknowledged all
@@ -179,7 +178,7 @@ pub(super) fn dispatcher(kind: SubscriptionType, policy: &KeySharedPolicy, topic
 
 impl Subscription {
     pub(super) fn is_used(&self) -> bool {
-        !self.consumers.is_empty() || self.queue.is_some()
+        !self.consumers.is_empty() || self.mode.is_queue()
     }
 
     /// Replaces the dispatcher of a subscription without consumers. The counts of attempts stay.
@@ -245,13 +244,13 @@ impl Subscription {
 
     /// Removes a consumer. Its unacknowledged entries are redelivered to the other consumers.
     pub(super) fn remove_consumer(&mut self, id: ConsumerId, cx: &Context<'_>) {
-        if self.queue.as_ref().is_some_and(|queue| queue.is(id)) {
+        if self.mode.queue().is_some_and(|queue| queue.is(id)) {
             return self.detach_queue(cx);
         }
         if self.consumers.remove(&id).is_none() {
             return;
         }
-        if self.queue.is_some() {
+        if self.mode.is_queue() {
             self.requeue_all_of(id, cx);
         }
         self.remove_wish(id);
@@ -329,7 +328,7 @@ impl Subscription {
         let dead_letters = self.dead_letters.deadline();
         let dispatcher = self.dispatcher.deadline();
         let reads = self.reads.deadline();
-        let queue = self.queue.as_ref().and_then(|queue| queue.deadline());
+        let queue = self.mode.queue().and_then(|queue| queue.deadline());
         let all = [
             queue,
             delayed,

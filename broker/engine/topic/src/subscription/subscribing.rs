@@ -13,6 +13,7 @@ use super::dead_letter::DeadLetterQueue;
 use super::delayed::Delayed;
 use super::durability::Durability;
 use super::filter::Selectors;
+use super::mode::Mode;
 use super::name::check_subscription_name;
 use super::selecting::KnownFilters;
 use super::state::{Counters, Subscription, dispatcher};
@@ -30,8 +31,7 @@ use crate::replication::is_replicator;
 use crate::request::{
     ConsumerKey, InitialPosition, KeySharedPolicy, Name, StartPosition, Subscribe, SubscriptionType,
 };
-use crate::retention::ReaderChange;
-use crate::retention::TopicRecord;
+use crate::retention::{ReaderChange, TopicRecord};
 use crate::state::TopicState;
 use crate::timestamp::iso8601;
 
@@ -369,7 +369,7 @@ impl Subscriptions {
             _charge: state.charge.account().charge(Purpose::Topics, bytes),
             reads: Reads::new(name.clone(), self.next_serial, &state.env.read_budget),
             delayed: Delayed::default(),
-            queue: None,
+            mode: Mode::Plain,
             history: None,
             withheld: BTreeMap::new(),
             dead_letters: DeadLetterQueue::new(self.next_serial),
@@ -424,7 +424,7 @@ impl Subscriptions {
         check_type_matches(subscription, &request)?;
         subscription.check_wish(&selectors, request.kind)?;
         let list = state.log.ledgers();
-        if subscription.queue.is_none() {
+        if subscription.mode.is_plain() {
             subscription.read_compacted =
                 request.read_compacted && (subscription.read_compacted || subscription.consumers.is_empty());
         }
@@ -469,7 +469,7 @@ impl Subscriptions {
     fn check_unsubscribe(&self, key: ConsumerKey, force: bool) -> Result<Name, TopicError> {
         let (name, id) = self.consumers.get(&key).ok_or(TopicError::ConsumerNotFound)?;
         let others =
-            self.by_name.get(name).is_some_and(|s| s.queue.is_some() || s.consumers.keys().any(|c| c != id));
+            self.by_name.get(name).is_some_and(|s| s.mode.is_queue() || s.consumers.keys().any(|c| c != id));
         if others && !force {
             return Err(busy(
                 "other consumers are connected to the subscription; close them, or unsubscribe with force",

@@ -243,7 +243,7 @@ impl Subscription {
     }
 
     fn why_of_sorting(&self, has_unread: bool) -> Option<Reason> {
-        let messages = self.queue.as_ref()?.amount_aside().messages;
+        let messages = self.mode.queue()?.amount_aside().messages;
         (messages > 0 && !has_unread).then(|| {
             stalled(format!(
                 "{messages} messages wait, because no consumer with room selects them, or because their groups \

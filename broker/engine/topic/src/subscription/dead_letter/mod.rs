@@ -147,7 +147,7 @@ impl Subscription {
             Target::Topic(topic) => cx.topic.env.dead_letters.store(topic, letter.entry, false),
             Target::DefaultTopic(topic) => cx.topic.env.dead_letters.store(topic, letter.entry, true),
             Target::Protocol(exit) => {
-                let target = self.queue.as_ref().and_then(|queue| queue.dead_letter_target());
+                let target = self.mode.queue().and_then(|queue| queue.dead_letter_target());
                 let target = target.expect("a protocol's dead letters end with its queue or its target");
                 target.store(message, letter.entry, exit, self.dispatcher.attempts().of(message))
             }

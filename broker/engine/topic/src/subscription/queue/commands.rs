@@ -26,7 +26,7 @@ impl Subscriptions {
         cx: &Context<'_>,
     ) {
         let Some(name) = self.of(key).cloned() else { return };
-        let Some(subscription) = self.by_name.get_mut(&name).filter(|found| found.queue.is_some()) else {
+        let Some(subscription) = self.by_name.get_mut(&name).filter(|found| found.mode.is_queue()) else {
             return;
         };
         subscription.queue_mut().epoch = epoch.max(subscription.queue().epoch);
@@ -96,7 +96,7 @@ impl Subscriptions {
 impl Subscription {
     /// Has the cursor record that deliveries begin, unless it does already.
     pub(in crate::subscription) fn open(&mut self, cx: &Context<'_>) {
-        let Some(queue) = self.queue.as_deref_mut().filter(|queue| !queue.has_opened()) else { return };
+        let Some(queue) = self.mode.queue_mut().filter(|queue| !queue.has_opened()) else { return };
         queue.opening = match &mut self.durability {
             Some(durability) => {
                 Opening::Writing { version: durability.changed_now(cx.now), until: cx.now + OPENING_TIMEOUT }

@@ -11,6 +11,7 @@ use crate::compaction::surviving_messages;
 use crate::delivery::{ReadAhead, Source, after};
 use crate::subscription::Context;
 use crate::subscription::dispatching::Outcome;
+use crate::subscription::mode::Mode;
 use crate::subscription::state::Subscription;
 
 /// Number of remembered entries from which the acknowledged ones are dropped whenever their memory is used up.
@@ -19,7 +20,7 @@ const PASSED_ENTRIES_MIN: usize = 1_024;
 impl Subscription {
     /// Returns the source of the entries before the log, if the subscription is a queue that reads them.
     pub(in crate::subscription) fn compacted_part<'a>(&self, cx: &Context<'a>) -> Option<Source<'a>> {
-        if !self.read_compacted || self.queue.is_none() {
+        if !self.read_compacted || self.mode.is_plain() {
             return None;
         }
         let compacted = cx.compacted.as_ref()?;
@@ -63,7 +64,7 @@ impl Subscription {
 
     /// Remembers an entry that the read position passes, if the queue reads the compacted ledger.
     pub(in crate::subscription) fn note_passed(&mut self, position: Position) {
-        let Some(queue) = self.queue.as_deref_mut().filter(|_| self.read_compacted) else { return };
+        let Some(queue) = self.mode.queue_mut().filter(|_| self.read_compacted) else { return };
         if queue.passed.len() >= PASSED_ENTRIES_MIN && queue.passed.len() == queue.passed.capacity() {
             queue.passed.retain(|passed| !self.cursor.is_acked(*passed));
             queue.passed.reserve(queue.passed.len());
@@ -73,7 +74,7 @@ impl Subscription {
 
     /// Moves the cursor over the acknowledged entries at the front, and over the gaps between them.
     pub(super) fn close_gaps(&mut self, cx: &Context<'_>) {
-        let Some(queue) = self.queue.as_deref_mut() else { return };
+        let Mode::Queue(queue) = &mut self.mode else { return };
         let mut last = None;
         while let Some(position) = queue.passed.pop_front_if(|first| self.cursor.is_acked(*first)) {
             last = Some(position);

@@ -6,6 +6,7 @@ use magnetar_proto_base::ids::Position;
 
 use super::Exit;
 use crate::state::TopicState;
+use crate::subscription::mode::Mode;
 use crate::subscription::state::Subscription;
 
 /// The time to live of a queue without one.
@@ -96,7 +97,7 @@ impl Subscription {
         if history.overdue.is_none_or(|(through, _)| through < last) {
             history.overdue = Some((last, exit));
             self.due = true;
-            if let Some(queue) = &mut self.queue {
+            if let Mode::Queue(queue) = &mut self.mode {
                 queue.note_expiry_aside(Some(now_ms));
             }
         }

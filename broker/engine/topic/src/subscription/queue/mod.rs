@@ -24,6 +24,8 @@ use std::time::Duration;
 use magnetar_proto_base::ids::Position;
 use tokio::sync::oneshot;
 
+use crate::subscription::mode::Mode;
+
 pub use self::browsing::QueueBrowser;
 pub use self::contract::*;
 pub(super) use self::limits::{EarlierTtl, QueueTtl};
@@ -324,7 +326,7 @@ impl Subscriptions {
         self.next_consumer += 1;
         let id = ConsumerId(self.next_consumer);
         let subscription = self.find_mut(name)?;
-        if subscription.queue.is_some() {
+        if subscription.mode.is_queue() {
             return Err(TopicError::NotReady(format!(
                 "subscription '{name}' is still in use as a queue; retry"
             )));
@@ -357,7 +359,7 @@ impl Subscriptions {
             awaited_holders: history.holders.len(),
         };
         let had_clients = history.had_consumers || !history.holders.is_empty();
-        subscription.queue = Some(Box::new(Queue {
+        subscription.mode = Mode::Queue(Box::new(Queue {
             key,
             id,
             client,
@@ -401,25 +403,25 @@ impl Subscriptions {
     pub(crate) fn on_cursor_written(&mut self, name: &str) {
         if let Some(subscription) = self.by_name.get_mut(name) {
             subscription.due |= subscription
-                .queue
-                .as_ref()
+                .mode
+                .queue()
                 .is_some_and(|queue| matches!(queue.opening, Opening::Writing { .. }));
         }
     }
 
     /// Returns the number of registered consumers that only stand for a queue.
     pub(super) fn queues(&self) -> usize {
-        self.by_name.values().filter(|subscription| subscription.queue.is_some()).count()
+        self.by_name.values().filter(|subscription| subscription.mode.is_queue()).count()
     }
 }
 
 impl Subscription {
     fn queue(&self) -> &Queue {
-        self.queue.as_deref().expect("the caller has checked that the subscription is a queue")
+        self.mode.queue().expect("the caller has checked that the subscription is a queue")
     }
 
     fn queue_mut(&mut self) -> &mut Queue {
-        self.queue.as_deref_mut().expect("the caller has checked that the subscription is a queue")
+        self.mode.queue_mut().expect("the caller has checked that the subscription is a queue")
     }
 
     /// Takes all messages from their holders, and reads the backlog again from its start.
@@ -437,7 +439,7 @@ impl Subscription {
     /// Turns the queue back into a plain subscription, whose cursor keeps what the next queue must know.
     pub(super) fn detach_queue(&mut self, cx: &Context<'_>) {
         self.save_rejections();
-        let Some(queue) = self.queue.take() else { return };
+        let Mode::Queue(queue) = std::mem::take(&mut self.mode) else { return };
         let is_expected = self.dispatcher.pool().unacked > 0
             || queue.options.has_single_active_consumer
             || !queue.claimants.is_empty()

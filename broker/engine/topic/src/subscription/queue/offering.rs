@@ -12,11 +12,11 @@ use super::{Exit, LEASE_BYTES, Opening, PullTerms, Stage, Traits, count_parts, h
 use crate::delivery::{Runs, after};
 use crate::dispatch::{ConsumerId, Lane, MessageId, Part, Ranking};
 use crate::policies::default_dead_letter_topic;
-use crate::subscription::Context;
 use crate::subscription::dead_letter::{Target, Verdict};
 use crate::subscription::dispatching::Outcome;
-use crate::subscription::filter;
+use crate::subscription::mode::Mode;
 use crate::subscription::state::Subscription;
+use crate::subscription::{Context, filter};
 
 /// Time for which a new message may take to reach a consumer that is waiting already, although its time to live is 0 or the
 /// queue is over its limit.
@@ -84,7 +84,7 @@ impl Subscription {
     /// Returns whether this is a queue without consumers that has finished its work. It has read its first message only to
     /// learn when that expires, and may not need the entry again for days.
     pub(in crate::subscription) fn is_unattended_queue(&self) -> bool {
-        let Some(queue) = &self.queue else { return false };
+        let Mode::Queue(queue) = &self.mode else { return false };
         let is_preparing = self
             .preparation
             .as_ref()
@@ -201,7 +201,7 @@ impl Subscription {
 
     /// Takes an entry that dispatch has dealt with out of the set from which it was read.
     pub(in crate::subscription) fn on_replayed(&mut self, position: Position) {
-        let Some(queue) = self.queue.as_deref_mut() else { return };
+        let Mode::Queue(queue) = &mut self.mode else { return };
         match (queue.stage, &mut queue.ranking) {
             (Stage::Leaving, _) => {
                 while let Some((&message, _)) = queue.leaving.range(MessageId::all_of(position)).next() {

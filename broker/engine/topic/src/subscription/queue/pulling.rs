@@ -187,7 +187,7 @@ impl Subscription {
 
     /// Ends the leases of the messages of a batch that were acknowledged without a command to the queue.
     pub(in crate::subscription) fn end_acknowledged_leases(&mut self, position: Position) {
-        let Some(remaining) = self.cursor.ack_set_of(position).filter(|_| self.queue.is_some()) else {
+        let Some(remaining) = self.cursor.ack_set_of(position).filter(|_| self.mode.is_queue()) else {
             return;
         };
         for message in Vec::from_iter(self.dispatcher.pool().pending.parts_of(position)) {

@@ -7,19 +7,20 @@ use std::collections::BTreeSet;
 use super::{Exit, NO_HOLDER, Settlement};
 use crate::dispatch::MessageId;
 use crate::subscription::Context;
+use crate::subscription::mode::Mode;
 use crate::subscription::state::Subscription;
 
 impl Subscription {
     /// Returns whether a message was rejected, and the attached queue has yet to store its dead letter.
     pub(in crate::subscription) fn is_leaving_rejected(&self, message: MessageId) -> bool {
-        let Some(queue) = &self.queue else { return false };
+        let Mode::Queue(queue) = &self.mode else { return false };
         matches!(queue.leaving.get(&message), Some(Exit::Rejected | Exit::Poisoned))
             || self.dead_letters.is_rejected(message)
     }
 
     /// Records the unfinished rejections of a queue that is about to end.
     pub(super) fn save_rejections(&mut self) {
-        let Some(queue) = &self.queue else { return };
+        let Mode::Queue(queue) = &self.mode else { return };
         let leaving = queue.leaving.keys().copied().chain(self.dead_letters.messages());
         let rejected = BTreeSet::from_iter(leaving.filter(|message| self.is_leaving_rejected(*message)));
         if let Some(history) = &mut self.history {

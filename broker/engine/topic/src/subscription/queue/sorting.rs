@@ -113,7 +113,7 @@ impl Queue {
 impl Subscription {
     /// Begins, updates or ends the sorting, before a dispatch.
     pub(super) fn prepare_sorting(&mut self, cx: &Context<'_>) {
-        let queue = self.queue.as_deref_mut().expect("only a queue is sorted");
+        let queue = self.mode.queue_mut().expect("only a queue is sorted");
         if self.selection.is_none() && queue.options.groups_of.is_none() {
             queue.sorting.take_if(|sorting| sorting.aside.is_empty());
             if queue.sorting.is_none() {
@@ -282,7 +282,7 @@ impl Subscription {
 
     /// Pauses the groups of an entry that an open transaction has acknowledged, because an abort would return its messages.
     pub(in crate::subscription) fn note_pending_acknowledgement(&mut self, entry: &Entry) {
-        if self.queue.is_none() || !is_in_transaction(&self.cursor, entry.position.into()) {
+        if self.mode.is_plain() || !is_in_transaction(&self.cursor, entry.position.into()) {
             return;
         }
         let EntryGroups(Some(groups)) = self.groups_of(entry) else { return };
@@ -295,7 +295,7 @@ impl Subscription {
 
     fn note_lease_in(&mut self, group: u32, consumer: Option<ConsumerId>, message: MessageId) {
         let pending = &self.dispatcher.pool().pending;
-        if let Some(sorting) = self.queue.as_deref_mut().and_then(|queue| queue.sorting.as_mut()) {
+        if let Some(sorting) = self.mode.queue_mut().and_then(|queue| queue.sorting.as_mut()) {
             let is_held = |lent| pending.holder(lent).is_some() || is_in_transaction(&self.cursor, lent);
             sorting.groups.note_lease(group, consumer, message, is_held);
         }
