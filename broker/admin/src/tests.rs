@@ -11,6 +11,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use magnetar_broker_cluster::loading::{LoadTopic, Purpose};
 use magnetar_broker_cluster::lookup::Owner;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::config::BrokerConfig;
 use magnetar_broker_metadata::namespace::{ClusterData, bootstrap};
@@ -59,7 +60,10 @@ impl Admin {
             http_url: "http://localhost:8080".into(),
             ..Owner::default()
         };
-        Arc::new(BrokerService::alone(config, metadata, Environment::system(), owner, Arc::new(NoTopics)))
+        BrokerService::new(
+            Node::alone(config, metadata, Environment::system(), owner, Arc::new(NoTopics)),
+            Default::default(),
+        )
     }
 
     async fn start() -> Self {

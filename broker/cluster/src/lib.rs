@@ -5,7 +5,14 @@
 pub mod balance;
 pub mod calls;
 pub mod catalog;
+pub mod connections;
+pub mod fitness;
+pub mod groups;
+pub mod guards;
+pub mod jobs;
 pub mod loading;
 pub mod lookup;
+pub mod node;
 pub mod ownership;
+pub mod rates;
 pub mod socket;

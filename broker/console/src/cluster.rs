@@ -2,7 +2,7 @@
 
 use magnetar_broker_admin::cluster::upgrade::UpgradeStatus;
 use magnetar_broker_admin::survey::{Bookie, BookieState, Overview};
-use magnetar_broker_core::losses::Census;
+use magnetar_broker_maintenance::losses::Census;
 use magnetar_common::text::{count, size};
 use maud::{Markup, html};
 

@@ -1,7 +1,7 @@
 //! Renders the connections of all protocols.
 
 use magnetar_broker_cluster::calls::Gathered;
-use magnetar_broker_core::service::clients::ConnectionView;
+use magnetar_broker_core::clients::ConnectionView;
 use magnetar_common::text::size;
 use magnetar_common::topic_name::encode;
 use maud::{Markup, html};

@@ -1,7 +1,7 @@
 //! Draws the rates, the backlog and the publish latency of the last hour.
 
 use magnetar_broker_admin::survey::history::Sum;
-use magnetar_broker_core::service::history::{Point, STEP_SECONDS};
+use magnetar_broker_maintenance::inventory::history::{Point, STEP_SECONDS};
 use magnetar_broker_topic::timestamp::iso8601;
 use magnetar_common::text::{age, count};
 use maud::{Markup, html};

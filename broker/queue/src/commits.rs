@@ -68,6 +68,7 @@ fn call(
     coordinator: u64,
     request: Request,
 ) -> impl Future<Output = Result<Response, TransactionError>> {
-    let call = tokio::spawn(async move { transactions::call(&service, coordinator, request).await });
+    let call =
+        tokio::spawn(async move { transactions::call(&service.transactions, coordinator, request).await });
     async { call.await.unwrap_or_else(|error| Err(TransactionError::Unavailable(error.to_string()))) }
 }

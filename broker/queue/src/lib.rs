@@ -34,7 +34,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_cluster::calls::Tunnels;
-use magnetar_broker_core::jobs;
+use magnetar_broker_cluster::jobs;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::accounts::Account;
 use magnetar_common::shutdown::{Gate, Signal};
@@ -95,9 +95,9 @@ impl QueueLayer {
         self.service.records.loaded().await;
         self.remove_queues_of_previous_process().await;
         self.state.started.trigger();
-        jobs::spawn(&self.service, stop, owner::WakeQueues(self.clone()));
-        jobs::spawn(&self.service, stop, transient::RemoveDeadQueues::new(self));
-        jobs::spawn(&self.service, stop, pages::SweepPages(self.clone()));
+        jobs::spawn(&self.service.node, stop, owner::WakeQueues(self.clone()));
+        jobs::spawn(&self.service.node, stop, transient::RemoveDeadQueues::new(self));
+        jobs::spawn(&self.service.node, stop, pages::SweepPages(self.clone()));
     }
 
     /// Returns the gate that each client's connection must be inside.

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
-use magnetar_broker_core::jobs::{Job, Scope};
-use magnetar_broker_core::losses::PAGED_QUEUE;
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::jobs::{Job, Scope};
+use magnetar_broker_cluster::node::Node;
+use magnetar_broker_maintenance::losses::PAGED_QUEUE;
 use magnetar_broker_metadata::records::TOPIC_KIND;
 use magnetar_broker_topic::accounts::Purpose;
 use magnetar_broker_topic::{MemoryLog, StoredPage};
@@ -130,14 +130,14 @@ fn note_key(id: LedgerId) -> String {
 }
 
 /// Deletes a ledger together with its note. A note whose ledger is missing is deleted by itself.
-async fn delete(service: &BrokerService, id: LedgerId) -> Result<(), MetadataError> {
+async fn delete(node: &Node, id: LedgerId) -> Result<(), MetadataError> {
     // The note is checked too, because the id of a ledger that was never created may belong to another one.
     let note = Op::Delete { key: note_key(id), expect: Expect::Any };
-    match service.metadata.transact(vec![Client::deletion(id), note]).await {
+    match node.metadata.transact(vec![Client::deletion(id), note]).await {
         Err(MetadataError::NotFound { .. }) => {}
         deleted => return deleted.map(drop),
     }
-    match service.metadata.delete(&note_key(id), Expect::Any).await {
+    match node.metadata.delete(&note_key(id), Expect::Any).await {
         Err(MetadataError::NotFound { .. }) => Ok(()),
         deleted => deleted,
     }
@@ -285,7 +285,7 @@ impl PagingQueue {
     /// Returns the bytes that the tenant's ledgers may take on the bookies.
     fn limit(&self) -> u64 {
         let service = &self.layer.service;
-        let quota = service.storage_quotas.limits().borrow().of(self.definition.namespace().tenant());
+        let quota = service.storage.quotas.limits().borrow().of(self.definition.namespace().tenant());
         let of_memory = SHARES_MAX * service.accounts.share(Purpose::Queues) as u64;
         quota.map_or(of_memory, |quota| quota.min(of_memory))
     }
@@ -360,17 +360,17 @@ impl PagingQueue {
 pub(crate) struct SweepPages(pub(crate) QueueLayer);
 
 impl SweepPages {
-    async fn sweep(&self, service: &BrokerService) -> Result<(), String> {
+    async fn sweep(&self, node: &Node) -> Result<(), String> {
         let mut last_key = None;
         loop {
-            let notes = service.metadata.scan(NOTES, last_key.as_deref(), NOTES_PER_SCAN).await;
+            let notes = node.metadata.scan(NOTES, last_key.as_deref(), NOTES_PER_SCAN).await;
             let notes = notes.map_err(|error| error.to_string())?;
             for (key, value) in &notes {
                 if let Ok(id) = key[NOTES.len()..].parse()
                     && let Ok(note) = serde_json::from_slice(&value.bytes)
-                    && self.has_ended(service, &note).await?
+                    && self.has_ended(node, &note).await?
                 {
-                    delete(service, LedgerId(id)).await.map_err(|error| error.to_string())?;
+                    delete(node, LedgerId(id)).await.map_err(|error| error.to_string())?;
                 }
             }
             if notes.len() < NOTES_PER_SCAN {
@@ -381,7 +381,7 @@ impl SweepPages {
     }
 
     /// Returns whether the metadata store shows that a note's queue is gone.
-    async fn has_ended(&self, service: &BrokerService, note: &Note) -> Result<bool, String> {
+    async fn has_ended(&self, node: &Node, note: &Note) -> Result<bool, String> {
         let handler = &self.0.handler;
         let Ok(namespace) = note.namespace.parse::<NamespaceName>() else { return Ok(false) };
         let exists = || handler.find(&namespace, &note.queue).is_some_and(|queue| queue.id() == note.id);
@@ -390,8 +390,8 @@ impl SweepPages {
         else {
             return Ok(false);
         };
-        service.records.refresh(&key).await.map_err(|error| error.to_string())?;
-        let is_unreadable = service.records.unreadable(&namespace, &[TOPIC_KIND]).contains(&key);
+        node.records.refresh(&key).await.map_err(|error| error.to_string())?;
+        let is_unreadable = node.records.unreadable(&namespace, &[TOPIC_KIND]).contains(&key);
         Ok(!exists() && !is_unreadable)
     }
 }
@@ -400,12 +400,12 @@ impl Job for SweepPages {
     // The leader may not serve queues.
     const SCOPE: Scope = Scope::EveryBroker;
 
-    fn interval(&mut self, _: &BrokerService) -> Duration {
+    fn interval(&mut self, _: &Node) -> Duration {
         SWEEP_INTERVAL
     }
 
-    async fn round(&mut self, service: &Arc<BrokerService>) {
-        if let Err(error) = self.sweep(service).await {
+    async fn round(&mut self, node: &Arc<Node>) {
+        if let Err(error) = self.sweep(node).await {
             tracing::debug!(
                 error,
                 "could not delete the pages of transient queues that have ended; retrying"

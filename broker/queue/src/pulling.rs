@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use magnetar_broker_core::jobs;
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::jobs;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_metadata::keyed_locks::KeyedLocks;
 use magnetar_broker_topic::accounts::Charge;
 use magnetar_broker_topic::dispatch::MessageId;
@@ -103,7 +103,7 @@ impl PullQueues {
     /// necessary, and returns its options. The topic's statistics show `client_version`.
     pub async fn get<E: From<TopicError>>(
         &self,
-        service: &BrokerService,
+        node: &Node,
         key: Key,
         topic: &Handle,
         client_version: &str,
@@ -114,7 +114,7 @@ impl PullQueues {
             return Ok(queue);
         }
         let options = prepare.await?;
-        let consumer = ConsumerKey { connection: service.new_client_id(), consumer_id: 0 };
+        let consumer = ConsumerKey { connection: node.new_client_id(), consumer_id: 0 };
         let has_ended = Arc::new(AtomicBool::new(false));
         // The queue exists before the request, so that its drop ends the attachment if this call is cancelled.
         let queue = Arc::new(PullQueue {
@@ -124,7 +124,7 @@ impl PullQueues {
             has_ended: Arc::clone(&has_ended),
             members: AtomicUsize::new(0),
             member_joined: Notify::new(),
-            clock: Arc::clone(&service.clock),
+            clock: Arc::clone(&node.clock),
         });
         let on_event = move |event| {
             has_ended.fetch_or(matches!(event, TopicEvent::Detached { .. }), Ordering::SeqCst);

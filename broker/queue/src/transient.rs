@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use magnetar_broker_core::jobs::Job;
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::jobs::Job;
+use magnetar_broker_cluster::node::Node;
 use magnetar_common::metadata::{Lease, LeaseId, MetadataError};
 use parking_lot::Mutex;
 
@@ -134,11 +134,11 @@ impl RemoveDeadQueues {
 }
 
 impl Job for RemoveDeadQueues {
-    fn interval(&mut self, _: &BrokerService) -> Duration {
+    fn interval(&mut self, _: &Node) -> Duration {
         INTERVAL
     }
 
-    async fn round(&mut self, service: &Arc<BrokerService>) {
+    async fn round(&mut self, node: &Arc<Node>) {
         let layer = &self.layer;
         if self.rounds.is_multiple_of(SEARCH_ROUNDS) {
             for queue in layer.handler.queues_where(&|queue| !queue.is_stored()) {
@@ -148,9 +148,9 @@ impl Job for RemoveDeadQueues {
             }
         }
         self.rounds += 1;
-        self.missing.remove(&service.advertised.http_url);
+        self.missing.remove(&node.advertised.http_url);
         // The list of brokers means nothing while this broker is not in it itself.
-        let is_member = service.cluster.as_ref().is_none_or(|cluster| cluster.is_in_session());
+        let is_member = node.cluster.as_ref().is_none_or(|cluster| cluster.is_in_session());
         for rounds in self.missing.values_mut() {
             *rounds = if is_member { rounds.saturating_add(1) } else { 0 };
         }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use magnetar_broker_core::fitness::Stance;
-use magnetar_broker_core::jobs::within;
-use magnetar_broker_core::protocol::{ConnectionHandler, Protocol};
+use magnetar_broker_cluster::fitness::Stance;
+use magnetar_broker_cluster::jobs::within;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::protocol::{ConnectionHandler, Protocol};
 use magnetar_common::net::tls::TlsServer;
 use magnetar_common::net::{ADMISSION_TIME, Link, Stream, quic};
 use magnetar_common::open_files::RejectionCounter;

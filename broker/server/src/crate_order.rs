@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 /// The shared broker crates, in dependency order: each may depend only on those before it. Every other crate
 /// below `broker/` is a protocol or the console, except this one, which assembles them.
-const SHARED: [&str; 14] = [
+const SHARED: [&str; 15] = [
     "engine/log",
     "engine/message",
     "engine/dispatch",
@@ -14,6 +14,7 @@ const SHARED: [&str; 14] = [
     "engine/topic",
     "metadata",
     "cluster",
+    "features/maintenance",
     "core",
     "features/backup",
     "features/scalable",
@@ -58,6 +59,40 @@ fn no_broker_crate_depends_on_a_protocol_or_on_a_crate_above_it() {
             );
         }
         assert_eq!(dependencies(folder, "magnetar-bookie").len(), 0, "{name} depends on the bookie");
+    }
+}
+
+/// Returns the text of the files at or below a path.
+fn source(path: &Path) -> String {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.map(|entry| source(&entry.unwrap().path())).collect(),
+        Err(_) => fs::read_to_string(path).unwrap(),
+    }
+}
+
+#[test]
+fn no_module_of_core_uses_one_above_it() {
+    const ORDER: [&str; 10] = [
+        "lib",
+        "searches",
+        "state_topic",
+        "session",
+        "clients",
+        "client",
+        "coordinator",
+        "transactions",
+        "scheduler",
+        "service",
+    ];
+    for entry in fs::read_dir(workspace().join("broker/core/src")).unwrap() {
+        let path = entry.unwrap().path();
+        let module = path.file_stem().unwrap();
+        let place =
+            ORDER.iter().position(|known| *known == module).expect("every module has a place in the order");
+        let source = source(&path);
+        for used in source.split("crate::").skip(1).filter_map(|rest| rest.split([':', ';']).next()) {
+            assert!(ORDER[..=place].contains(&used), "{} uses {used}", path.display());
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 //! the protocol handlers serve those, using the `BrokerService` that this crate assembles.
 
 mod accept;
+mod background;
 #[cfg(test)]
 mod conformance;
 #[cfg(test)]

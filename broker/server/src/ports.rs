@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use magnetar_broker_cluster::lookup::Owner;
-use magnetar_broker_core::protocol::{Port, Protocol, Registration, Transport};
+use magnetar_broker_core::service::protocol::{Port, Protocol, Registration, Transport};
 use magnetar_broker_metadata::config::BrokerConfig;
 use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_pulsar::PulsarProtocol;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use magnetar_broker_amqp::{AmqpPorts, AmqpProtocol};
-use magnetar_broker_core::protocol::Protocol;
+use magnetar_broker_core::service::protocol::Protocol;
 use magnetar_broker_kafka::{KafkaConfig, KafkaProtocol};
 use magnetar_broker_openwire::{OpenWirePorts, OpenWireProtocol};
 use magnetar_broker_pulsar::PulsarProtocol;

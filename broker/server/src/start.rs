@@ -7,24 +7,21 @@ use std::time::Duration;
 
 use magnetar_broker_amqp::AmqpProtocol;
 use magnetar_broker_cluster::balance::{BrokerRecord, Listener};
+use magnetar_broker_cluster::fitness;
 use magnetar_broker_cluster::loading::Loader;
 use magnetar_broker_cluster::lookup::Owner;
+use magnetar_broker_cluster::node::{Node, policy_store};
 use magnetar_broker_cluster::ownership::{Cluster, ClusterSettings};
-use magnetar_broker_core::deletion::{ResumeDeletions, ResumeUserDeletions, delete_unused};
-use magnetar_broker_core::jobs;
-use magnetar_broker_core::protocol::Registration;
-use magnetar_broker_core::readers::RegisterOlderReaders;
-use magnetar_broker_core::secrets;
-use magnetar_broker_core::service::{
-    BrokerService, EntryStore, balancing, clients, group_lag, group_rates, history, idle, object_sweep,
-    policy_store, tenant_limits,
-};
-use magnetar_broker_core::storage_quotas::{DivideDisks, FollowDiskShares, MeasureStorage, ReportStorage};
+use magnetar_broker_core::service::features::Features;
+use magnetar_broker_core::service::protocol::Registration;
+use magnetar_broker_core::service::{Assembly, BrokerService, EntryStore};
 use magnetar_broker_core::transactions;
-use magnetar_broker_core::{fitness, unloaded};
 use magnetar_broker_kafka::KafkaProtocol;
 use magnetar_broker_log::managed_ledger::MlEnv;
 use magnetar_broker_log::offload::Tier;
+use magnetar_broker_maintenance::deletion::delete_unused;
+use magnetar_broker_maintenance::secrets;
+use magnetar_broker_maintenance::storage_quotas::tenant_limits;
 use magnetar_broker_metadata::config::{BrokerConfig, Membership};
 use magnetar_broker_metadata::namespace::{ClusterData, StoreError, bootstrap};
 use magnetar_broker_metadata::policies::PolicyCache;
@@ -48,6 +45,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinHandle;
 
 use super::accept::Acceptor;
+use super::background;
 use super::http::HttpHandler;
 use super::ports::Ports;
 use super::protocols::Protocols;
@@ -162,6 +160,7 @@ impl Broker {
         let groups = Arc::<ResourceGroups>::default();
         let meters = Arc::<Meters>::default();
         let backup_hold = Arc::default();
+        let storage_quotas = Arc::default();
         let start = metadata.next_sequence(PRODUCER_NAME_COUNTER).await;
         let start = start.map_err(|error| bootstrap_error(&config, error.into()))?;
         let loader = Arc::new(Loader(TopicEnv {
@@ -186,9 +185,10 @@ impl Broker {
             coordinators: Some(entries.clone()),
             replicators: Some(entries.clone()),
             readers: Some(entries.clone()),
-            storage_quotas: Arc::default(),
+            storage_quotas: Arc::clone(&storage_quotas),
             backup_hold: Arc::clone(&backup_hold),
             policies_validity: Arc::default(),
+            metadata_silence: Default::default(),
             tier: tier.clone(),
             meters: Some(Arc::clone(&meters)),
             groups: Arc::clone(&groups),
@@ -199,7 +199,7 @@ impl Broker {
         let announced = announcements(&config, &registrations);
         let cluster = join(&config, &metadata, &environment, &advertised, announced).await?;
         let name = config.cluster.clone();
-        let mut service = BrokerService::new(
+        let mut node = Node::new(
             config,
             metadata,
             policies,
@@ -210,16 +210,15 @@ impl Broker {
             authenticator,
             peer_tls,
         );
-        service.ledgers = Some(ledgers.clone());
-        service.tier = tier;
-        service.sign_on = sign_on;
-        service.meters = meters;
-        service.backup_hold = backup_hold;
-        service.resource_groups = Arc::clone(&groups);
-        service.protocols = protocols;
-        service.features.replication = Some(&GeoReplication);
-        service.features.controller = Some(&controller::Deletions);
-        let service = Arc::new(service);
+        node.ledgers = Some(ledgers.clone());
+        node.tier = tier;
+        node.meters = meters;
+        let mut features = Features::default();
+        features.replication = Some(&GeoReplication);
+        features.controller = Some(&controller::Deletions);
+        let assembly =
+            Assembly { protocols, features, sign_on, resource_groups: groups, storage_quotas, backup_hold };
+        let service = BrokerService::new(Arc::new(node), assembly);
         entries.belongs_to(&service);
         if service.cluster.is_some() {
             service.distrust_view();
@@ -229,8 +228,10 @@ impl Broker {
         let connections = Gate::new();
         let http_connections = Gate::new();
         tokio::spawn(controller::follow_records(Arc::clone(&service), stop_accepting.clone()));
-        tokio::spawn(tenant_limits::follow(Arc::clone(&service), stop_accepting.clone()).await);
-        tokio::spawn(service.stalled_readers.clone().run(Arc::clone(&service.clock), stop_accepting.clone()));
+        tokio::spawn(tenant_limits::follow(Arc::clone(&service.storage), stop_accepting.clone()).await);
+        tokio::spawn(
+            service.sessions.stalled_readers.clone().run(Arc::clone(&service.clock), stop_accepting.clone()),
+        );
         let mut record_types = service.access.record_types();
         record_types.extend(magnetar_broker_registry::record_types());
         record_types.extend(ports.of_protocols.iter().flat_map(|(protocol, _)| protocol.records()));
@@ -242,17 +243,18 @@ impl Broker {
         };
         let accepting = accept(&service, ports, &stop_accepting, &connections, &http_connections);
         let stop = &stop_accepting;
-        spawn_jobs(&service, stop);
-        tokio::spawn(delete_unused(Arc::clone(&service), stop.clone(), reported));
+        background::start(&service, entries, stop);
+        tokio::spawn(delete_unused(Arc::clone(&service.deletions), stop.clone(), reported));
         if let Some(cluster) = &service.cluster {
-            fitness::start(&service, cluster, &ledgers, stop).await;
+            let names = service.protocols.iter().map(|protocol| protocol.name());
+            let listeners = names.filter(|name| service.serves(name)).collect();
+            fitness::start(&service.node, cluster, &ledgers, listeners, service.connections.clone(), stop)
+                .await;
             // Once this broker is registered, other brokers redirect clients to it.
             let peers = Arc::new(service.calls.peers.clone());
             let registered = cluster.register(&service.topics, peers).await;
             registered.map_err(|error| StartError::Join { cluster: name, source: error.into() })?;
-            jobs::spawn(&service, stop, balancing::BalanceBundles::of(Arc::clone(cluster)));
-            jobs::spawn(&service, stop, group_rates::ShareRates(Arc::clone(cluster)));
-            jobs::spawn(&service, stop, controller::ResumeOperations::default());
+            background::start_in_cluster(&service, cluster, stop);
         }
         Ok(Broker {
             service,
@@ -406,37 +408,6 @@ fn accept(
         Acceptor::new(&served, None, handler, &stop, &gate).run(ports.http).await;
     }));
     accepting
-}
-
-/// Starts the background work that a broker does with or without a cluster.
-fn spawn_jobs(service: &Arc<BrokerService>, stop: &Signal) {
-    if let Some(idle) = service.config.idle_topics {
-        jobs::spawn(service, stop, idle::UnloadIdleTopics::after(idle));
-    }
-    jobs::spawn(service, stop, ResumeDeletions::default());
-    jobs::spawn(service, stop, ResumeUserDeletions::default());
-    if service.tier.is_some() {
-        jobs::spawn(service, stop, object_sweep::SweepObjects);
-        jobs::spawn(service, stop, magnetar_broker_backup::ScheduledBackups::default());
-        jobs::spawn(service, stop, magnetar_broker_backup::DetachRestored::default());
-    }
-    if !service.config.secret_keys.is_empty() {
-        jobs::spawn(service, stop, secrets::SealSecrets);
-    }
-    jobs::spawn(service, stop, clients::SampleRates::default());
-    jobs::spawn(service, stop, history::RecordHistory::default());
-    if service.serves(KafkaProtocol::NAME) || service.cluster.is_some() {
-        jobs::spawn(service, stop, group_lag::ReportOffsets::default());
-    }
-    jobs::spawn(service, stop, unloaded::Maintenance::default());
-    jobs::spawn(service, stop, RegisterOlderReaders::default());
-    jobs::spawn(service, stop, DivideDisks::default());
-    jobs::spawn(service, stop, FollowDiskShares::new(service));
-    jobs::spawn(service, stop, MeasureStorage::default());
-    jobs::spawn(service, stop, ReportStorage::new(service));
-    jobs::spawn_until(stop, Arc::clone(service).forget_deleted_namespaces());
-    tokio::spawn(transactions::run(Arc::clone(service), stop.clone()));
-    tokio::spawn(controller::run_maintenance(Arc::clone(service), stop.clone()));
 }
 
 async fn write_initial_metadata(

@@ -1,7 +1,7 @@
 //! Recognizes the clients of protocols that RabbitMQ serves and Magnetar does not, and encodes each protocol's refusal.
 
 use magnetar_broker_cluster::lookup::Owner;
-use magnetar_broker_core::protocol::Greeting;
+use magnetar_broker_core::service::protocol::Greeting;
 
 pub(super) struct Unsupported {
     name: &'static str,

@@ -4,10 +4,10 @@
 use std::io::{self, Cursor};
 use std::time::Duration;
 
+use magnetar_broker_cluster::jobs;
 use magnetar_broker_cluster::lookup::Owner;
-use magnetar_broker_core::jobs;
-use magnetar_broker_core::protocol::Greeting;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::protocol::Greeting;
 use magnetar_common::net::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

@@ -11,6 +11,7 @@ mod etcd;
 mod lease;
 mod memory;
 mod ops;
+mod silence;
 mod tree;
 mod watch;
 
@@ -23,6 +24,7 @@ pub use etcd::{EtcdConfig, EtcdStore, EtcdTls, EtcdUrlError, EtcdUser};
 pub use lease::{Lease, LeaseId};
 pub use memory::MemoryStore;
 pub use ops::{Expect, Op, Value, Version};
+pub use silence::SilenceWatch;
 pub use watch::{Watch, WatchEvent};
 
 use bytes::Bytes;

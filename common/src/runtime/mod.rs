@@ -19,7 +19,9 @@ use tokio::runtime::{Builder, Runtime};
 
 pub use self::chain::chained;
 use self::coalescing::{Coalescing, Received};
-pub use self::workers::{Job, JobFailed, Workers, in_background, install_workers, spawn_blocking};
+pub use self::workers::{
+    BackgroundThreads, Job, JobFailed, Workers, in_background, install_workers, spawn_blocking,
+};
 use crate::clock::{Clock, SystemClock};
 
 /// Minimum time between two turns of one worker at the coalescing lock while coalescing is off.

@@ -2,9 +2,9 @@
 //!
 //! Brokers and bookies start such jobs through [`Workers`], so that a simulation can decide when they run.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 /// The niceness of background threads. They get about a tenth of a core when all cores are busy.
 const BACKGROUND_NICE: i32 = 10;
@@ -73,4 +73,29 @@ pub async fn in_background<T: Send + 'static>(work: impl FnOnce() -> T + Send + 
     let (sender, result) = oneshot::channel();
     workers().run_in_background(Box::new(move || drop(sender.send(work()))));
     result.await.ok()
+}
+
+/// Number of threads in one [`BackgroundThreads`].
+const THREADS: usize = 2;
+
+/// A few low-priority threads, for which work takes turns.
+pub struct BackgroundThreads(Arc<Semaphore>);
+
+impl Default for BackgroundThreads {
+    fn default() -> Self {
+        BackgroundThreads(Arc::new(Semaphore::new(THREADS)))
+    }
+}
+
+impl BackgroundThreads {
+    /// Runs `work` on a low-priority thread once one is free. The thread stays reserved until the work ends,
+    /// even if the caller is cancelled.
+    pub async fn compute<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+        let permit = Arc::clone(&self.0).acquire_owned().await.ok()?;
+        in_background(move || {
+            let _permit = permit;
+            work()
+        })
+        .await
+    }
 }

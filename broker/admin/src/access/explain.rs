@@ -2,7 +2,7 @@
 
 use axum::{Extension, Json};
 use magnetar_broker_cluster::calls::Gathered;
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_metadata::access::rules::{Operation, Resource, WILDCARD};
 use magnetar_broker_metadata::access::users::short_name;
 use magnetar_broker_metadata::access::{Caller, Object, Permission, Refusal, Scope, Subscriptions};
@@ -53,16 +53,16 @@ pub struct Decision {
 }
 
 /// Returns the role that the query names, directly or through a user.
-async fn role_in(service: &BrokerService, caller: &Caller, params: &Params) -> AdminResult<Option<String>> {
+async fn role_in(node: &Node, caller: &Caller, params: &Params) -> AdminResult<Option<String>> {
     match (params.get("user"), params.get("role")) {
         (Some(_), Some(_)) => Err(AdminError::bad_request("name either a user or a role")),
-        (Some(user), None) => Ok(Some(service.access.user_for(caller, user).await?.user.role.clone())),
+        (Some(user), None) => Ok(Some(node.access.user_for(caller, user).await?.user.role.clone())),
         (None, role) => Ok(role.map(str::to_owned)),
     }
 }
 
-async fn required_role(service: &BrokerService, caller: &Caller, params: &Params) -> AdminResult<String> {
-    role_in(service, caller, params).await?.ok_or_else(|| AdminError::bad_request("name a user or a role"))
+async fn required_role(node: &Node, caller: &Caller, params: &Params) -> AdminResult<String> {
+    role_in(node, caller, params).await?.ok_or_else(|| AdminError::bad_request("name a user or a role"))
 }
 
 /// Lists everything that gives a role a permission, or denies it one, in the tenants that the caller administers.
@@ -101,19 +101,19 @@ async fn entitlements(
 
 /// Returns the source and the description of each grant and rule of a namespace that applies to a role.
 async fn in_namespace(
-    service: &BrokerService,
+    node: &Node,
     namespace: &NamespaceName,
     role: &str,
 ) -> AdminResult<Vec<(&'static str, String)>> {
     let names = Vec::from_iter([role].into_iter().chain(short_name(role, namespace.tenant())));
-    let Some(policies) = service.store.namespace(namespace).await? else { return Ok(Vec::new()) };
+    let Some(policies) = node.store.namespace(namespace).await? else { return Ok(Vec::new()) };
     let mut found = Vec::new();
     if let Some(grants) = policies.others.get(GRANTS) {
         for name in &names {
             found.extend(grants_of(grants, name).into_iter().map(|what| ("grant", what)));
         }
     }
-    for grant in service.access.pattern_grants(namespace).await? {
+    for grant in node.access.pattern_grants(namespace).await? {
         if names.contains(&grant.principal.as_str()) {
             found.push((
                 "rabbitmq",
@@ -121,7 +121,7 @@ async fn in_namespace(
             ));
         }
     }
-    for rule in service.access.rules(namespace).await? {
+    for rule in node.access.rules(namespace).await? {
         if rule.principal == WILDCARD || names.contains(&rule.principal.as_str()) {
             found.push(("rule", rule.to_string()));
         }

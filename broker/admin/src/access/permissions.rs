@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::Json;
 use axum::http::Method;
 use axum::response::NoContent;
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_metadata::access::users::{short_name, tenant_role};
 use magnetar_broker_topic::policies::{
     Action, GRANTS, NAMESPACE_GRANTS, SUBSCRIPTION_GRANTS, TOPIC_GRANTS, restricted_to,
@@ -65,8 +65,8 @@ pub(crate) fn topic_routes() -> Routes {
     )
 }
 
-async fn auth(service: &BrokerService, name: &NamespaceName) -> AdminResult<Value> {
-    Ok(property_of(service, name, GRANTS).await?.unwrap_or_default())
+async fn auth(node: &Node, name: &NamespaceName) -> AdminResult<Value> {
+    Ok(property_of(node, name, GRANTS).await?.unwrap_or_default())
 }
 
 fn or_empty(value: &Value) -> Map<String, Value> {
@@ -74,11 +74,11 @@ fn or_empty(value: &Value) -> Map<String, Value> {
 }
 
 async fn edit(
-    service: &BrokerService,
+    node: &Node,
     name: &NamespaceName,
     mut edit: impl FnMut(&mut Map<String, Value>) + Send,
 ) -> AdminResult<NoContent> {
-    change(service, name, |record| {
+    change(node, name, |record| {
         let auth = object_at(record, GRANTS);
         for property in [NAMESPACE_GRANTS, TOPIC_GRANTS, SUBSCRIPTION_GRANTS] {
             object_at(auth, property);
@@ -116,14 +116,14 @@ fn names_of(namespace: &NamespaceName, role: &str) -> Vec<String> {
 
 /// Sets a role's actions, and removes those that a user has under its other name.
 fn replace_grant(
-    service: &BrokerService,
+    node: &Node,
     namespace: &NamespaceName,
     grants: &mut Map<String, Value>,
     role: &str,
     actions: &[Action],
 ) {
     let tenant = namespace.tenant();
-    if service.access.is_user_name_in(tenant, short_name(role, tenant).unwrap_or(role)) {
+    if node.access.is_user_name_in(tenant, short_name(role, tenant).unwrap_or(role)) {
         for name in names_of(namespace, role) {
             grants.remove(&name);
         }

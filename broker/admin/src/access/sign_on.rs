@@ -54,7 +54,7 @@ struct SignOnToken {
 fn configured(service: &BrokerService) -> AdminResult<&Arc<SignOn>> {
     let missing =
         || AdminError::not_found("single sign-on").with_hint("start the brokers with --console-client-id");
-    service.sign_on.as_ref().ok_or_else(missing)
+    service.sessions.sign_on.as_ref().ok_or_else(missing)
 }
 
 /// Names the provider without contacting it, so that the sign-in page does not depend on it.

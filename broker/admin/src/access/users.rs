@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 
 use axum::response::NoContent;
 use axum::{Extension, Json};
-use magnetar_broker_core::secrets;
-use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_metadata::access::users::KeySecret;
-use magnetar_broker_metadata::access::users::{ADMINISTRATOR, KnownUser, User};
+use magnetar_broker_cluster::node::Node;
+use magnetar_broker_maintenance::secrets;
+use magnetar_broker_metadata::access::users::{ADMINISTRATOR, KeySecret, KnownUser, User};
 use magnetar_broker_metadata::access::{Caller, Permission};
 use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_common::topic_name::NamespaceName;
@@ -118,7 +117,7 @@ async fn update(
 
 /// Creates a user in `new_home`, or changes an existing user if that is `None`.
 async fn apply(
-    service: &BrokerService,
+    node: &Node,
     caller: &Caller,
     name: &str,
     new_home: Option<NamespaceName>,
@@ -126,12 +125,12 @@ async fn apply(
 ) -> AdminResult<NoContent> {
     // The password is hashed only for a caller that may use it, because that takes milliseconds.
     match &new_home {
-        Some(home) => service.access.check(caller, &Permission::Administer(home.tenant().into())).await?,
-        None => drop(service.access.user_for(caller, name).await?),
+        Some(home) => node.access.check(caller, &Permission::Administer(home.tenant().into())).await?,
+        None => drop(node.access.user_for(caller, name).await?),
     }
     let mut password = None;
     if let Some(text) = &changes.password {
-        password = Some(service.access.password_for(caller, name, text).await?);
+        password = Some(node.access.password_for(caller, name, text).await?);
     }
     let edit = |user: &mut User, is_new: bool| {
         if new_home.is_some() && !is_new {
@@ -151,7 +150,7 @@ async fn apply(
         }
         Ok(())
     };
-    service.change_user(caller, name, new_home.as_ref(), &edit).await?;
+    node.change_user(caller, name, new_home.as_ref(), &edit).await?;
     Ok(NoContent)
 }
 
@@ -160,7 +159,7 @@ async fn remove(
     Extension(caller): Extension<Caller>,
     InPath(name): InPath<String>,
 ) -> AdminResult<NoContent> {
-    service.delete_user(&caller, &name).await?;
+    service.deletions.delete_user(&caller, &name).await?;
     Ok(NoContent)
 }
 

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine};
 use bytes::Bytes;
-use magnetar_broker_core::inspection::PropertyDecoder;
+use magnetar_broker_core::service::inspection::PropertyDecoder;
 use magnetar_broker_message::schemas::{Codec, Format};
 use magnetar_broker_message::selector::Selector;
 use magnetar_broker_topic::timestamp::iso8601;

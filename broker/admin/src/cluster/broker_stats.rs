@@ -153,7 +153,7 @@ async fn divide_rates(
     if used.values().flatten().any(|part| !part.is_finite()) {
         return Err(AdminError::bad_request("resource group usage values must be finite numbers"));
     }
-    Ok(Json(service.divide_rates(&broker, used)))
+    Ok(Json(service.rates.divide(&broker, used)))
 }
 
 #[derive(Default, Serialize, JsonSchema)]

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::extract::OriginalUri;
 use axum::response::NoContent;
-use magnetar_broker_core::fitness::Stance;
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::fitness::Stance;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_message::schemas::Strategy;
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::topic_name::NamespaceName;
@@ -20,8 +20,7 @@ use crate::http::responses::Served;
 use crate::http::routes::Requirement::{Login, Public, Superuser};
 use crate::http::routes::{get, post};
 use crate::http::targets;
-use crate::plan;
-use crate::{Routes, Service};
+use crate::{Routes, Service, plan};
 
 pub(crate) fn routes() -> Routes {
     Routes::new()
@@ -37,16 +36,16 @@ pub(crate) fn routes() -> Routes {
 }
 
 /// Returns this broker's id, which is `host:port` of its HTTP port, as in Pulsar.
-pub(crate) fn id(service: &BrokerService) -> &str {
-    let url = service.advertised.http_url.as_str();
+pub(crate) fn id(node: &Node) -> &str {
+    let url = node.advertised.http_url.as_str();
     url.strip_prefix("http://").unwrap_or(url)
 }
 
 /// Returns the ids of all brokers in the cluster.
-pub(crate) fn ids(service: &BrokerService) -> Vec<String> {
-    match &service.cluster {
+pub(crate) fn ids(node: &Node) -> Vec<String> {
+    match &node.cluster {
         Some(cluster) => cluster.directory().now().keys().cloned().collect(),
-        None => vec![id(service).to_owned()],
+        None => vec![id(node).to_owned()],
     }
 }
 

@@ -2,7 +2,7 @@
 
 use axum::Json;
 use axum::response::NoContent;
-use magnetar_broker_core::secrets;
+use magnetar_broker_maintenance::secrets;
 use magnetar_broker_metadata::namespace::ClusterData;
 use magnetar_common::layout;
 use schemars::JsonSchema;

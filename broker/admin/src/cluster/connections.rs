@@ -4,7 +4,7 @@ use axum::Extension;
 use axum::http::Method;
 use axum::response::NoContent;
 use magnetar_broker_cluster::calls::Gathered;
-use magnetar_broker_core::service::clients::ConnectionView;
+use magnetar_broker_core::clients::ConnectionView;
 use magnetar_broker_metadata::access::Caller;
 
 use crate::http::error::AdminResult;
@@ -26,7 +26,7 @@ async fn list(
     Extension(caller): Extension<Caller>,
     params: Params,
 ) -> AdminResult<Collected<Gathered<ConnectionView>>> {
-    let mut connections = service.connections_for(&caller).await?;
+    let mut connections = service.clients.connections_for(&caller).await?;
     if let Some(user) = params.get("user") {
         connections.items.retain(|connection| connection.user.as_deref() == Some(user));
     }
@@ -41,11 +41,11 @@ async fn close(
     Extension(caller): Extension<Caller>,
     InPath(id): InPath<String>,
 ) -> AdminResult<NoContent> {
-    service.close_connection(&caller, &id).await?;
+    service.clients.close_connection(&caller, &id).await?;
     Ok(NoContent)
 }
 
 async fn close_own(service: Service, InPath(id): InPath<String>) -> NoContent {
-    service.close_own_connection(&id);
+    service.clients.close_own_connection(&id);
     NoContent
 }

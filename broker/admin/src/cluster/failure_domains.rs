@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::response::NoContent;
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_metadata::isolation::FailureDomain;
 use magnetar_common::layout;
 use serde::Deserialize;
@@ -39,9 +39,9 @@ impl DomainPath {
     }
 }
 
-async fn all(service: &BrokerService, cluster: &str) -> AdminResult<BTreeMap<String, FailureDomain>> {
-    service.store.check_clusters(&[cluster.to_owned()]).await?;
-    Ok(service.store.failure_domains(cluster).await?)
+async fn all(node: &Node, cluster: &str) -> AdminResult<BTreeMap<String, FailureDomain>> {
+    node.store.check_clusters(&[cluster.to_owned()]).await?;
+    Ok(node.store.failure_domains(cluster).await?)
 }
 
 async fn list(

@@ -3,8 +3,8 @@
 use axum::Json;
 use axum::http::{Method, StatusCode};
 use magnetar_broker_cluster::calls::Route;
-use magnetar_broker_core::fitness::{Finding, Lack, Report, Stance};
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::fitness::{Finding, Lack, Report, Stance};
+use magnetar_broker_cluster::node::Node;
 
 use crate::http::error::{AdminError, AdminResult};
 use crate::http::extract::Params;
@@ -30,8 +30,8 @@ async fn status(service: Service, params: Params) -> AdminResult<&'static str> {
 }
 
 /// Fails with status 503 until this broker has read the users, rules, schemas and other definitions.
-pub(crate) fn fail_while_loading(service: &BrokerService) -> AdminResult<()> {
-    if !service.access.is_loading() {
+pub(crate) fn fail_while_loading(node: &Node) -> AdminResult<()> {
+    if !node.access.is_loading() {
         return Ok(());
     }
     Err(AdminError::new(
@@ -41,8 +41,8 @@ pub(crate) fn fail_while_loading(service: &BrokerService) -> AdminResult<()> {
 }
 
 /// Fails with status 503 if this broker has one of these stances.
-pub(crate) fn fail_if_aside(service: &BrokerService, stances: &[Stance]) -> AdminResult<()> {
-    match service.reason_to_step_aside(stances) {
+pub(crate) fn fail_if_aside(node: &Node, stances: &[Stance]) -> AdminResult<()> {
+    match node.reason_to_step_aside(stances) {
         Some(reason) => Err(AdminError::new(StatusCode::SERVICE_UNAVAILABLE, reason)),
         None => Ok(()),
     }
@@ -58,8 +58,8 @@ async fn report(service: Service, params: Params) -> Json<Report> {
     Json(service.fitness_report())
 }
 
-pub(crate) async fn alerts(service: &BrokerService) -> Vec<Alert> {
-    service.unfit_brokers().await.iter().map(alert).collect()
+pub(crate) async fn alerts(node: &Node) -> Vec<Alert> {
+    node.unfit_brokers().await.iter().map(alert).collect()
 }
 
 fn alert(finding: &Finding) -> Alert {

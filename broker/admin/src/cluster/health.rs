@@ -12,8 +12,9 @@ use axum::http::StatusCode;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
+use magnetar_broker_cluster::fitness::Stance;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::client::{ClientError, Consumer, ConsumerOptions, Producer, ProducerEvent};
-use magnetar_broker_core::fitness::Stance;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_message::Format;
 use magnetar_broker_metadata::namespace::heartbeat_of;
@@ -126,8 +127,8 @@ impl HealthCheck {
 
 /// Returns the name of this broker's health check topic. A standalone broker uses a fixed name that does not
 /// depend on its address.
-fn topic(service: &BrokerService) -> Result<TopicName, String> {
-    let id = service.cluster.as_ref().map_or("standalone", |cluster| cluster.id());
+fn topic(node: &Node) -> Result<TopicName, String> {
+    let id = node.cluster.as_ref().map_or("standalone", |cluster| cluster.id());
     heartbeat_of(id)
         .ok_or_else(|| format!("the broker address {id} is not valid in the name of the health check topic"))
 }
@@ -158,7 +159,7 @@ async fn round_trip(
     message: Bytes,
 ) -> Result<Bytes, ClientError> {
     let (sender, mut events) = mpsc::unbounded_channel();
-    let budget = service.budget_for(topic);
+    let budget = service.messaging.budget_for(topic);
     let mut producer =
         Producer::internal(topic.clone(), service.new_client_id(), Format::Pulsar, budget, sender).await?;
     let options = ConsumerOptions {
@@ -170,7 +171,7 @@ async fn round_trip(
         initial_position: InitialPosition::Latest,
         is_durable: false,
     };
-    let mut consumer = Consumer::subscribe(service, name, options).await?;
+    let mut consumer = Consumer::subscribe(&service.messaging, name, options).await?;
     producer.send(0, message).await;
     let Some(ProducerEvent::Outcome { result, .. }) = events.recv().await else {
         return Err(ClientError::Detached);
@@ -187,20 +188,20 @@ async fn round_trip(
 }
 
 /// Builds a test message with a random payload.
-fn message(service: &BrokerService) -> Bytes {
+fn message(node: &Node) -> Bytes {
     let metadata = api::MessageMetadata {
         producer_name: "health".into(),
-        publish_time: service.clock.unix_ms(),
+        publish_time: node.clock.unix_ms(),
         ..Default::default()
     };
-    entry::build(&metadata, &service.random.next_u64().to_be_bytes())
+    entry::build(&metadata, &node.random.next_u64().to_be_bytes())
 }
 
 /// Extends the failure text `found` with the likely cause and advice, based on the registered bookies.
-async fn explain(service: &BrokerService, found: String) -> String {
+async fn explain(node: &Node, found: String) -> String {
     let bookies = tokio::select! {
-        bookies = Bookies::read(&service.metadata) => bookies,
-        () = service.clock.sleep(EXPLAIN_TIMEOUT) => {
+        bookies = Bookies::read(&node.metadata) => bookies,
+        () = node.clock.sleep(EXPLAIN_TIMEOUT) => {
             return format!("{found}, and the metadata store is not responding; check etcd");
         }
     };
@@ -208,7 +209,7 @@ async fn explain(service: &BrokerService, found: String) -> String {
         Ok(bookies) => bookies,
         Err(error) => return format!("{found}, and the metadata store returned an error: {error}"),
     };
-    too_few_bookies(&bookies, service.config.ensemble).unwrap_or_else(|| {
+    too_few_bookies(&bookies, node.config.ensemble).unwrap_or_else(|| {
         format!(
             "{found}; {} bookies are registered as writable, so check their logs",
             bookies.writable().count()
@@ -218,15 +219,15 @@ async fn explain(service: &BrokerService, found: String) -> String {
 
 /// Deletes the health check topics of brokers that have left the cluster or changed their address, which
 /// would otherwise accumulate.
-async fn delete_abandoned(service: &BrokerService) {
-    let alive: Vec<TopicName> = match &service.cluster {
+async fn delete_abandoned(node: &Node) {
+    let alive: Vec<TopicName> = match &node.cluster {
         Some(cluster) => cluster.directory().now().keys().filter_map(|id| heartbeat_of(id)).collect(),
         None => Vec::new(),
     };
-    let own = topic(service);
-    let found = service.store.heartbeats().await.unwrap_or_default();
+    let own = topic(node);
+    let found = node.store.heartbeats().await.unwrap_or_default();
     for topic in found.iter().filter(|topic| !alive.contains(topic) && own.as_ref() != Ok(topic)) {
-        if let Err(error) = service.topics.delete(topic, true, async {}).await {
+        if let Err(error) = node.topics.delete(topic, true, async {}).await {
             tracing::debug!(%topic, %error, "could not delete the health check topic of a departed broker; skipping it");
         }
     }
@@ -276,8 +277,10 @@ mod tests {
         let topics = Arc::new(Waiting::default());
         let loader = Arc::clone(&topics) as Arc<dyn LoadTopic>;
         let metadata = Arc::new(MemoryStore::new());
-        let service =
-            Arc::new(BrokerService::alone(BrokerConfig::default(), metadata, environment, owner, loader));
+        let service = BrokerService::new(
+            Node::alone(BrokerConfig::default(), metadata, environment, owner, loader),
+            Default::default(),
+        );
         let check = Arc::new(HealthCheck::default());
         for (round, wait) in [STORE_TIMEOUT, WAIT_MIN, WAIT_MIN].into_iter().enumerate() {
             let ask = |_| {

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::OriginalUri;
 use axum::http::StatusCode;
 use futures::future::join;
-use magnetar_broker_core::fitness::Finding;
+use magnetar_broker_cluster::fitness::Finding;
 use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_common::layout;
 use schemars::JsonSchema;
@@ -15,8 +15,7 @@ use crate::http::extract::Params;
 use crate::http::responses::Collected;
 use crate::http::routes::Requirement::Superuser;
 use crate::http::routes::get;
-use crate::survey::overview;
-use crate::survey::{Bookie, Storage, Usage};
+use crate::survey::{Bookie, Storage, Usage, overview};
 use crate::{Routes, Service};
 
 /// The response to `GET /admin/v2/broker-stats/brokers`.

@@ -4,8 +4,8 @@
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::NoContent;
-use magnetar_broker_core::losses::{self, Census, LossError, Preview, Scope};
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::node::Node;
+use magnetar_broker_maintenance::losses::{self, Census, LossError, Preview, Scope};
 use magnetar_common::metadata::MetadataError;
 use magnetar_common::topic_name::TopicName;
 
@@ -39,12 +39,12 @@ fn unavailable(reason: impl std::fmt::Display) -> AdminError {
 }
 
 /// Returns the topic that the request names. A topic that does not exist is refused, because it would look healthy.
-async fn topic(service: &BrokerService, params: &Params) -> AdminResult<Option<TopicName>> {
+async fn topic(node: &Node, params: &Params) -> AdminResult<Option<TopicName>> {
     let Some(name) = params.get("topic") else { return Ok(None) };
     let topic: TopicName = name.parse()?;
-    let exists = service.store.topic_exists(&topic).await?
-        || service.store.partitions(&topic).await?.is_some()
-        || service.store.scalable(&topic).await?.is_some();
+    let exists = node.store.topic_exists(&topic).await?
+        || node.store.partitions(&topic).await?.is_some()
+        || node.store.scalable(&topic).await?.is_some();
     if !exists {
         return Err(AdminError::not_found(format!("topic {topic}")));
     }
@@ -53,9 +53,9 @@ async fn topic(service: &BrokerService, params: &Params) -> AdminResult<Option<T
 
 async fn count(service: Service, params: Params) -> AdminResult<Json<Census>> {
     let counted = match topic(&service, &params).await? {
-        Some(topic) => service.count_replicas(Scope::Topic(&topic)).await,
-        None if params.flag("cached") => service.recent_replicas().await,
-        None => service.count_replicas(Scope::Cluster).await,
+        Some(topic) => service.replicas.count(Scope::Topic(&topic)).await,
+        None if params.flag("cached") => service.replicas.recent().await,
+        None => service.replicas.count(Scope::Cluster).await,
     };
     counted.map(Json).map_err(|reason| unavailable(format!("the state of the replicas is unknown: {reason}")))
 }

@@ -4,7 +4,7 @@
 use axum::Json;
 use axum::response::NoContent;
 use magnetar_broker_cluster::balance::ResourceQuota;
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::layout;
@@ -26,11 +26,11 @@ pub(crate) fn routes() -> Routes {
         )
 }
 
-async fn stored(service: &BrokerService, key: &str) -> AdminResult<Option<ResourceQuota>> {
-    Ok(service.store.setting(key).await?)
+async fn stored(node: &Node, key: &str) -> AdminResult<Option<ResourceQuota>> {
+    Ok(node.store.setting(key).await?)
 }
 
-async fn set(service: &BrokerService, key: &str, body: &JsonBody<ResourceQuota>) -> AdminResult<NoContent> {
+async fn set(node: &Node, key: &str, body: &JsonBody<ResourceQuota>) -> AdminResult<NoContent> {
     let wanted = body.json()?;
     if !wanted.is_valid() {
         return Err(AdminError::precondition("the values of a resource quota must not be negative"));
@@ -39,15 +39,15 @@ async fn set(service: &BrokerService, key: &str, body: &JsonBody<ResourceQuota>)
         *quota = wanted.clone();
         Ok(())
     };
-    service.store.change_setting(key, "the resource quota", change).await?;
+    node.store.change_setting(key, "the resource quota", change).await?;
     Ok(NoContent)
 }
 
 /// Returns the metadata key of a bundle's resource quota, or 412 if the namespace has no such bundle.
-async fn key(service: &BrokerService, name: &NamespaceName, bundle: &str) -> AdminResult<String> {
+async fn key(node: &Node, name: &NamespaceName, bundle: &str) -> AdminResult<String> {
     let unknown = || AdminError::precondition(format!("{bundle} is not a bundle of namespace {name}"));
     let range: BundleRange = bundle.parse().map_err(|_| unknown())?;
-    if targets::bundles(service, name).await?.has(range) {
+    if targets::bundles(node, name).await?.has(range) {
         Ok(layout::resource_quota(Some((name, range))))
     } else {
         Err(unknown())

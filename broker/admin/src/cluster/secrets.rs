@@ -1,7 +1,7 @@
 //! Shows whether the stored secrets are encrypted. Pulsar does not have this path.
 
 use axum::Json;
-use magnetar_broker_core::secrets::{self, SecretsStatus};
+use magnetar_broker_maintenance::secrets::{self, SecretsStatus};
 
 use crate::http::error::AdminResult;
 use crate::http::routes::Requirement::Metrics;

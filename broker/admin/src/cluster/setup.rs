@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use axum::Json;
 use futures::future::join4;
 use magnetar_broker_cluster::calls::{Gathered, routes};
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::storage_quotas::QUOTA_FIELD;
+use magnetar_broker_maintenance::storage_quotas::QUOTA_FIELD;
 use magnetar_broker_metadata::namespace::{SYSTEM_TENANT, StoreError};
 use magnetar_common::layout;
 use schemars::JsonSchema;
@@ -88,20 +89,20 @@ fn own(service: &BrokerService) -> BrokerSetup {
     }
 }
 
-async fn tenants_without_quota(service: &BrokerService) -> Result<Vec<String>, StoreError> {
+async fn tenants_without_quota(node: &Node) -> Result<Vec<String>, StoreError> {
     let mut tenants = Vec::new();
-    if has_quota(service, &format!("cluster:{}", service.config.cluster)).await? {
+    if has_quota(node, &format!("cluster:{}", node.config.cluster)).await? {
         return Ok(tenants);
     }
-    for tenant in service.store.tenants().await? {
-        if tenant != SYSTEM_TENANT && !has_quota(service, &format!("tenant:{tenant}")).await? {
+    for tenant in node.store.tenants().await? {
+        if tenant != SYSTEM_TENANT && !has_quota(node, &format!("tenant:{tenant}")).await? {
             tenants.push(tenant);
         }
     }
     Ok(tenants)
 }
 
-async fn has_quota(service: &BrokerService, group: &str) -> Result<bool, StoreError> {
-    let record: Option<Value> = service.store.setting(&layout::resource_group(group)).await?;
+async fn has_quota(node: &Node, group: &str) -> Result<bool, StoreError> {
+    let record: Option<Value> = node.store.setting(&layout::resource_group(group)).await?;
     Ok(record.is_some_and(|record| record[QUOTA_FIELD].as_u64() > Some(0)))
 }

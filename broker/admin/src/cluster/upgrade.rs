@@ -1,8 +1,8 @@
 //! Shows which release each server runs, and finalises an upgrade. Pulsar does not have these paths.
 
 use axum::Json;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_cluster::ownership::Directory;
-use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_common::{bookies, layout, version};
@@ -75,16 +75,15 @@ async fn finalize(service: Service, params: Params) -> AdminResult<Json<UpgradeS
     Ok(Json(status))
 }
 
-async fn status(service: &BrokerService) -> Result<UpgradeStatus, StoreError> {
-    let own_id = brokers::id(service);
+async fn status(node: &Node) -> Result<UpgradeStatus, StoreError> {
+    let own_id = brokers::id(node);
     let mut servers = vec![Server {
         name: format!("broker {own_id}"),
         version: Some(version::full()),
         format_version: Some(FormatVersion::NEWEST),
     }];
-    if service.cluster.is_some() {
-        for (id, record) in
-            Directory::read_all(&service.metadata).await?.iter().filter(|(id, _)| *id != own_id)
+    if node.cluster.is_some() {
+        for (id, record) in Directory::read_all(&node.metadata).await?.iter().filter(|(id, _)| *id != own_id)
         {
             let release = &record.broker_version_string;
             servers.push(Server {
@@ -96,11 +95,11 @@ async fn status(service: &BrokerService) -> Result<UpgradeStatus, StoreError> {
             });
         }
     }
-    for id in service.metadata.children(layout::COOKIES).await? {
+    for id in node.metadata.children(layout::COOKIES).await? {
         let Ok(id) = id.parse() else { continue };
-        let (version, format_version) = bookies::release_of(&service.metadata, &id).await?.unzip();
+        let (version, format_version) = bookies::release_of(&node.metadata, &id).await?.unzip();
         servers.push(Server { name: format!("bookie {id}"), version: version.flatten(), format_version });
     }
-    let format_version = format_version::read(&service.metadata).await?;
+    let format_version = format_version::read(&node.metadata).await?;
     Ok(UpgradeStatus { format_version, newest_format_version: FormatVersion::NEWEST, servers })
 }

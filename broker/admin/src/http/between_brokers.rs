@@ -6,13 +6,14 @@ use std::sync::Arc;
 use axum::Json;
 use axum::http::Method;
 use magnetar_broker_backup as backup;
-use magnetar_broker_cluster::calls::Endpoint;
-use magnetar_broker_cluster::calls::Route;
-use magnetar_broker_core::protocol::{GROUP_USAGE, Groups, PURGE_GROUPS};
-use magnetar_broker_core::readers::groups;
-use magnetar_broker_core::service::{BrokerService, clients, group_lag, indexing};
-use magnetar_broker_core::storage_quotas;
-use magnetar_broker_core::transactions;
+use magnetar_broker_cluster::calls::{Endpoint, Route};
+use magnetar_broker_cluster::groups::{GROUP_USAGE, Groups, PURGE_GROUPS};
+use magnetar_broker_cluster::node::indexing;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::{clients, transactions};
+use magnetar_broker_maintenance::inventory::group_lag;
+use magnetar_broker_maintenance::readers::groups;
+use magnetar_broker_maintenance::storage_quotas;
 use magnetar_broker_metadata::access::Refusal;
 use magnetar_broker_scalable as controller;
 use magnetar_broker_topic::ConsumerUsage;
@@ -24,9 +25,9 @@ use crate::http::error::{AdminError, AdminResult};
 use crate::http::extract::Body;
 use crate::http::routes::for_brokers;
 use crate::http::targets;
-use crate::readers::kafka_groups;
+use crate::readers::{self, kafka_groups};
 use crate::survey::object_stores;
-use crate::{Routes, Service, readers};
+use crate::{Routes, Service};
 
 /// The route at which a broker lists its own refusals.
 pub(crate) const REFUSALS: Endpoint<(), Vec<Refusal>> = Endpoint::new(Route::Refusals);
@@ -40,7 +41,7 @@ pub(crate) fn routes() -> Routes {
             backup::STEP,
             async |service: Broker, request| Ok(backup::serve_peer(&service, request).await?),
         )
-        .serve(clients::CONNECTIONS, async |service: Broker, ()| Ok(service.own_connections()))
+        .serve(clients::CONNECTIONS, async |service: Broker, ()| Ok(service.clients.own_connections()))
         .serve(controller::ORDER, async |service: Broker, (segment, order)| {
             Ok(controller::carry_out(&service, &segment.parse()?, &order).await?)
         })
@@ -48,38 +49,36 @@ pub(crate) fn routes() -> Routes {
             Ok(controller::serve(&service, &topic.parse::<TopicName>()?.scalable(), request).await?)
         })
         .serve(group_lag::REPORT, async |service: Broker, report| {
-            group_lag::receive(&service, report);
+            group_lag::receive(&service.inventory, report);
             Ok(())
         })
-        .serve(
-            groups::GROUPS,
-            async |service: Broker, question| Ok(groups::answer(&service, question).await?),
-        )
+        .serve(groups::GROUPS, async |service: Broker, question| {
+            Ok(groups::answer(&service.readers, question).await?)
+        })
         .serve(storage_quotas::REPORT, async |service: Broker, report| {
-            Ok(storage_quotas::answer(&service, report)?)
+            Ok(storage_quotas::answer(&service.storage, report)?)
         })
         .serve(indexing::INDEX, async |service: Broker, partition| {
             Ok(indexing::index_here(&targets::load(&service, &partition.parse()?).await?).await?)
         })
-        .serve(PURGE_GROUPS, async |service: Broker, purge| {
-            Ok(kafka(&service)?.serve_purge(&service, purge).await?)
-        })
+        .serve(PURGE_GROUPS, async |service: Broker, purge| Ok(kafka(&service)?.serve_purge(purge).await?))
         .serve(GROUP_USAGE, usage)
         .serve(object_stores::FAILING, async |service: Broker, ()| Ok(object_stores::failing(&service)))
         .serve(readers::WORK, readers::serve)
         .serve(transactions::PEER, async |service: Broker, request| {
-            Ok(transactions::serve_peer(&service, request).await)
+            Ok(transactions::serve_peer(&service.transactions, request).await)
         })
 }
 
 fn kafka(service: &BrokerService) -> AdminResult<&dyn Groups> {
     service
-        .groups_of(kafka_groups::PROTOCOL)
+        .groups
+        .of(kafka_groups::PROTOCOL)
         .ok_or_else(|| AdminError::not_found("the Kafka protocol handler"))
 }
 
 async fn usage(service: Broker, topics: Vec<String>) -> AdminResult<BTreeMap<String, ConsumerUsage>> {
-    Ok(kafka(&service)?.serve_usage(&service, topics).await?)
+    Ok(kafka(&service)?.serve_usage(topics).await?)
 }
 
 impl Routes {

@@ -11,7 +11,7 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_cluster::calls::http::PeerAnswer;
 use magnetar_broker_cluster::calls::routes;
 use magnetar_broker_cluster::lookup::{Located, LookupOptions};
-use magnetar_broker_core::service::{BrokerService, partitions};
+use magnetar_broker_cluster::node::{Node, partitions};
 use magnetar_broker_metadata::access::Caller;
 use magnetar_broker_metadata::namespace::LoadError;
 use magnetar_broker_topic::StartPosition;
@@ -56,7 +56,7 @@ fn significance(response: &PeerAnswer) -> Option<usize> {
 /// first error response, if any. A 404 or 409 counts as an error only if no partition succeeded, because such
 /// a partition is already in the requested state.
 pub(crate) async fn to_partitions(
-    service: &BrokerService,
+    node: &Node,
     topic: &TopicName,
     rest: &str,
     request: Request,
@@ -74,8 +74,8 @@ pub(crate) async fn to_partitions(
     {
         let params = Params::from_request_parts(&mut head, &()).await?;
         if !params.flag("force") {
-            let topics = targets::expand(service, topic).await?;
-            partitions::check_no_consumers(service, topics, &name).await?;
+            let topics = targets::expand(node, topic).await?;
+            partitions::check_no_consumers(node, topics, &name).await?;
         }
     }
     let caller = head.extensions.get::<Caller>();
@@ -87,18 +87,18 @@ pub(crate) async fn to_partitions(
             call = call.for_caller(caller);
         }
         async move {
-            let located = service.ownership.locate(&partition, LookupOptions::default()).await?;
+            let located = node.ownership.locate(&partition, LookupOptions::default()).await?;
             let (Located::Serves(owner) | Located::Ask { broker: owner, .. }) = located;
-            service.calls.call(&owner, &call).await.required().map_err(AdminError::from)
+            node.calls.call(&owner, &call).await.required().map_err(AdminError::from)
         }
     };
-    let mut responses: Vec<PeerAnswer> = stream::iter(targets::expand(service, topic).await?)
+    let mut responses: Vec<PeerAnswer> = stream::iter(targets::expand(node, topic).await?)
         .map(call)
         .buffered(targets::TOPICS_AT_A_TIME)
         .try_collect()
         .await?;
     if head.method == Method::PUT && matches!(segments[..], ["subscription", _]) {
-        let added = targets::added_since(service, topic, responses.len()).await?;
+        let added = targets::added_since(node, topic, responses.len()).await?;
         let more: Vec<PeerAnswer> =
             stream::iter(added).map(call).buffered(targets::TOPICS_AT_A_TIME).try_collect().await?;
         responses.extend(more);

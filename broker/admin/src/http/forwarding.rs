@@ -19,6 +19,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use magnetar_broker_cluster::calls::http::{ORIGINAL_PRINCIPAL, REDIRECTS_MAX, redirected};
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::access::ORIGINAL_DETAILS;
 use magnetar_common::net::Link;
@@ -122,19 +123,19 @@ fn uses_advertised_host(request: &Request, http_url: &str) -> bool {
     advertised.is_some() && advertised.as_ref().map(parts) == dialled.as_ref().map(parts)
 }
 
-async fn follow(service: &BrokerService, head: Parts, body: Bytes, first: String) -> AdminResult<Response> {
+async fn follow(node: &Node, head: Parts, body: Bytes, first: String) -> AdminResult<Response> {
     let mut to = first;
     for _ in 0..REDIRECTS_MAX {
         let call = tokio::select! {
-            response = call(service, &head, body.clone(), &to) => response,
-            () = service.clock.sleep(RESPONSE_TIMEOUT) => Err(io::ErrorKind::TimedOut.into()),
+            response = call(node, &head, body.clone(), &to) => response,
+            () = node.clock.sleep(RESPONSE_TIMEOUT) => Err(io::ErrorKind::TimedOut.into()),
         };
         let response = call.map_err(|error| {
             let broker = to.split('/').nth(2).unwrap_or_default();
             let reason = format!("cannot reach the responsible broker {broker}: {error}; retry the request");
             AdminError::new(StatusCode::BAD_GATEWAY, reason)
         })?;
-        match redirected(&response).filter(|next| service.calls.may_follow(next)) {
+        match redirected(&response).filter(|next| node.calls.may_follow(next)) {
             Some(next) => to = next,
             None => return Ok(response),
         }
@@ -144,13 +145,13 @@ async fn follow(service: &BrokerService, head: Parts, body: Bytes, first: String
 }
 
 /// Sends the same request to another broker and streams back its response.
-async fn call(service: &BrokerService, head: &Parts, body: Bytes, to: &str) -> io::Result<Response> {
+async fn call(node: &Node, head: &Parts, body: Bytes, to: &str) -> io::Result<Response> {
     let mut request = Request::builder().method(&head.method);
     if let Some(headers) = request.headers_mut() {
         *headers = end_to_end(&head.headers);
     }
     let request = request.body(body).map_err(io::Error::other)?;
-    let (mut head, body) = service.calls.peers.send(to, head.extensions.get(), request).await?.into_parts();
+    let (mut head, body) = node.calls.peers.send(to, head.extensions.get(), request).await?.into_parts();
     head.headers = end_to_end(&head.headers);
     Ok(Response::from_parts(head, Body::new(body)))
 }

@@ -12,10 +12,10 @@ use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use magnetar_broker_cluster::calls::http::ORIGINAL_PRINCIPAL;
-use magnetar_broker_core::coordinator::StateTopic;
-use magnetar_broker_core::fitness::Stance;
+use magnetar_broker_cluster::fitness::Stance;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::session::{Payer, Permit, Renewal, Session};
+use magnetar_broker_core::state_topic::StateTopic;
 use magnetar_broker_core::transactions::is_state_topic;
 use magnetar_broker_metadata::access::rules::Operation;
 use magnetar_broker_metadata::access::{
@@ -87,7 +87,7 @@ async fn authorize_and_run(
     let permit = admitted.as_ref().map(|admitted| &admitted.permit);
     let payer = match permit.and_then(Permit::produced_topic).filter(|_| requirement == Requirement::Publish)
     {
-        Some(topic) => service.payer_of_message(topic).await,
+        Some(topic) => service.sessions.payer_of_message(topic).await,
         None => Payer::new(permit.and_then(Permit::tenant), &caller),
     };
     let handling = request_body::run_charged(service, payer, Request::from_parts(head, body), next);
@@ -168,7 +168,7 @@ async fn admit(
     let connection = head.extensions.get::<LatestSession>().cloned().unwrap_or_default();
     let earlier = connection.0.lock().clone();
     let details = head.headers.get(ORIGINAL_DETAILS).map(HeaderValue::as_bytes);
-    let session = Session::login_after(earlier.as_ref(), service, login, details, link).await?;
+    let session = Session::login_after(earlier.as_ref(), &service.sessions, login, details, link).await?;
     *connection.0.lock() = Some(session.clone());
     // Such a broker cannot learn of a revocation, and other brokers would carry its requests out. Flags name the other roles.
     let is_by_stored_permission =

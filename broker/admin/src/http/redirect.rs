@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use axum::Extension;
 use axum::extract::{OriginalUri, Request, State};
-use axum::http::Method;
-use axum::http::{StatusCode, Uri, header};
+use axum::http::{Method, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use magnetar_broker_cluster::lookup::{Located, LookupOptions, Owner};
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::topic_name::{NamespaceName, TopicName, decode};
 
@@ -86,16 +86,16 @@ enum Destination {
 }
 
 async fn destination(
-    service: &BrokerService,
+    node: &Node,
     topic: &TopicName,
     rest: &str,
     method: &Method,
     uri: &Uri,
 ) -> AdminResult<Destination> {
-    if service.store.namespace(topic.namespace()).await?.is_none() {
+    if node.store.namespace(topic.namespace()).await?.is_none() {
         return Ok(Destination::Local);
     }
-    if topic.partition().is_none() && service.store.partitions(topic).await?.is_some() {
+    if topic.partition().is_none() && node.store.partitions(topic).await?.is_some() {
         // The empty suffix is handled locally, where the handler rejects creating or deleting a partitioned
         // topic as a plain one.
         let is_ours = WHOLE_TOPIC_PATHS.contains(&rest)
@@ -106,8 +106,8 @@ async fn destination(
     let authoritative =
         uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "authoritative=true"));
     let asked = LookupOptions { authoritative, listener: None };
-    Ok(match service.ownership.locate(topic, asked).await? {
-        Located::Serves(owner) if owner == service.advertised => Destination::Local,
+    Ok(match node.ownership.locate(topic, asked).await? {
+        Located::Serves(owner) if owner == node.advertised => Destination::Local,
         Located::Serves(owner) => Destination::Other(redirect(&owner, uri, false)),
         Located::Ask { broker, authoritative } => Destination::Other(redirect(&broker, uri, authoritative)),
     })

@@ -42,7 +42,7 @@ pub(crate) async fn run_charged(
         return next.run(request).await;
     }
     let memory = Arc::new(BodyMemory {
-        memory: service.request_memory.clone(),
+        memory: service.sessions.request_memory.clone(),
         payer,
         kept_bytes_max: service.config.largest_message_bytes() + crate::BODY_BYTES_MAX,
         charge: OnceLock::new(),

@@ -4,8 +4,8 @@
 use futures::stream::{self, StreamExt};
 use magnetar_broker_cluster::balance::BrokerRecord;
 use magnetar_broker_cluster::calls::routes::THIS_BROKER;
-use magnetar_broker_core::service::BrokerService;
-pub(crate) use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
+use magnetar_broker_cluster::node::Node;
+pub(crate) use magnetar_broker_cluster::node::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_metadata::namespace::Policies;
 use magnetar_broker_topic::Handle;
 use magnetar_common::bundles::Bundles;
@@ -15,13 +15,13 @@ use crate::http::error::{AdminError, AdminResult};
 use crate::http::extract::Params;
 
 /// Returns a topic's handle, loading the topic if necessary. Never creates the topic.
-pub(crate) async fn load(service: &BrokerService, topic: &TopicName) -> AdminResult<Handle> {
-    Ok(service.topics.get_or_load(topic, false).await?)
+pub(crate) async fn load(node: &Node, topic: &TopicName) -> AdminResult<Handle> {
+    Ok(node.topics.get_or_load(topic, false).await?)
 }
 
 /// Returns the partitions of a partitioned topic, or the topic itself if it is not partitioned.
-pub(crate) async fn expand(service: &BrokerService, topic: &TopicName) -> AdminResult<Vec<TopicName>> {
-    match service.store.partitions(topic).await? {
+pub(crate) async fn expand(node: &Node, topic: &TopicName) -> AdminResult<Vec<TopicName>> {
+    match node.store.partitions(topic).await? {
         Some(record) => Ok((0..record.partitions).map(|partition| topic.with_partition(partition)).collect()),
         None => Ok(vec![topic.clone()]),
     }
@@ -29,20 +29,16 @@ pub(crate) async fn expand(service: &BrokerService, topic: &TopicName) -> AdminR
 
 /// Returns the partitions that a topic has gained since it had `count`. The creation of a subscription ends with
 /// these, because their growth may have finished before partition 0 had the subscription to copy.
-pub(crate) async fn added_since(
-    service: &BrokerService,
-    topic: &TopicName,
-    count: usize,
-) -> AdminResult<Vec<TopicName>> {
-    Ok(expand(service, topic).await?.into_iter().skip(count).collect())
+pub(crate) async fn added_since(node: &Node, topic: &TopicName, count: usize) -> AdminResult<Vec<TopicName>> {
+    Ok(expand(node, topic).await?.into_iter().skip(count).collect())
 }
 
 /// Returns the topic itself or its partitions, omitting partitions that were never used. Those are empty, and
 /// loading one would create it.
-pub(crate) async fn used(service: &BrokerService, topic: &TopicName) -> AdminResult<Vec<TopicName>> {
+pub(crate) async fn used(node: &Node, topic: &TopicName) -> AdminResult<Vec<TopicName>> {
     let mut used = Vec::new();
-    for name in expand(service, topic).await? {
-        if name == *topic || is_used(service, &name).await? {
+    for name in expand(node, topic).await? {
+        if name == *topic || is_used(node, &name).await? {
             used.push(name);
         }
     }
@@ -51,20 +47,20 @@ pub(crate) async fn used(service: &BrokerService, topic: &TopicName) -> AdminRes
 
 /// Returns whether a partition may hold data. Always true for a non-persistent partition, which has no
 /// metadata record to check.
-pub(crate) async fn is_used(service: &BrokerService, partition: &TopicName) -> AdminResult<bool> {
-    Ok(partition.domain() == Domain::NonPersistent || service.store.topic_exists(partition).await?)
+pub(crate) async fn is_used(node: &Node, partition: &TopicName) -> AdminResult<bool> {
+    Ok(partition.domain() == Domain::NonPersistent || node.store.topic_exists(partition).await?)
 }
 
 /// Returns a namespace's policies, or 404.
-pub(crate) async fn policies(service: &BrokerService, namespace: &NamespaceName) -> AdminResult<Policies> {
-    let found = service.store.namespace(namespace).await?;
+pub(crate) async fn policies(node: &Node, namespace: &NamespaceName) -> AdminResult<Policies> {
+    let found = node.store.namespace(namespace).await?;
     found.ok_or_else(|| AdminError::not_found(format!("namespace {namespace}")))
 }
 
 /// Returns a namespace's bundle boundaries, or 404.
-pub(crate) async fn bundles(service: &BrokerService, namespace: &NamespaceName) -> AdminResult<Bundles> {
-    let policies = policies(service, namespace).await?;
-    match &service.cluster {
+pub(crate) async fn bundles(node: &Node, namespace: &NamespaceName) -> AdminResult<Bundles> {
+    let policies = policies(node, namespace).await?;
+    match &node.cluster {
         Some(cluster) => Ok(cluster.boundaries().get(namespace).await?.bundles),
         None => Ok(policies.bundles),
     }
@@ -72,13 +68,10 @@ pub(crate) async fn bundles(service: &BrokerService, namespace: &NamespaceName) 
 
 /// Returns the topics of a namespace that exist in storage. Partitions that were never used are omitted,
 /// because operating on one would create it.
-pub(crate) async fn stored(
-    service: &BrokerService,
-    namespace: &NamespaceName,
-) -> AdminResult<Vec<TopicName>> {
+pub(crate) async fn stored(node: &Node, namespace: &NamespaceName) -> AdminResult<Vec<TopicName>> {
     let mut stored = Vec::new();
-    for topic in service.store.topics(namespace).await? {
-        if service.store.topic_exists(&topic).await? {
+    for topic in node.store.topics(namespace).await? {
+        if node.store.topic_exists(&topic).await? {
             stored.push(topic);
         }
     }
@@ -87,8 +80,8 @@ pub(crate) async fn stored(
 
 /// Unloads the topics concurrently, and returns the first error after all have been attempted. Their clients
 /// reconnect.
-pub(crate) async fn unload(service: &BrokerService, topics: Vec<TopicName>) -> AdminResult<()> {
-    let close = |topic: TopicName| async move { service.topics.unload(&topic).await };
+pub(crate) async fn unload(node: &Node, topics: Vec<TopicName>) -> AdminResult<()> {
+    let close = |topic: TopicName| async move { node.topics.unload(&topic).await };
     let mut outcomes = stream::iter(topics).map(close).buffer_unordered(TOPICS_AT_A_TIME);
     let mut failure = None;
     while let Some(outcome) = outcomes.next().await {
@@ -98,6 +91,6 @@ pub(crate) async fn unload(service: &BrokerService, topics: Vec<TopicName>) -> A
 }
 
 /// Returns the brokers that contribute to a list or a sum. A request from another broker asks for this one's part alone.
-pub(crate) fn other_brokers(service: &BrokerService, params: &Params) -> Vec<BrokerRecord> {
-    if params.flag(THIS_BROKER) { Vec::new() } else { service.calls.other_brokers() }
+pub(crate) fn other_brokers(node: &Node, params: &Params) -> Vec<BrokerRecord> {
+    if params.flag(THIS_BROKER) { Vec::new() } else { node.calls.other_brokers() }
 }

@@ -4,8 +4,8 @@ use axum::Json;
 use axum::http::StatusCode;
 use bytes::Bytes;
 use magnetar_broker_cluster::calls::routes;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::client::check_entry_size;
-use magnetar_broker_core::service::BrokerService;
 use magnetar_common::topic_name::TopicName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -35,7 +35,7 @@ pub(super) async fn copy(
     let topic = &partition_of(service, &topic, change.id).await?;
     let call = routes::copy_message(topic, &change).for_caller(&browser.caller);
     let here = || async {
-        service.check_plaintext_allowed(topic).await?;
+        service.messaging.check_plaintext_allowed(topic).await?;
         let history = targets::load(service, topic).await?.history(None).await?;
         if history.is_aborted(change.id.position) {
             return Err(AdminError::precondition(format!("{} belongs to an aborted transaction", change.id)));
@@ -53,12 +53,8 @@ pub(super) async fn copy(
 }
 
 /// Returns the partition that `id` names, or the topic itself if it is not partitioned.
-pub(crate) async fn partition_of(
-    service: &BrokerService,
-    topic: &TopicName,
-    id: Id,
-) -> AdminResult<TopicName> {
-    match (service.store.partitions(topic).await?, id.partition) {
+pub(crate) async fn partition_of(node: &Node, topic: &TopicName, id: Id) -> AdminResult<TopicName> {
+    match (node.store.partitions(topic).await?, id.partition) {
         (None, _) => Ok(topic.clone()),
         (Some(_), Some(partition)) => Ok(topic.with_partition(partition)),
         (Some(_), None) => Err(AdminError::precondition(format!(

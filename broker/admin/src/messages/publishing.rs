@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use axum::{Extension, Json};
 use bytes::Bytes;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::client::{BatchWriter, ClientError, EntrySchema, ProducerOptions, Stored};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::access::Caller;
@@ -247,7 +248,7 @@ async fn publish(
             "the requested partition does not exist: {topic} has {partitions} partitions"
         )));
     }
-    service.check_plaintext_allowed(topic).await?;
+    service.messaging.check_plaintext_allowed(topic).await?;
     let mut partitioner = Partitioner::Murmur3;
     if partition.is_none() && batch.messages.iter().any(|message| message.key.is_some()) {
         let name = partitioner_name.unwrap_or("auto");
@@ -274,7 +275,7 @@ async fn publish(
     let chosen: Vec<_> = entries.iter().map(|(target, _)| target.partition()).collect();
     let schema = if version.is_some() { EntrySchema::Accepted } else { EntrySchema::Absent };
     let options = ProducerOptions { schema, client_version: "REST".into(), ..ProducerOptions::default() };
-    let mut writer = BatchWriter::new(service, options);
+    let mut writer = BatchWriter::new(&service.messaging, options);
     let outcomes = writer.write(entries).await;
     writer.close().await;
     let reason_bytes_max = REASON_BYTES_MAX.min(repeated_bytes_max);
@@ -311,11 +312,11 @@ async fn schema(
         return Err(unsupported_type(schema.r#type()));
     }
     service.access.check_producer_schema(&service.schemas, caller, topic, &schema).await?;
-    Ok((Some(service.register_schema(topic, &schema).await?), schema.r#type()))
+    Ok((Some(service.messaging.register_schema(topic, &schema).await?), schema.r#type()))
 }
 
 async fn without_schema(service: &BrokerService, topic: &TopicName) -> AdminResult<(Option<u64>, Type)> {
-    Ok((service.producer_schema(topic, None).await?, Type::None))
+    Ok((service.messaging.producer_schema(topic, None).await?, Type::None))
 }
 
 fn encode(of: Type, text: &str) -> AdminResult<Bytes> {
@@ -343,13 +344,8 @@ fn unsupported_type(of: Type) -> AdminError {
     ))
 }
 
-fn metadata(
-    service: &BrokerService,
-    batch: &Messages,
-    message: Message,
-    version: Option<u64>,
-) -> api::MessageMetadata {
-    let now_ms = service.clock.unix_ms();
+fn metadata(node: &Node, batch: &Messages, message: Message, version: Option<u64>) -> api::MessageMetadata {
+    let now_ms = node.clock.unix_ms();
     let after = message.deliver_after_ms.map(|wait| (now_ms as i64).saturating_add(wait));
     let properties = message.properties.unwrap_or_default().into_iter();
     api::MessageMetadata {

@@ -1,7 +1,7 @@
 //! Reports what each tenant or role holds on this broker.
 
-use magnetar_broker_core::protocol::Metric;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::protocol::Metric;
 use magnetar_broker_topic::accounts::{Accounts, Limit, Owner, Purpose};
 
 /// Returns the metrics of the accounts. An amount of zero is left out.
@@ -50,7 +50,7 @@ pub(super) fn metrics(accounts: &Accounts) -> Vec<Metric> {
 pub(super) fn storage_metrics(service: &BrokerService) -> Vec<Metric> {
     let mut quotas = Vec::new();
     let mut used = Vec::new();
-    for (account, usage) in service.storage_quotas.usage().into_iter().filter(|_| service.is_leader()) {
+    for (account, usage) in service.storage.quotas.usage().into_iter().filter(|_| service.is_leader()) {
         let kind = if account.contains('/') { "namespace" } else { "tenant" };
         let labels = vec![("kind", kind.to_owned()), ("name", account)];
         used.extend(usage.used_bytes.map(|bytes| (labels.clone(), bytes)));

@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicU64;
 
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::unloaded::Figures;
+use magnetar_broker_maintenance::unloaded::Figures;
 use magnetar_broker_topic::{TopicStats, replication};
 use magnetar_common::topic_name::TopicName;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -166,7 +166,7 @@ impl Families {
         let labels = ClusterLabels { cluster: service.config.cluster.clone() };
         self.connections.get_or_create(&labels).set(count(service.connections.count()));
         self.connections_created.get_or_create(&labels).set(number(service.connections.accepted()));
-        self.publish_buffer.get_or_create(&labels).set(count(service.publish_budget.used()));
+        self.publish_buffer.get_or_create(&labels).set(count(service.messaging.publish_budget.used()));
         self.loaded.get_or_create(&labels).set(count(topics));
         self.owned.get_or_create(&labels).set(number(total.topics));
         self.all_storage.get_or_create(&labels).set(number(total.storage_size));

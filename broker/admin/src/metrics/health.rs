@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use magnetar_broker_core::fitness::{Lack, Stance};
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::fitness::{Lack, Stance};
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_topic::meters::{BOUNDS_MICROS, Latencies};
 use magnetar_common::layout;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeMetric, MetricEncoder, NoLabelSet};
@@ -74,17 +74,17 @@ pub(super) struct Probe {
     took: Duration,
 }
 
-pub(super) async fn probe(service: &BrokerService) -> Probe {
-    let started = service.clock.now();
+pub(super) async fn probe(node: &Node) -> Probe {
+    let started = node.clock.now();
     let is_up = tokio::select! {
         biased;
-        read = service.metadata.get(layout::INSTANCE_ID) => read.is_ok(),
-        () = service.clock.sleep(PROBE_TIMEOUT) => false,
+        read = node.metadata.get(layout::INSTANCE_ID) => read.is_ok(),
+        () = node.clock.sleep(PROBE_TIMEOUT) => false,
     };
-    Probe { is_up, took: service.clock.now() - started }
+    Probe { is_up, took: node.clock.now() - started }
 }
 
-pub(super) fn register(registry: &mut Registry, service: &BrokerService, probe: Probe) {
+pub(super) fn register(registry: &mut Registry, node: &Node, probe: Probe) {
     let up = Gauge::<i64>::default();
     let seconds = Gauge::<f64, AtomicU64>::default();
     up.set(probe.is_up.into());
@@ -97,7 +97,7 @@ pub(super) fn register(registry: &mut Registry, service: &BrokerService, probe: 
     registry.register("magnetar_metadata_read_seconds", "Duration of that read", seconds);
 
     let lacks = Family::<LackLabels, Gauge>::default();
-    for lack in service.fitness_report().lacks {
+    for lack in node.fitness_report().lacks {
         lacks.get_or_create(&LackLabels { lack: lack.label().to_owned() }).set(1);
     }
     for lack in [Lack::Metadata, Lack::Bookies, Lack::Brokers] {
@@ -109,14 +109,14 @@ pub(super) fn register(registry: &mut Registry, service: &BrokerService, probe: 
         lacks,
     );
     let aside = Gauge::<i64>::default();
-    aside.set((service.fitness.stance() != Stance::Serving).into());
+    aside.set((node.fitness.stance() != Stance::Serving).into());
     registry.register(
         "magnetar_broker_aside",
         "1 if the broker leaves its work to a fitter one, otherwise 0",
         aside,
     );
 
-    let meters = &service.meters;
+    let meters = &node.meters;
     registry.register(
         "magnetar_publish_latency_seconds",
         "Time from a message's append to its receipt, without the wait for a rate limit",

@@ -5,9 +5,10 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 
 use futures::future::OptionFuture;
-use magnetar_broker_core::protocol::Metric;
-use magnetar_broker_core::service::group_lag::{self, GroupName, Lag};
-use magnetar_broker_core::service::{BrokerService, Census};
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::protocol::Metric;
+use magnetar_broker_maintenance::inventory::Census;
+use magnetar_broker_maintenance::inventory::group_lag::{self, GroupName, Lag};
 use magnetar_broker_topic::TopicStats;
 use magnetar_common::topic_name::TopicName;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -157,7 +158,7 @@ pub(super) async fn register_all(
             families.partition(topic, (index.start_offset, index.end_offset));
         }
     }
-    let groups = service.groups_of(crate::readers::kafka_groups::PROTOCOL);
+    let groups = service.groups.of(crate::readers::kafka_groups::PROTOCOL);
     let groups = OptionFuture::from(groups.map(|groups| groups.in_memory(super::STATS_TIMEOUT)));
     for group in groups.await.unwrap_or_default() {
         let namespace = group.namespace.to_string();
@@ -195,7 +196,7 @@ pub(super) fn register_largest(
     }
     let omitted_sums = families.lag_sums(census, most);
     // The groups with the fewest members are kept, because users alert on a group that has none.
-    let mut groups = group_lag::members(service);
+    let mut groups = group_lag::members(&service.inventory);
     let omitted_groups = Metric::keep_first(&mut groups, most, |one, other| {
         (one.count, &one.group).cmp(&(other.count, &other.group))
     });

@@ -25,8 +25,9 @@ use axum::response::{IntoResponse, Response};
 use families::Families;
 use futures::stream::{self, StreamExt};
 pub(crate) use lines::parse_line;
-use magnetar_broker_core::protocol::Metric;
-use magnetar_broker_core::service::{BrokerService, Census};
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::protocol::Metric;
+use magnetar_broker_maintenance::inventory::Census;
 use magnetar_broker_topic::{Handle, TopicStats};
 use magnetar_common::telemetry::process;
 use magnetar_common::topic_name::TopicName;
@@ -119,7 +120,7 @@ pub(crate) async fn exposition(service: &Arc<BrokerService>) -> Result<String, s
     let topics = stats_of(handles).await;
     let mut registry = Registry::default();
     let families = Families::register(&mut registry);
-    let census = service.census().await.ok_or(std::fmt::Error)?;
+    let census = service.inventory.census().await.ok_or(std::fmt::Error)?;
     let now_ms = service.clock.unix_ms();
     families.broker(service, topics.len(), &total(&census, now_ms));
     for (topic, gauges) in census.topics.iter().filter(|(_, gauges)| gauges.backlog > 0) {
@@ -135,7 +136,7 @@ pub(crate) async fn exposition(service: &Arc<BrokerService>) -> Result<String, s
     }
     protocols::register(&mut registry, metrics);
     let loaded: HashSet<&TopicName> = topics.iter().map(|(topic, _)| topic).collect();
-    for (topic, figures) in service.unloaded.figures() {
+    for (topic, figures) in service.inventory.unloaded.figures() {
         if !loaded.contains(&topic) && service.ownership.is_held(&topic) {
             families.unloaded(&service.config.cluster, &topic, &figures);
         }

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use magnetar_broker_backup::{self as backup, ScheduleStatus};
-use magnetar_broker_core::jobs::within;
-use magnetar_broker_core::protocol::Metric;
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_backup as backup;
+use magnetar_broker_backup::ScheduleStatus;
+use magnetar_broker_cluster::jobs::within;
+use magnetar_broker_cluster::node::Node;
+use magnetar_broker_core::service::protocol::Metric;
 use magnetar_broker_log::offload::Tier;
 use magnetar_common::topic_name::decode;
 use prometheus_client::metrics::counter::Counter;
@@ -63,18 +64,18 @@ pub(super) fn register(registry: &mut Registry, tier: &Tier) {
 }
 
 /// Returns the age of the last good backup. Only the leader does, and only while the metadata store responds.
-pub(super) async fn backup_metrics(service: &BrokerService) -> Vec<Metric> {
-    if service.tier.is_none() || !service.is_leader() {
+pub(super) async fn backup_metrics(node: &Node) -> Vec<Metric> {
+    if node.tier.is_none() || !node.is_leader() {
         return Vec::new();
     }
-    let status = within(&service.clock, STATUS_TIMEOUT, backup::schedule_status(service)).await;
+    let status = within(&node.clock, STATUS_TIMEOUT, backup::schedule_status(node)).await;
     let Some(Ok(ScheduleStatus { schedule, last_good_ms })) = status else { return Vec::new() };
     let mut metrics = Vec::new();
     if let Some(since_ms) = last_good_ms.or(schedule.as_ref().map(|schedule| schedule.since_ms)) {
         metrics.push(Metric {
             name: "magnetar_backup_age_seconds",
             help: "Time since the last complete backup of the cluster began or, without one, since backups were scheduled",
-            values: vec![(Vec::new(), service.clock.unix_ms().saturating_sub(since_ms) / 1_000)],
+            values: vec![(Vec::new(), node.clock.unix_ms().saturating_sub(since_ms) / 1_000)],
         });
     }
     if let Some(schedule) = schedule {

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use magnetar_broker_core::protocol::Metric;
-use magnetar_broker_core::service::{BrokerService, Census};
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::protocol::Metric;
+use magnetar_broker_maintenance::inventory::Census;
 use magnetar_broker_replication::Links;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;

@@ -1,13 +1,13 @@
 //! Exports the state of the ledgers' replicas, the reads from them, and the state and the disk space of a standalone's bookies.
 
-use std::sync::atomic::Ordering;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use magnetar_broker_core::losses::Census;
-use magnetar_broker_core::protocol::Metric;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::protocol::Metric;
+use magnetar_broker_maintenance::losses::Census;
 
 use crate::survey::{BookieState, Storage, restore_mode};
 
@@ -17,10 +17,10 @@ const REPLICAS_ALWAYS_REPORTED: usize = 3;
 /// Returns the metrics. In a cluster only the leader counts the replicas, and the bookies export their own disks.
 pub(super) async fn metrics(service: &Arc<BrokerService>) -> Vec<Metric> {
     let mut metrics = match &service.cluster {
-        Some(cluster) if cluster.is_leader() => replicas(service.recent_replicas().await.ok()),
+        Some(cluster) if cluster.is_leader() => replicas(service.replicas.recent().await.ok()),
         Some(_) => Vec::new(),
         None => {
-            let (census, storage) = tokio::join!(service.recent_replicas(), Storage::read(service));
+            let (census, storage) = tokio::join!(service.replicas.recent(), Storage::read(service));
             replicas(census.ok()).into_iter().chain(disks(&storage)).collect()
         }
     };
@@ -30,9 +30,8 @@ pub(super) async fn metrics(service: &Arc<BrokerService>) -> Vec<Metric> {
 }
 
 /// Returns the counters of the bytes that cross racks, if the broker has a rack.
-fn traffic_by_rack(service: &BrokerService) -> Vec<Metric> {
-    let counts =
-        service.ledgers.as_ref().and_then(|ledgers| ledgers.bytes_read().zip(ledgers.bytes_written()));
+fn traffic_by_rack(node: &Node) -> Vec<Metric> {
+    let counts = node.ledgers.as_ref().and_then(|ledgers| ledgers.bytes_read().zip(ledgers.bytes_written()));
     let Some((read, written)) = counts else { return Vec::new() };
     let by_rack = |name, help, own: u64, other: u64| Metric {
         name,
@@ -57,8 +56,8 @@ fn traffic_by_rack(service: &BrokerService) -> Vec<Metric> {
         by_rack(
             "magnetar_kafka_fetched_bytes_total",
             "Bytes that Kafka's consumers with a client.rack have fetched, from this broker's rack and from others",
-            service.meters.fetched_in_own_rack.load(Ordering::Relaxed),
-            service.meters.fetched_in_other_racks.load(Ordering::Relaxed),
+            node.meters.fetched_in_own_rack.load(Ordering::Relaxed),
+            node.meters.fetched_in_other_racks.load(Ordering::Relaxed),
         ),
     ]
 }

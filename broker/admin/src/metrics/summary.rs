@@ -6,9 +6,10 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use futures::future::join_all;
-use magnetar_broker_core::protocol::Metric;
-use magnetar_broker_core::service::{BrokerService, Census};
-use magnetar_broker_core::unloaded::Figures;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::protocol::Metric;
+use magnetar_broker_maintenance::inventory::Census;
+use magnetar_broker_maintenance::unloaded::Figures;
 use magnetar_broker_topic::{TopicStats, is_internal_cursor};
 use magnetar_common::telemetry::process;
 use magnetar_common::topic_name::TopicName;
@@ -32,7 +33,7 @@ struct Backlogs {
 
 /// Renders the summary. Returns `None` if the broker is stopping.
 pub(super) async fn exposition(service: &Arc<BrokerService>) -> Option<Result<String, std::fmt::Error>> {
-    let census = service.census().await?;
+    let census = service.inventory.census().await?;
     let mut registry = Registry::default();
     let (mut metrics, backlogs) = tokio::join!(
         register_broker(&mut registry, service, &census, OBJECTS_MAX),
@@ -51,7 +52,7 @@ pub(super) async fn exposition(service: &Arc<BrokerService>) -> Option<Result<St
         let mut text = process::metrics(true);
         encode(&mut text, &registry).map(|()| text)
     };
-    service.searches.counting.compute(render).await
+    service.inventory.counting.compute(render).await
 }
 
 /// Records the totals and the top topics, and returns the count of the others.
@@ -83,10 +84,11 @@ fn topics_with_largest_backlogs(census: &Census) -> HashSet<TopicName> {
 impl Backlogs {
     async fn read(service: &Arc<BrokerService>, census: &Arc<Census>) -> Option<Backlogs> {
         let census = Arc::clone(census);
-        let topics = service.searches.counting.compute(move || topics_with_largest_backlogs(&census)).await?;
+        let topics =
+            service.inventory.counting.compute(move || topics_with_largest_backlogs(&census)).await?;
         let handles = Vec::from_iter(topics.iter().filter_map(|topic| service.topics.get(topic)));
         let loaded = join_all(handles.into_iter().map(stats_in_time)).await;
-        let unloaded = service.unloaded_figures(topics).await;
+        let unloaded = service.inventory.unloaded_figures(topics).await;
         Some(Backlogs { loaded: loaded.into_iter().flatten().collect(), unloaded })
     }
 

@@ -25,7 +25,7 @@ pub(super) async fn register(registry: &mut Registry, service: &Arc<BrokerServic
     let overview = |coordinator: Local| async move {
         tokio::time::timeout(super::STATS_TIMEOUT, coordinator.overview()).await.ok()?.ok()
     };
-    let overviews = join_all(Local::running(service).into_iter().map(overview)).await;
+    let overviews = join_all(Local::running(&service.transactions).into_iter().map(overview)).await;
     let now_ms = service.clock.unix_ms();
     for (coordinator_id, overview) in overviews.into_iter().flatten() {
         let labels = CoordinatorLabels { cluster: service.config.cluster.clone(), coordinator_id };

@@ -6,6 +6,7 @@ use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
 use axum::http::Method;
 use axum::{Extension, Json};
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::access::Caller;
 use magnetar_broker_topic::{AMQP_SUBSCRIPTION, COMPACTION_CURSOR, StartPosition};
@@ -214,8 +215,8 @@ pub(crate) async fn expire_all(
     skip_in_topic(&service, &caller, &topic, Readers::Cursors, younger_than(&service, age_seconds)).await
 }
 
-fn younger_than(service: &BrokerService, age_seconds: u64) -> Start {
-    Start::Time(service.clock.unix_ms().saturating_sub(age_seconds.saturating_mul(1_000)))
+fn younger_than(node: &Node, age_seconds: u64) -> Start {
+    Start::Time(node.clock.unix_ms().saturating_sub(age_seconds.saturating_mul(1_000)))
 }
 
 async fn skip_in_topic(

@@ -20,6 +20,7 @@ use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json, RequestPartsExt, Router};
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
 use serde::{Deserialize, Serialize};
 use tower::ServiceExt;
@@ -162,10 +163,10 @@ async fn respond(service: Arc<BrokerService>, requirements: &Requirements, reque
 }
 
 /// Returns an empty plan, or 404 if the path names a topic in a missing namespace.
-async fn harmless(service: &BrokerService, request: Request) -> Planned {
+async fn harmless(node: &Node, request: Request) -> Planned {
     let (mut head, _) = request.into_parts();
     if let Ok(Topic(topic)) = head.extract().await {
-        targets::policies(service, topic.namespace()).await?;
+        targets::policies(node, topic.namespace()).await?;
     }
     Ok(Json(Plan::default()))
 }

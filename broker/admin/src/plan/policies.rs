@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::{Extension, Json};
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::access::Caller;
 use magnetar_broker_metadata::namespace::{BrokerSettings, Policies, SYSTEM_TENANT};
@@ -93,12 +94,8 @@ pub(crate) async fn remove_default(
 }
 
 /// Returns the record from which a namespace's topics inherit.
-fn inherited(
-    service: &BrokerService,
-    mut policies: Policies,
-    settings: &BrokerSettings,
-) -> AdminResult<Record> {
-    settings.complete(&mut policies, &service.config.cluster);
+fn inherited(node: &Node, mut policies: Policies, settings: &BrokerSettings) -> AdminResult<Record> {
+    settings.complete(&mut policies, &node.config.cluster);
     serde_json::to_value(policies).and_then(serde_json::from_value).map_err(AdminError::internal)
 }
 
@@ -113,21 +110,20 @@ impl Inherited {
         Change { before: TopicPolicies::new(&self.before, own), after: TopicPolicies::new(&self.after, own) }
     }
 
-    async fn of_topic(&self, service: &BrokerService, topic: &TopicName) -> AdminResult<Change> {
+    async fn of_topic(&self, node: &Node, topic: &TopicName) -> AdminResult<Change> {
         let Change { before, after } =
-            self.with(&service.store.topic_policies(topic).await?.unwrap_or_default());
+            self.with(&node.store.topic_policies(topic).await?.unwrap_or_default());
         Ok(Change { before: before.of(topic), after: after.of(topic) })
     }
 }
 
-fn cuts(service: &BrokerService, change: &Change) -> Vec<unread::Cut> {
-    change.cuts(&service.config.cluster, service.clock.unix_ms())
+fn cuts(node: &Node, change: &Change) -> Vec<unread::Cut> {
+    change.cuts(&node.config.cluster, node.clock.unix_ms())
 }
 
 /// Returns whether a change can take messages from a topic's readers, or lock its clients out.
-fn may_harm(service: &BrokerService, change: &Change) -> bool {
-    !cuts(service, change).is_empty()
-        || writes::client_limits(change).iter().any(|(_, limit)| limit.is_some())
+fn may_harm(node: &Node, change: &Change) -> bool {
+    !cuts(node, change).is_empty() || writes::client_limits(change).iter().any(|(_, limit)| limit.is_some())
 }
 
 async fn harms(

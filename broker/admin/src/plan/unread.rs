@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::access::{Caller, Permission, Scope};
 use magnetar_broker_metadata::namespace::internal_topics::is_internal;
@@ -93,15 +94,12 @@ struct Loss {
 }
 
 /// Returns the topics of users in these namespaces. A partitioned topic appears once, and a scalable topic as its segments.
-pub(super) async fn topics_of(
-    service: &BrokerService,
-    namespaces: &[NamespaceName],
-) -> AdminResult<Vec<TopicName>> {
+pub(super) async fn topics_of(node: &Node, namespaces: &[NamespaceName]) -> AdminResult<Vec<TopicName>> {
     let mut topics = BTreeSet::new();
     for namespace in namespaces {
         let partitioned =
-            BTreeSet::from_iter(service.store.partitioned_topics(Domain::Persistent, namespace).await?);
-        for topic in service.store.stored_topics(namespace).await? {
+            BTreeSet::from_iter(node.store.partitioned_topics(Domain::Persistent, namespace).await?);
+        for topic in node.store.stored_topics(namespace).await? {
             let whole = topic.without_partition();
             topics.insert(if partitioned.contains(&whole) { whole } else { topic });
         }
@@ -111,28 +109,28 @@ pub(super) async fn topics_of(
 }
 
 /// Returns the topics that store the messages of one name, or 404.
-pub(super) async fn parts_of(service: &BrokerService, topic: &TopicName) -> AdminResult<Vec<TopicName>> {
+pub(super) async fn parts_of(node: &Node, topic: &TopicName) -> AdminResult<Vec<TopicName>> {
     if topic.domain() == Domain::NonPersistent {
         return Ok(Vec::new());
     }
     // A scalable topic shares its policies with its regular name, and a migrated one keeps its former partitions.
-    if topic.form() != Form::Segment && topic.partition().is_none() && is_scalable(service, topic).await? {
-        let mut parts = service.store.stored_topics(topic.namespace()).await?;
+    if topic.form() != Form::Segment && topic.partition().is_none() && is_scalable(node, topic).await? {
+        let mut parts = node.store.stored_topics(topic.namespace()).await?;
         parts.retain(|stored| stored.whole() == topic.whole());
         return Ok(parts);
     }
-    if service.store.topic_exists(topic).await? || service.store.partitions(topic).await?.is_some() {
+    if node.store.topic_exists(topic).await? || node.store.partitions(topic).await?.is_some() {
         return Ok(vec![topic.clone()]);
     }
     // A partition that was never used is empty.
-    if topic.partition().is_some() && service.store.partitions(&topic.without_partition()).await?.is_some() {
+    if topic.partition().is_some() && node.store.partitions(&topic.without_partition()).await?.is_some() {
         return Ok(Vec::new());
     }
     Err(AdminError::not_found(format!("topic {topic}")))
 }
 
-async fn is_scalable(service: &BrokerService, topic: &TopicName) -> AdminResult<bool> {
-    Ok(service.store.scalable(&topic.scalable()).await?.is_some())
+async fn is_scalable(node: &Node, topic: &TopicName) -> AdminResult<bool> {
+    Ok(node.store.scalable(&topic.scalable()).await?.is_some())
 }
 
 /// Applies the same cuts to all topics.

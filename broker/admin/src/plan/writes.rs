@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use axum::{Extension, Json};
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::storage_quotas::QUOTA_FIELD;
+use magnetar_broker_maintenance::storage_quotas::QUOTA_FIELD;
 use magnetar_broker_metadata::access::Caller;
 use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_common::bookies::Bookies;
@@ -22,12 +23,8 @@ use crate::http::targets;
 use crate::readers::{Connected, Start, Work, at_owner};
 
 /// Warns if too few bookies are writable now for a ledger with this ensemble size.
-pub(super) async fn check_writable(
-    service: &BrokerService,
-    ensemble: u32,
-    plan: &mut Plan,
-) -> AdminResult<()> {
-    let writable = Bookies::read(&service.metadata).await.map_err(StoreError::from)?.writable().count();
+pub(super) async fn check_writable(node: &Node, ensemble: u32, plan: &mut Plan) -> AdminResult<()> {
+    let writable = Bookies::read(&node.metadata).await.map_err(StoreError::from)?.writable().count();
     if writable < ensemble as usize {
         plan.stop_writes(format!(
             "A new ledger needs {ensemble} writable bookies, and there are {writable}, so producers stop."
@@ -123,7 +120,7 @@ async fn limit_storage(
         "The storage quota of {account} becomes {} for all copies.",
         size(quota_bytes)
     ));
-    let used_bytes = match service.storage_quotas.usage().get(account).and_then(|usage| usage.used_bytes) {
+    let used_bytes = match service.storage.quotas.usage().get(account).and_then(|usage| usage.used_bytes) {
         Some(used_bytes) => used_bytes,
         // The brokers measure only the accounts that have a quota.
         None => {

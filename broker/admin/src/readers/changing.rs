@@ -6,6 +6,7 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use axum::response::NoContent;
 use axum::{Extension, Json};
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::access::rules::Operation;
 use magnetar_broker_metadata::access::{Caller, Object};
@@ -133,7 +134,7 @@ fn number<T: std::str::FromStr>(name: &str, text: &str) -> AdminResult<T> {
     text.parse().map_err(|_| AdminError::bad_request(format!("{name} must be a whole number, not {text:?}")))
 }
 
-fn target(service: &BrokerService, params: &Params) -> AdminResult<Target> {
+fn target(node: &Node, params: &Params) -> AdminResult<Target> {
     let missing = || {
         AdminError::bad_request(
             "name one target: --to earliest, --to latest, --since TIME or --offset NUMBER",
@@ -144,7 +145,7 @@ fn target(service: &BrokerService, params: &Params) -> AdminResult<Target> {
         (Some("latest"), None, None) => Ok(Target::Latest),
         (None, Some(since), None) => {
             let query = Query::parse(vec![("since".to_owned(), since.to_owned())])?;
-            query.since_ms(service.clock.unix_ms())?.map(Target::Time).ok_or_else(missing)
+            query.since_ms(node.clock.unix_ms())?.map(Target::Time).ok_or_else(missing)
         }
         (None, None, Some(offset)) => number("offset", offset).map(Target::Offset),
         _ => Err(missing()),

@@ -5,7 +5,7 @@ use axum::Extension;
 use axum::body::{Body as RawBody, to_bytes};
 use axum::http::{Method, StatusCode};
 use axum::response::NoContent;
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_metadata::access::{Caller, Permission, Scope};
 use magnetar_broker_topic::policies::{DEAD_LETTER_POLICIES, DeadLetterPolicy};
 use magnetar_common::topic_name::Domain;
@@ -67,11 +67,7 @@ async fn write(
 
 /// Checks that the dead-letter topic in `policy` is persistent. The caller must be allowed to produce to it,
 /// because the broker later writes dead letters with its own permissions.
-pub(crate) async fn check_target(
-    service: &BrokerService,
-    caller: &Caller,
-    policy: &Value,
-) -> AdminResult<()> {
+pub(crate) async fn check_target(node: &Node, caller: &Caller, policy: &Value) -> AdminResult<()> {
     if let Ok(DeadLetterPolicy { dead_letter_topic: Some(target), .. }) =
         serde_json::from_value(policy.clone())
     {
@@ -80,7 +76,7 @@ pub(crate) async fn check_target(
                 "a dead-letter topic must be persistent, or its messages would be lost",
             ));
         }
-        service.access.check(caller, &Permission::Produce(Scope::Topic(target.0))).await?;
+        node.access.check(caller, &Permission::Produce(Scope::Topic(target.0))).await?;
     }
     Ok(())
 }

@@ -10,7 +10,8 @@ use axum::{Extension, Json};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_cluster::calls::routes::{self, TopicRead};
 use magnetar_broker_cluster::catalog::Durability;
-use magnetar_broker_core::protocol::{Group, GroupsError, TopicGroups};
+use magnetar_broker_cluster::groups::{Group, GroupsError, TopicGroups};
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::access::Caller;
 use magnetar_broker_topic::Why;
@@ -48,20 +49,20 @@ async fn offsets(service: Service, Topic(topic): Topic) -> AdminResult<Json<(u64
     own_offsets(&service, &topic).await.map(Json)
 }
 
-async fn own_offsets(service: &BrokerService, partition: &TopicName) -> AdminResult<(u64, u64)> {
-    if !targets::is_used(service, partition).await? {
+async fn own_offsets(node: &Node, partition: &TopicName) -> AdminResult<(u64, u64)> {
+    if !targets::is_used(node, partition).await? {
         return Ok((0, 0));
     }
-    Ok(targets::load(service, partition).await?.gauges().await?.indexes)
+    Ok(targets::load(node, partition).await?.gauges().await?.indexes)
 }
 
 pub(crate) async fn offsets_at_owner(
-    service: &BrokerService,
+    node: &Node,
     caller: &Caller,
     topic: &TopicName,
 ) -> AdminResult<(u64, u64)> {
     let call = routes::read_topic(topic, TopicRead::KafkaOffsets).for_caller(caller);
-    service.calls.call_owner(topic, &call, || own_offsets(service, topic)).await.required()
+    node.calls.call_owner(topic, &call, || own_offsets(node, topic)).await.required()
 }
 
 impl From<GroupsError> for AdminError {
@@ -109,10 +110,10 @@ pub(crate) async fn groups(
     topic: &TopicName,
     is_local: bool,
 ) -> AdminResult<Vec<KafkaGroup>> {
-    let Some(stored) = service.groups_of(PROTOCOL).filter(|_| service.serves(PROTOCOL)) else {
+    let Some(stored) = service.groups.of(PROTOCOL).filter(|_| service.serves(PROTOCOL)) else {
         return Ok(Vec::new());
     };
-    let found = stored.of_topic(service, topic).await?;
+    let found = stored.of_topic(topic).await?;
     let TopicGroups { local, other_brokers, partitions } =
         found.ok_or_else(|| AdminError::not_found(format!("topic {}", topic.without_partition())))?;
     let numbers = match topic.partition() {

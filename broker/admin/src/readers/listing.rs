@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use axum::Extension;
 use futures::stream::{self, StreamExt};
-use magnetar_broker_core::inspection::Clients;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::inspection::Clients;
 use magnetar_broker_metadata::access::rules::Operation;
 use magnetar_broker_metadata::access::{Caller, Object};
 use magnetar_common::topic_name::{Domain, TopicName};
@@ -18,8 +19,7 @@ use super::{Lag, Listing, MEMBERS_MAX, Member, PartitionLag, Reader, ReaderKind}
 use crate::http::error::AdminResult;
 use crate::http::extract::{Params, Topic};
 use crate::http::responses::Collected;
-use crate::http::targets;
-use crate::http::targets::TOPICS_AT_A_TIME;
+use crate::http::targets::{self, TOPICS_AT_A_TIME};
 use crate::readers::kafka_groups;
 use crate::{KafkaGroup, Service};
 
@@ -269,14 +269,9 @@ async fn add_members(
 }
 
 /// Returns whether the caller may see the members of a Kafka group, which can belong to another tenant than its topic.
-async fn may_describe(
-    service: &BrokerService,
-    caller: &Caller,
-    namespace: &str,
-    group: &str,
-) -> AdminResult<bool> {
+async fn may_describe(node: &Node, caller: &Caller, namespace: &str, group: &str) -> AdminResult<bool> {
     let describing = Object::Group(namespace.parse()?, group.to_owned()).permission(Operation::Describe);
-    Ok(service.access.allows(caller, &describing).await?)
+    Ok(node.access.allows(caller, &describing).await?)
 }
 
 async fn group_members(

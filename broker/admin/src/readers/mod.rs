@@ -2,7 +2,7 @@
 //! groups and queues. Pulsar does not have these paths.
 //!
 //! Any broker serves a request, and asks the owner of each partition and the coordinator of each group. This module knows a
-//! protocol only through [`magnetar_broker_core::inspection`].
+//! protocol only through [`magnetar_broker_core::service::inspection`].
 
 pub(crate) mod backlog;
 mod changing;
@@ -18,7 +18,7 @@ pub(crate) mod subscriptions;
 
 use std::fmt;
 
-pub use magnetar_broker_core::inspection::{Member, ReaderKind};
+pub use magnetar_broker_core::service::inspection::{Member, ReaderKind};
 use magnetar_broker_topic::MessageCount;
 use magnetar_common::text::count;
 use schemars::JsonSchema;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use magnetar_broker_cluster::calls::{Endpoint, Route};
-use magnetar_broker_core::inspection::Inspection;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::inspection::Inspection;
 use magnetar_broker_topic::StartPosition;
 use magnetar_common::topic_name::TopicName;
 use serde::de::DeserializeOwned;
@@ -101,7 +101,7 @@ pub(super) async fn at_coordinator<T: DeserializeOwned>(
     group: &str,
     work: Work,
 ) -> AdminResult<T> {
-    let groups = service.groups_of(kafka_groups::PROTOCOL).ok_or_else(kafka_is_off)?;
+    let groups = service.groups.of(kafka_groups::PROTOCOL).ok_or_else(kafka_is_off)?;
     at_owner(service, &groups.state_topic_of(group), work).await
 }
 

@@ -1,6 +1,6 @@
 //! Decides whether a Kafka group that has members keeps up with its topic. This module does no I/O.
 
-use magnetar_broker_core::service::history::{Point, STEP_SECONDS};
+use magnetar_broker_maintenance::inventory::history::{Point, STEP_SECONDS};
 use magnetar_broker_topic::Why;
 use magnetar_common::text::{age, count};
 

@@ -150,7 +150,7 @@ impl<'a> Replay<'a> {
         }
         let history = handle.history(Some(subscription)).await?;
         let options = ProducerOptions { schema: EntrySchema::Accepted, ..ProducerOptions::default() };
-        let writer = BatchWriter::new(&browser.service, options);
+        let writer = BatchWriter::new(&browser.service.messaging, options);
         Ok(Replay { browser, topic, subscription, handle, history, writer, done: ReplayResult::default() })
     }
 

@@ -42,7 +42,7 @@ where
             let is_missing = creates && !service.store.topic_exists(&topic).await?;
             let handle = service.topics.get_or_load(&topic, is_missing).await?;
             if creates {
-                service.count_outside_consumers(&topic, &handle).await;
+                service.messaging.count_outside_consumers(&topic, &handle).await;
             }
             Ok::<_, AdminError>(change_topic(handle, &shared.0, &shared.1).await)
         }

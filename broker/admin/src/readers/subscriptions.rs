@@ -4,12 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use axum::Extension;
-use axum::Json;
 use axum::response::NoContent;
+use axum::{Extension, Json};
 use magnetar_broker_cluster::calls::routes::{self, TopicRead};
+use magnetar_broker_cluster::node::partitions;
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::service::partitions;
 use magnetar_broker_metadata::access::Caller;
 use magnetar_broker_topic::retention::ReaderChange;
 use magnetar_broker_topic::{Acked, Handle, SeekTarget, SourcePosition, StartPosition, TopicError};
@@ -27,12 +26,11 @@ use crate::http::routes::{get, post, put};
 use crate::http::targets;
 use crate::messages::entries;
 use crate::messages::message_id::{MessageId, MessageIds, ack_set_from, start_in_batch};
-use crate::plan;
 use crate::readers::backlog;
 use crate::readers::replay::all_but;
 use crate::readers::subscription_changes::{self, Selection};
 use crate::topics::check_properties_size;
-use crate::{Routes, Service};
+use crate::{Routes, Service, plan};
 
 pub(crate) fn names() -> Routes {
     Routes::new().route("/{tenant}/{namespace}/{topic}/subscriptions", get(Consume, list))

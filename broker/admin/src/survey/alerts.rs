@@ -1,7 +1,7 @@
 //! Derives alerts for operators from the cluster summary, each with its cause and a suggested fix. This
 //! module does no I/O.
 
-use magnetar_broker_core::losses::Census;
+use magnetar_broker_maintenance::losses::Census;
 use magnetar_common::text::{age, count, size};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

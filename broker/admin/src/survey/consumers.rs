@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use futures::future::join;
 use futures::stream::{self, StreamExt};
-use magnetar_broker_core::service::{BrokerService, Census};
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_maintenance::inventory::Census;
 use magnetar_broker_topic::{TopicStats, is_internal_cursor};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::checksum::crc32c;
@@ -116,7 +117,7 @@ impl Tallies {
 
     async fn of_groups(service: &BrokerService, query: &SummaryQuery) -> Tallies {
         let mut tallies = Tallies::default();
-        let Some(groups) = service.groups_of(kafka_groups::PROTOCOL) else { return tallies };
+        let Some(groups) = service.groups.of(kafka_groups::PROTOCOL) else { return tallies };
         for group in groups.in_memory(TIMEOUT).await.iter().filter(|group| group.members > 0) {
             for topic in BTreeSet::from_iter(group.offsets.keys().map(|(topic, _)| topic)) {
                 let has_room = tallies.0.len() < PARTITIONS_MAX || tallies.0.contains_key(topic.as_str());

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::config::BrokerConfig;
 use magnetar_broker_metadata::namespace::{StoreError, TOPIC_POLICIES};
@@ -98,10 +99,10 @@ pub struct Demands {
 
 impl Demands {
     /// Scans all policy records.
-    pub(crate) async fn read(service: &BrokerService) -> Demands {
+    pub(crate) async fn read(node: &Node) -> Demands {
         let mut found = Found::default();
         for (parent, marker) in RECORDS {
-            if let Err(error) = found.scan(service, parent, marker).await {
+            if let Err(error) = found.scan(node, parent, marker).await {
                 found.error = Some(error.to_string());
                 break;
             }
@@ -119,16 +120,16 @@ struct Found {
 }
 
 impl Found {
-    async fn scan(&mut self, service: &BrokerService, parent: &str, marker: &str) -> Result<(), StoreError> {
+    async fn scan(&mut self, node: &Node, parent: &str, marker: &str) -> Result<(), StoreError> {
         let prefix = format!("{parent}/");
         let mut last = None;
         loop {
-            let page = service.metadata.scan(&prefix, last.as_deref(), PAGE_RECORDS).await?;
+            let page = node.metadata.scan(&prefix, last.as_deref(), PAGE_RECORDS).await?;
             for (key, record) in &page {
                 if memchr::memmem::find(&record.bytes, marker.as_bytes()).is_none() {
                     continue;
                 }
-                match self.add(service, &key[prefix.len()..]).await {
+                match self.add(node, &key[prefix.len()..]).await {
                     Ok(()) => {}
                     Err(error @ StoreError::Metadata(_)) => return Err(error),
                     Err(error) => self.error = Some(error.to_string()),
@@ -142,25 +143,25 @@ impl Found {
     }
 
     /// Adds the demand of the namespace or the topic whose record has this path below its parent.
-    async fn add(&mut self, service: &BrokerService, path: &str) -> Result<(), StoreError> {
+    async fn add(&mut self, node: &Node, path: &str) -> Result<(), StoreError> {
         let topic_in = |tenant: &str, namespace: &str, local: &str| {
             format!("persistent://{tenant}/{namespace}/{local}").parse::<TopicName>().ok()
         };
         let (holder, policies) = match Vec::from_iter(path.split('/'))[..] {
             [tenant, namespace] if self.namespaces.insert(path.to_owned()) => {
                 let Some(topic) = topic_in(tenant, namespace, "any") else { return Ok(()) };
-                (format!("namespace {path}"), service.policies.with_own(&topic, &Default::default()).await?)
+                (format!("namespace {path}"), node.policies.with_own(&topic, &Default::default()).await?)
             }
             [tenant, namespace, "persistent", local] => {
                 let topic = decode(local).and_then(|local| topic_in(tenant, namespace, &local));
                 let Some(topic) = topic else { return Ok(()) };
-                (format!("topic {topic}"), service.policies.of(&topic).await?)
+                (format!("topic {topic}"), node.policies.of(&topic).await?)
             }
             _ => return Ok(()),
         };
         let quorums = match policies.quorums {
             Some(own) => LedgerQuorums { ensemble: own.ensemble, write: own.write, ack: own.ack },
-            None => LedgerQuorums::of(&service.config),
+            None => LedgerQuorums::of(&node.config),
         };
         let isolation = policies.isolation;
         let mut groups = BTreeSet::new();

@@ -9,7 +9,7 @@ use futures::stream::StreamExt;
 use magnetar_broker_cluster::balance::BrokerRecord;
 use magnetar_broker_cluster::calls::routes;
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::service::history::{Point, sum};
+use magnetar_broker_maintenance::inventory::history::{Point, sum};
 use magnetar_common::topic_name::TopicName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -72,7 +72,7 @@ async fn points(
     path: &str,
     brokers: Vec<BrokerRecord>,
 ) -> Vec<Sum> {
-    let mut all = service.history.points(topic);
+    let mut all = service.inventory.history.points(topic);
     let mut unknown_brokers = 0;
     let call = routes::own_part::<Vec<Point>>(path, None).within(PEER_TIMEOUT);
     let mut answers = service.calls.call_each(brokers, &call);

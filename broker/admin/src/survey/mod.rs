@@ -19,7 +19,7 @@ pub(crate) mod top;
 pub use alerts::Alert;
 pub(crate) use demands::RecentDemands;
 pub use demands::{Demand, Demands, LedgerQuorums};
-use magnetar_broker_core::losses::Census;
+use magnetar_broker_maintenance::losses::Census;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub(crate) use storage::too_few_bookies;

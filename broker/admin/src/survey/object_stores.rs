@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::stream::StreamExt;
 use magnetar_broker_cluster::balance::BrokerRecord;
 use magnetar_broker_cluster::calls::{Answer, Endpoint, Route};
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::node::Node;
 
 use super::{Alert, Summary};
 
@@ -20,21 +20,20 @@ pub(crate) struct Report {
 }
 
 /// Returns the names of the stores to which this broker's latest request has failed.
-pub(crate) fn failing(service: &BrokerService) -> Vec<String> {
-    let stores = service.tier.iter().flat_map(|tier| tier.stores());
+pub(crate) fn failing(node: &Node) -> Vec<String> {
+    let stores = node.tier.iter().flat_map(|tier| tier.stores());
     stores.filter(|store| store.health().is_failing).map(|store| store.info.name.clone()).collect()
 }
 
 /// Returns the reports of this broker and of `others`.
-pub(crate) async fn reports(service: &BrokerService, others: Vec<BrokerRecord>) -> Vec<Report> {
+pub(crate) async fn reports(node: &Node, others: Vec<BrokerRecord>) -> Vec<Report> {
     let call = FAILING.call(&()).within(PEER_TIMEOUT);
     let report = |(broker, answer): (BrokerRecord, Answer<_>)| Report {
         broker: broker.broker_id,
         failing: answer.required().map_err(|error| error.to_string()),
     };
-    let mut reports: Vec<Report> = service.calls.call_each(others, &call).map(report).collect().await;
-    reports
-        .push(Report { broker: crate::cluster::brokers::id(service).into(), failing: Ok(failing(service)) });
+    let mut reports: Vec<Report> = node.calls.call_each(others, &call).map(report).collect().await;
+    reports.push(Report { broker: crate::cluster::brokers::id(node).into(), failing: Ok(failing(node)) });
     reports.sort_by(|a, b| a.broker.cmp(&b.broker));
     reports
 }

@@ -85,7 +85,7 @@ async fn overview(
         crate::topics::transactions::alerts(&service),
     );
     let (summary, storage, replicas, stores, (demands, restore, mut further, of_transactions)) =
-        join5(summary, storage, service.recent_replicas(), stores, further).await;
+        join5(summary, storage, service.replicas.recent(), stores, further).await;
     further.extend(of_transactions);
     let Collected { is_partial, body: summary } = summary?;
     Ok(Collected {
@@ -178,7 +178,7 @@ async fn summary(
 }
 
 async fn own(service: &Arc<BrokerService>, query: SummaryQuery) -> Option<Summary> {
-    let census = service.census().await?;
+    let census = service.inventory.census().await?;
     let time_ms = service.clock.unix_ms();
     let is_cluster_wide = query.tenant.is_none() && query.namespace.is_none();
     let skipped = service.meters.skipped(time_ms);
@@ -193,7 +193,7 @@ async fn own(service: &Arc<BrokerService>, query: SummaryQuery) -> Option<Summar
     let (summary, attached) = if is_cluster_wide {
         spawn_blocking(count).await.ok()?
     } else {
-        service.searches.counting.compute(count).await?
+        service.inventory.counting.compute(count).await?
     };
     let id = brokers::id(service).into();
     let version = env!("CARGO_PKG_VERSION").into();

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
-use magnetar_broker_core::jobs::within;
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::jobs::within;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_metadata::namespace::{PartitionedTopicMetadata, SYSTEM_TENANT, StoreError};
 use magnetar_common::layout;
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, decode};
@@ -21,23 +21,19 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Summary {
     /// Gives whole topics their number of partitions, and fills the free rows with the topics that were never used.
-    pub(crate) async fn add_partitioned(&mut self, service: &BrokerService, query: &SummaryQuery) {
+    pub(crate) async fn add_partitioned(&mut self, node: &Node, query: &SummaryQuery) {
         let has_free_rows = self.topics.len() < query.limit;
         if has_free_rows || (query.is_whole && !self.topics.is_empty()) {
-            let outcome = within(&service.clock, TIMEOUT, self.add_records(service, query)).await;
+            let outcome = within(&node.clock, TIMEOUT, self.add_records(node, query)).await;
             self.may_lack_unused = has_free_rows && !matches!(outcome, Some(Ok(true)));
         }
     }
 
     /// Returns whether all records were read.
-    async fn add_records(
-        &mut self,
-        service: &BrokerService,
-        query: &SummaryQuery,
-    ) -> Result<bool, StoreError> {
+    async fn add_records(&mut self, node: &Node, query: &SummaryQuery) -> Result<bool, StoreError> {
         let scope = query.namespace.as_ref().or(query.tenant.as_ref()).map(|scope| format!("{scope}/"));
         let prefix = format!("{}/{}", layout::PARTITIONED_TOPICS, scope.unwrap_or_default());
-        let records = service.metadata.scan(&prefix, None, RECORDS_MAX).await?;
+        let records = node.metadata.scan(&prefix, None, RECORDS_MAX).await?;
         let mut partitions = BTreeMap::new();
         for (key, record) in &records {
             if let Some(topic) = topic_of(key).filter(|topic| query.includes(topic))
@@ -57,7 +53,7 @@ impl Summary {
 
         // A topic is also missing if it is unmeasured or its broker is unavailable, and must not seem empty then.
         let check = |(topic, count): (TopicName, u64)| async move {
-            Ok::<_, StoreError>((is_unused(service, &topic).await?, topic, count))
+            Ok::<_, StoreError>((is_unused(node, &topic).await?, topic, count))
         };
         let mut checked = stream::iter(partitions).map(check).buffered(TOPICS_AT_A_TIME);
         while self.topics.len() < query.limit
@@ -82,8 +78,8 @@ fn topic_of(key: &str) -> Option<TopicName> {
     TopicName::new(Domain::Persistent, NamespaceName::new(tenant, namespace).ok()?, &decode(local)?).ok()
 }
 
-async fn is_unused(service: &BrokerService, topic: &TopicName) -> Result<bool, StoreError> {
+async fn is_unused(node: &Node, topic: &TopicName) -> Result<bool, StoreError> {
     let first = layout::managed_ledger(&topic.with_partition(0).managed_ledger_name());
     let prefix = first.strip_suffix('0').expect("the name ends in the partition's number");
-    Ok(service.metadata.scan(prefix, None, 1).await?.is_empty())
+    Ok(node.metadata.scan(prefix, None, 1).await?.is_empty())
 }

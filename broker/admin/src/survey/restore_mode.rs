@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use magnetar_broker_core::protocol::Metric;
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::node::Node;
+use magnetar_broker_core::service::protocol::Metric;
 use magnetar_common::metadata::MetadataError;
 use magnetar_common::restore_mode;
 
@@ -14,26 +14,26 @@ use super::Alert;
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the pending bookies, or `None` if the mode is off. The store is read only while the mode is on.
-async fn pending(service: &BrokerService) -> Option<Result<BTreeSet<String>, MetadataError>> {
-    if !service.ledgers.as_ref()?.is_in_restore_mode() {
+async fn pending(node: &Node) -> Option<Result<BTreeSet<String>, MetadataError>> {
+    if !node.ledgers.as_ref()?.is_in_restore_mode() {
         return None;
     }
     let read = async {
-        match restore_mode::read(&service.metadata, &service.clock).await? {
-            Some(mode) => mode.pending(&service.metadata).await.map(Some),
+        match restore_mode::read(&node.metadata, &node.clock).await? {
+            Some(mode) => mode.pending(&node.metadata).await.map(Some),
             None => Ok(None),
         }
     };
     tokio::select! {
         pending = read => pending.transpose(),
-        () = service.clock.sleep(READ_TIMEOUT) => {
+        () = node.clock.sleep(READ_TIMEOUT) => {
             Some(Err(MetadataError::Unavailable(format!("no response within {READ_TIMEOUT:?}"))))
         }
     }
 }
 
-pub(crate) async fn alert(service: &BrokerService) -> Option<Alert> {
-    let state = match pending(service).await? {
+pub(crate) async fn alert(node: &Node) -> Option<Alert> {
+    let state = match pending(node).await? {
         Ok(pending) => restore_mode::describe_pending(&pending),
         Err(error) => error.to_string(),
     };
@@ -48,8 +48,8 @@ pub(crate) async fn alert(service: &BrokerService) -> Option<Alert> {
     })
 }
 
-pub(crate) fn metric(service: &BrokerService) -> Metric {
-    let is_on = service.ledgers.as_ref().is_some_and(|ledgers| ledgers.is_in_restore_mode());
+pub(crate) fn metric(node: &Node) -> Metric {
+    let is_on = node.ledgers.as_ref().is_some_and(|ledgers| ledgers.is_in_restore_mode());
     Metric {
         name: "magnetar_restore_mode",
         help: "1 from a restore of the metadata store until every bookie has compared its ledgers",

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::node::Node;
 use magnetar_common::bookies::{Bookies, ServiceInfo};
 use magnetar_common::layout;
 use magnetar_common::metadata::MetadataError;
@@ -91,8 +91,8 @@ fn too_few_responding(bookies: &[Bookie], needed: u32) -> Option<String> {
 impl Storage {
     /// Reads the bookie registry and the under-replicated ledgers from the metadata store, and queries each
     /// registered bookie for its disk space.
-    pub(crate) async fn read(service: &BrokerService) -> Storage {
-        let store = &service.metadata;
+    pub(crate) async fn read(node: &Node) -> Storage {
+        let store = &node.metadata;
         let records = async {
             let marks = store.scan(&format!("{}/", marks_path()), None, LEDGERS_MAX).await?;
             Ok::<_, MetadataError>((
@@ -127,11 +127,11 @@ impl Storage {
         let racks: Racks =
             racks.and_then(|record| serde_json::from_slice(&record.bytes).ok()).unwrap_or_default();
         let bookies: Vec<Bookie> = stream::iter(all)
-            .map(|(id, registration)| query_bookie(service, id, registration, &racks))
+            .map(|(id, registration)| query_bookie(node, id, registration, &racks))
             .buffered(CONCURRENT_BOOKIES)
             .collect()
             .await;
-        let needed = service.config.ensemble;
+        let needed = node.config.ensemble;
         Storage {
             lack: too_few_bookies(&registered, needed).or_else(|| too_few_responding(&bookies, needed)),
             bookies,
@@ -145,7 +145,7 @@ impl Storage {
 }
 
 async fn query_bookie(
-    service: &BrokerService,
+    node: &Node,
     id: String,
     registration: Option<(BookieState, ServiceInfo)>,
     racks: &Racks,
@@ -160,7 +160,7 @@ async fn query_bookie(
     let path = configured.or(announced).map(|rack| rack.trim().trim_matches('/'));
     let rack = path.filter(|path| !path.is_empty()).map(|path| format!("/{path}"));
     let unknown = Bookie { id, state: BookieState::Away, free_bytes: 0, total_bytes: 0, rack, groups };
-    let (Some((state, info)), Some(ledgers)) = (registration, &service.ledgers) else { return unknown };
+    let (Some((state, info)), Some(ledgers)) = (registration, &node.ledgers) else { return unknown };
     match tokio::time::timeout(QUERY_TIMEOUT, ledgers.disk_space(&info.address())).await {
         Ok(Some(disk)) => {
             Bookie { state, free_bytes: disk.free_bytes, total_bytes: disk.total_bytes, ..unknown }

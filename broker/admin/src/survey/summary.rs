@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, HashMap};
 use std::str::FromStr;
 
-use magnetar_broker_core::service::Census;
+use magnetar_broker_maintenance::inventory::Census;
 use magnetar_broker_topic::Gauges;
 use magnetar_common::topic_name::TopicName;
 use schemars::JsonSchema;

@@ -3,7 +3,7 @@
 //! The value comes from the namespace, otherwise from the brokers' dynamic settings, otherwise from
 //! Magnetar's defaults.
 
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_metadata::namespace::Policies;
 use magnetar_broker_metadata::policies::PolicyCache;
 use magnetar_broker_topic::policies::Keeps;
@@ -22,23 +22,23 @@ const PROPERTIES_WITHOUT_DEFAULT: [&str; 3] =
 const MARK_DELETES_PER_SECOND: f64 = 10.0;
 
 pub(crate) async fn topic_default(
-    service: &BrokerService,
+    node: &Node,
     topic: &TopicName,
     property: &str,
 ) -> AdminResult<Option<Value>> {
-    let inherited = property_of(service, topic.namespace(), property).await?;
+    let inherited = property_of(node, topic.namespace(), property).await?;
     if property == "schema_compatibility_strategy" {
         // If this property is unset or UNDEFINED, an older property determines the strategy.
-        return Ok(Some(schemas::rule(service, topic).await?.strategy.name().into()));
+        return Ok(Some(schemas::rule(node, topic).await?.strategy.name().into()));
     }
     if inherited.is_some() {
         return Ok(inherited);
     }
-    let mut value = broker_default(service, property).await?;
+    let mut value = broker_default(node, property).await?;
     if let Some(rule) = value.as_mut().filter(|_| property == "inactive_topic_policies") {
         // The default rule deletes only topics without any state, which Pulsar's policy cannot express. It is reported as off,
         // because a tool that writes the value back would otherwise have topics deleted with their messages.
-        let policies = PolicyCache::new(service.store.clone()).of(topic).await?;
+        let policies = PolicyCache::new(node.store.clone()).of(topic).await?;
         let deletes_messages = policies.inactive.is_some_and(|rule| rule.keeps != Keeps::Anything);
         rule["deleteWhileInactive"] = (topic.form() == Form::Regular && deletes_messages).into();
     }
@@ -47,27 +47,27 @@ pub(crate) async fn topic_default(
 
 /// Returns the effective backlog quotas of both types (size and age). Each type is inherited independently.
 pub(crate) async fn backlog_quotas(
-    service: &BrokerService,
+    node: &Node,
     namespace: &NamespaceName,
     mut own: Value,
 ) -> AdminResult<Value> {
-    add_missing(&mut own, property_of(service, namespace, BACKLOG_QUOTAS).await?.unwrap_or_default());
-    add_missing(&mut own, broker_default(service, BACKLOG_QUOTAS).await?.unwrap_or_default());
+    add_missing(&mut own, property_of(node, namespace, BACKLOG_QUOTAS).await?.unwrap_or_default());
+    add_missing(&mut own, broker_default(node, BACKLOG_QUOTAS).await?.unwrap_or_default());
     Ok(own)
 }
 
 /// Returns the broker-level default of a policy property, which applies if the namespace does not set it.
-pub(crate) async fn broker_default(service: &BrokerService, property: &str) -> AdminResult<Option<Value>> {
-    let config = &service.config;
-    let settings = service.store.broker_settings().await?;
+pub(crate) async fn broker_default(node: &Node, property: &str) -> AdminResult<Option<Value>> {
+    let config = &node.config;
+    let settings = node.store.broker_settings().await?;
     let mut policies = Policies::default();
     settings.with_defaults().complete(&mut policies, &config.cluster);
     let mut set = Policies::default();
     settings.complete(&mut set, &config.cluster);
-    if PROPERTIES_WITHOUT_DEFAULT.contains(&property) && property_in(service, set, property)?.is_none() {
+    if PROPERTIES_WITHOUT_DEFAULT.contains(&property) && property_in(node, set, property)?.is_none() {
         return Ok(None);
     }
-    let mut value = property_in(service, policies, property)?.unwrap_or_default();
+    let mut value = property_in(node, policies, property)?.unwrap_or_default();
     // The following values have no dynamic setting, so their defaults are filled in here.
     match property {
         "replicatorDispatchRate" => value = unlimited_dispatch_rate(),

@@ -7,10 +7,9 @@ use axum::Json;
 use axum::extract::{OriginalUri, Query};
 use axum::http::{Method, Uri};
 use axum::response::{NoContent, Response};
-use magnetar_broker_cluster::calls::routes;
-use magnetar_broker_cluster::calls::{Failure, Verdict};
+use magnetar_broker_cluster::calls::{Failure, Verdict, routes};
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_cluster::ownership::{BundleError, Cluster, HandOver, SplitAt};
-use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::namespace::{Policies, StoreError};
 use magnetar_common::bundles::{BundleRange, Bundles};
 use magnetar_common::topic_name::{NamespaceName, TopicName, decode};
@@ -73,10 +72,10 @@ async fn list(service: Service, Namespace(name): Namespace) -> AdminResult<Json<
 
 /// Parses a bundle range from the request path. Returns 412 unless the range is a current bundle of the
 /// namespace.
-async fn parse(service: &BrokerService, name: &NamespaceName, bundle: &str) -> AdminResult<BundleRange> {
+async fn parse(node: &Node, name: &NamespaceName, bundle: &str) -> AdminResult<BundleRange> {
     let unknown = || AdminError::precondition(format!("{bundle} is not a bundle of namespace {name}"));
     let range: BundleRange = bundle.parse().map_err(|_| unknown())?;
-    if targets::bundles(service, name).await?.has(range) { Ok(range) } else { Err(unknown()) }
+    if targets::bundles(node, name).await?.has(range) { Ok(range) } else { Err(unknown()) }
 }
 
 async fn unload_all(service: Service, Namespace(name): Namespace) -> AdminResult<NoContent> {
@@ -172,7 +171,7 @@ async fn split(
 
 /// Splits a bundle in a single-broker deployment, where only the stored boundaries change and no topic moves.
 async fn split_standalone(
-    service: &BrokerService,
+    node: &Node,
     name: &NamespaceName,
     range: BundleRange,
     cuts: &[SplitAt],
@@ -180,7 +179,7 @@ async fn split_standalone(
     let change = |policies: &mut Policies| {
         let mut rest = range;
         for at in cuts {
-            let hashes = service.topics.hashes(name, rest);
+            let hashes = node.topics.hashes(name, rest);
             let cut = at.boundary(rest, hashes).and_then(|at| Some((policies.bundles.split(rest, at)?, at)));
             let (bundles, boundary) = cut.ok_or_else(|| {
                 StoreError::Invalid(format!("bundle {name}/{rest} cannot be split at that position"))
@@ -190,7 +189,7 @@ async fn split_standalone(
         }
         Ok(())
     };
-    service.store.update_namespace(name, change).await?;
+    node.store.update_namespace(name, change).await?;
     Ok(NoContent)
 }
 
@@ -270,12 +269,12 @@ async fn take_over(
 
 /// Returns a redirect to the bundle's owner if that is another broker.
 async fn to_owner(
-    service: &BrokerService,
+    node: &Node,
     cluster: &Arc<Cluster>,
     name: &NamespaceName,
     range: BundleRange,
     uri: &Uri,
 ) -> AdminResult<Option<Response>> {
-    let owner = cluster.owner_of(name, range).await?.filter(|owner| *owner != service.advertised);
+    let owner = cluster.owner_of(name, range).await?.filter(|owner| *owner != node.advertised);
     Ok(owner.map(|owner| redirect(&owner, uri, false)))
 }

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use axum::response::NoContent;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_cluster::calls::routes::{self, THIS_BROKER, TopicRead};
-use magnetar_broker_core::service::{BrokerService, partitions};
+use magnetar_broker_cluster::node::{Node, partitions};
+use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::namespace::internal_topics::is_protected;
 use magnetar_broker_metadata::namespace::topic_list;
 use magnetar_broker_scalable as controller;
@@ -19,10 +20,8 @@ use crate::http::extract::{Namespace, Params, Subscription};
 use crate::http::responses::JsonOf;
 use crate::http::routes::Requirement::{Consume, ConsumeAll, Lookup};
 use crate::http::routes::{get, post};
-use crate::http::targets;
-use crate::http::targets::TOPICS_AT_A_TIME;
-use crate::plan;
-use crate::{Routes, Service};
+use crate::http::targets::{self, TOPICS_AT_A_TIME};
+use crate::{Routes, Service, plan};
 
 pub(crate) fn routes() -> Routes {
     Routes::new()
@@ -149,18 +148,18 @@ async fn on_each(
 
 /// A missing topic or subscription is not an error.
 async fn remove_in(
-    service: &BrokerService,
+    node: &Node,
     topic: TopicName,
     subscription: Option<&str>,
     what: Removal,
 ) -> AdminResult<()> {
-    let load = || targets::load(service, &topic);
+    let load = || targets::load(node, &topic);
     let names = match subscription {
         Some(name) => vec![name.to_owned()],
         None => {
             let call = routes::read_topic(&topic, TopicRead::Subscriptions);
             let here = || async { AdminResult::Ok(load().await?.subscriptions().await?) };
-            service.calls.call_owner(&topic, &call, here).await.optional()?.unwrap_or_default()
+            node.calls.call_owner(&topic, &call, here).await.optional()?.unwrap_or_default()
         }
     };
     for name in &names {
@@ -176,7 +175,7 @@ async fn remove_in(
             }
             AdminResult::Ok(())
         };
-        service.calls.call_owner(&topic, &call, here).await.optional()?;
+        node.calls.call_owner(&topic, &call, here).await.optional()?;
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use axum::response::NoContent;
 use axum::{Extension, Json};
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_metadata::access::{Caller, Permission};
 use magnetar_broker_metadata::namespace::{Policies, Target};
 use magnetar_broker_topic::policies::{GRANTS, RESOURCE_GROUP, SUBSCRIPTION_GRANTS, restricted_to};
@@ -16,9 +16,8 @@ use crate::http::extract::{InPath, Namespace, OptionalBody, Params};
 use crate::http::routes::Requirement::TenantAdmin;
 use crate::http::routes::get;
 use crate::http::targets;
-use crate::plan;
 use crate::tenancy::policies::check_initial;
-use crate::{Routes, Service};
+use crate::{Routes, Service, plan};
 
 pub(crate) fn routes() -> Routes {
     Routes::new().route("/namespaces/{tenant}", get(TenantAdmin, list)).route(
@@ -57,7 +56,7 @@ async fn create(
     if policies.others.contains_key(RESOURCE_GROUP) {
         service.access.check(&caller, &Permission::Superuser).await?;
     }
-    service.remove_leftovers(&name).await?;
+    service.deletions.remove_leftovers(&name).await?;
     service.store.create_namespace(&name, &policies).await?;
     Ok(NoContent)
 }
@@ -74,20 +73,17 @@ async fn remove(
     }
     let target = Target::Namespace(name);
     service.access.check_may_delete_homes(&caller, &target).await?;
-    service.delete(&target, is_forced).await?;
+    service.deletions.delete(&target, is_forced).await?;
     Ok(NoContent)
 }
 
 /// Builds the policies of a new namespace from the request body. Tools often send an empty body, `null` for
 /// every unset policy, or only the number of bundles.
-fn initial_policies(
-    service: &BrokerService,
-    WantedPolicies(mut wanted): WantedPolicies,
-) -> AdminResult<Policies> {
+fn initial_policies(node: &Node, WantedPolicies(mut wanted): WantedPolicies) -> AdminResult<Policies> {
     wanted.retain(|_, value| !value.is_null());
     let bundles = match wanted.remove("bundles") {
-        Some(value) => parse_bundles(service, value)?,
-        None => Bundles::even(service.config.default_bundles),
+        Some(value) => parse_bundles(node, value)?,
+        None => Bundles::even(node.config.default_bundles),
     };
     let mut policies: Policies = serde_json::from_value(Value::Object(wanted))
         .map_err(|error| AdminError::bad_request(format!("invalid namespace policies: {error}")))?;
@@ -100,19 +96,19 @@ fn initial_policies(
         }
     }
     if policies.replication_clusters.is_empty() {
-        policies.replication_clusters = vec![service.config.cluster.clone()];
+        policies.replication_clusters = vec![node.config.cluster.clone()];
     }
     Ok(policies)
 }
 
-fn parse_bundles(service: &BrokerService, value: Value) -> AdminResult<Bundles> {
+fn parse_bundles(node: &Node, value: Value) -> AdminResult<Bundles> {
     let has_boundaries = value["boundaries"].as_array().is_some_and(|boundaries| !boundaries.is_empty());
     if has_boundaries {
         return serde_json::from_value(value)
             .map_err(|error| AdminError::precondition(format!("invalid bundle boundaries: {error}")));
     }
     match value["numBundles"].as_u64() {
-        None | Some(0) => Ok(Bundles::even(service.config.default_bundles)),
+        None | Some(0) => Ok(Bundles::even(node.config.default_bundles)),
         Some(count) => match u32::try_from(count) {
             Ok(count) if count <= BUNDLES_MAX => Ok(Bundles::even(count)),
             _ => Err(AdminError::precondition(format!("a namespace may have 1 to {BUNDLES_MAX} bundles"))),

@@ -10,6 +10,7 @@ use axum::http::request::Parts;
 use axum::response::NoContent;
 use axum::{Extension, Json};
 use magnetar_broker_cluster::calls::routes::WHOLE_TOPIC;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::access::Caller;
 use magnetar_broker_metadata::namespace::{BY_CLUSTER, Policies, StoreError};
@@ -108,12 +109,12 @@ impl FromRequestParts<Arc<BrokerService>> for Level {
 }
 
 /// Refuses a change of policies that names one partition, because it would apply to all partitions.
-async fn check_whole_topic(service: &BrokerService, topic: &TopicName, params: &Params) -> AdminResult<()> {
+async fn check_whole_topic(node: &Node, topic: &TopicName, params: &Params) -> AdminResult<()> {
     if topic.partition().is_none() || params.flag(WHOLE_TOPIC) {
         return Ok(());
     }
     let whole = topic.without_partition();
-    if service.store.partitions(&whole).await?.is_none() {
+    if node.store.partitions(&whole).await?.is_none() {
         return Ok(());
     }
     Err(AdminError::precondition(format!("a partition has no policies of its own; change those of {whole}")))
@@ -137,11 +138,11 @@ impl Level {
     }
 
     /// Returns one property of this level's policy record, or `None` if it is unset.
-    async fn value(&self, service: &BrokerService, property: &str) -> AdminResult<Option<Value>> {
+    async fn value(&self, node: &Node, property: &str) -> AdminResult<Option<Value>> {
         match self {
-            Level::Namespace(name) => property_of(service, name, property).await,
+            Level::Namespace(name) => property_of(node, name, property).await,
             Level::Topic(topic) => {
-                Ok(service.store.topic_policies(topic).await?.and_then(|mut record| record.remove(property)))
+                Ok(node.store.topic_policies(topic).await?.and_then(|mut record| record.remove(property)))
             }
         }
     }
@@ -169,10 +170,10 @@ impl Level {
 
     /// Returns 404 if a topic's namespace does not exist. At the namespace level, the update itself fails in
     /// that case.
-    async fn check_namespace(&self, service: &BrokerService) -> AdminResult<()> {
+    async fn check_namespace(&self, node: &Node) -> AdminResult<()> {
         match self {
             Level::Namespace(_) => Ok(()),
-            Level::Topic(topic) => targets::policies(service, topic.namespace()).await.map(drop),
+            Level::Topic(topic) => targets::policies(node, topic.namespace()).await.map(drop),
         }
     }
 
@@ -250,7 +251,7 @@ impl Edit {
         Ok(Edit::BacklogQuota { kind: quota_type(params)?, quota })
     }
 
-    pub(crate) fn apply(&self, service: &BrokerService, level: &Level, record: &mut Map<String, Value>) {
+    pub(crate) fn apply(&self, node: &Node, level: &Level, record: &mut Map<String, Value>) {
         let is_namespace = matches!(level, Level::Namespace(_));
         match self {
             Edit::Set { property, value } if offload::is_policy(property) => {
@@ -258,7 +259,7 @@ impl Edit {
             }
             Edit::Set { property, value } => {
                 let (record, property) = if is_namespace {
-                    place(record, property, &service.config.cluster)
+                    place(record, property, &node.config.cluster)
                 } else {
                     (record, *property)
                 };
@@ -404,12 +405,12 @@ async fn check_value(
 
 /// Rejects an ensemble size above the number of bookies, because its topics would stall at their next ledger. A cluster's
 /// bookies count while they are stopped, and a cluster without any is still being set up.
-async fn check_ensemble(service: &BrokerService, persistence: &Value) -> AdminResult<()> {
+async fn check_ensemble(node: &Node, persistence: &Value) -> AdminResult<()> {
     let size = &persistence["bookkeeperEnsemble"];
     let Some(wanted) = size.as_u64().or_else(|| size.as_str()?.trim().parse().ok()) else { return Ok(()) };
-    let bookies = Bookies::read(&service.metadata).await.map_err(StoreError::from)?;
+    let bookies = Bookies::read(&node.metadata).await.map_err(StoreError::from)?;
     let running = bookies.writable().chain(bookies.read_only()).count() as u64;
-    if !service.ownership.is_shared() {
+    if !node.ownership.is_shared() {
         if wanted > running {
             return Err(AdminError::precondition(format!(
                 "an ensemble of {wanted} needs {wanted} bookies, but this standalone has {running}; start it \
@@ -419,7 +420,7 @@ async fn check_ensemble(service: &BrokerService, persistence: &Value) -> AdminRe
         return Ok(());
     }
     let known =
-        running.max(service.metadata.children(layout::COOKIES).await.map_err(StoreError::from)?.len() as u64);
+        running.max(node.metadata.children(layout::COOKIES).await.map_err(StoreError::from)?.len() as u64);
     if known > 0 && wanted > known {
         return Err(AdminError::precondition(format!(
             "an ensemble of {wanted} needs {wanted} bookies, but this cluster has {known}; start more bookies first"
@@ -513,30 +514,26 @@ async fn remove_property(
 
 /// Returns one property of a namespace's policy record, or `None` if it is unset.
 pub(crate) async fn property_of(
-    service: &BrokerService,
+    node: &Node,
     name: &NamespaceName,
     property: &str,
 ) -> AdminResult<Option<Value>> {
-    property_in(service, targets::policies(service, name).await?, property)
+    property_in(node, targets::policies(node, name).await?, property)
 }
 
 /// Returns one property of these policies, or `None` if it is unset.
-pub(crate) fn property_in(
-    service: &BrokerService,
-    policies: Policies,
-    property: &str,
-) -> AdminResult<Option<Value>> {
+pub(crate) fn property_in(node: &Node, policies: Policies, property: &str) -> AdminResult<Option<Value>> {
     let Value::Object(mut record) = serde_json::to_value(policies).map_err(AdminError::internal)? else {
         return Ok(None);
     };
-    let (record, property) = place(&mut record, property, &service.config.cluster);
+    let (record, property) = place(&mut record, property, &node.config.cluster);
     Ok(record.remove(property).filter(|value| !value.is_null()))
 }
 
 /// Edits a namespace's policy record as JSON and removes properties that become `null`. Returns 412 if the
 /// result is not a valid record.
 pub(crate) async fn change(
-    service: &BrokerService,
+    node: &Node,
     name: &NamespaceName,
     mut edit: impl FnMut(&mut Map<String, Value>) + Send,
 ) -> AdminResult<NoContent> {
@@ -544,9 +541,9 @@ pub(crate) async fn change(
         *policies = edited(policies, &mut edit)?;
         Ok(())
     };
-    service.store.update_namespace(name, apply).await?;
-    service.apply_policies_now(name, None).await;
-    service.confirm_policies().await?;
+    node.store.update_namespace(name, apply).await?;
+    node.apply_policies_now(name, None).await;
+    node.confirm_policies().await?;
     Ok(NoContent)
 }
 
@@ -576,14 +573,14 @@ fn place<'a>(
 /// Validates a list of replication clusters. A namespace may name one other cluster; a peer then serves the namespace, and
 /// otherwise this cluster continues to. Any longer list sends messages away, so the tenant must be allowed each cluster.
 async fn check_clusters(
-    service: &BrokerService,
+    node: &Node,
     namespace: &NamespaceName,
     clusters: &Value,
     is_of_topic: bool,
 ) -> AdminResult<()> {
     let names: Vec<String> = serde_json::from_value(clusters.clone()).unwrap_or_default();
-    let own = &service.config.cluster;
-    service.store.check_clusters(&names).await?;
+    let own = &node.config.cluster;
+    node.store.check_clusters(&names).await?;
     if is_of_topic && !names.is_empty() && !names.contains(own) {
         return Err(AdminError::precondition(format!(
             "the replication clusters of a topic must include this cluster, {own}"
@@ -593,7 +590,7 @@ async fn check_clusters(
         return Ok(());
     }
     let tenant = namespace.tenant();
-    let allowed = service.store.tenant(tenant).await?.map(|info| info.allowed_clusters).unwrap_or_default();
+    let allowed = node.store.tenant(tenant).await?.map(|info| info.allowed_clusters).unwrap_or_default();
     match names.iter().find(|name| *name != own && !allowed.contains(name)) {
         Some(name) => Err(AdminError::precondition(format!(
             "tenant {tenant} may not use cluster {name}; a superuser can add it to the tenant's allowed clusters"

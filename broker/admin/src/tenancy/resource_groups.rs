@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::response::NoContent;
-use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::storage_quotas::QUOTA_FIELD;
+use magnetar_broker_cluster::node::Node;
+use magnetar_broker_maintenance::storage_quotas::QUOTA_FIELD;
 use magnetar_broker_metadata::namespace::SYSTEM_TENANT;
 use magnetar_broker_topic::policies::RESOURCE_GROUP;
 use magnetar_common::layout;
@@ -21,9 +21,8 @@ use crate::http::extract::{InPath, JsonBody, Last, Namespace};
 use crate::http::responses::{JsonOf, OrNoContent};
 use crate::http::routes::Requirement::{Superuser, TenantAdmin};
 use crate::http::routes::{get, post};
-use crate::plan;
 use crate::tenancy::policies::{change, property_of};
-use crate::{Routes, Service};
+use crate::{Routes, Service, plan};
 
 /// A resource group in Pulsar's JSON format. A rate of −1 means no limit.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -64,8 +63,8 @@ async fn list(service: Service) -> AdminResult<Json<Vec<String>>> {
     Ok(Json(service.store.settings(layout::RESOURCE_GROUPS).await?))
 }
 
-async fn find(service: &BrokerService, name: &str) -> AdminResult<ResourceGroup> {
-    let found = service.store.setting(&layout::resource_group(name)).await?;
+async fn find(node: &Node, name: &str) -> AdminResult<ResourceGroup> {
+    let found = node.store.setting(&layout::resource_group(name)).await?;
     found.ok_or_else(|| AdminError::not_found(description(name)))
 }
 
@@ -75,10 +74,10 @@ async fn read(service: Service, InPath(name): InPath<String>) -> AdminResult<Jso
 
 /// Returns 404 for the limits of a tenant or cluster that does not exist, because they would appear to be set
 /// but limit nothing.
-async fn check_owner(service: &BrokerService, group: &str) -> AdminResult<()> {
+async fn check_owner(node: &Node, group: &str) -> AdminResult<()> {
     let (kind, name, known) = match group.split_once(':') {
-        Some((kind @ "tenant", name)) => (kind, name, service.store.tenants().await?),
-        Some((kind @ "cluster", name)) => (kind, name, service.store.clusters().await?),
+        Some((kind @ "tenant", name)) => (kind, name, node.store.tenants().await?),
+        Some((kind @ "cluster", name)) => (kind, name, node.store.clusters().await?),
         _ => return Ok(()),
     };
     if known.iter().any(|known| known == name) {

@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::response::NoContent;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::storage_quotas::{QUOTA_FIELD, namespace_quota_key};
+use magnetar_broker_maintenance::storage_quotas::{QUOTA_FIELD, namespace_quota_key};
 use magnetar_broker_metadata::namespace::{SYSTEM_TENANT, StoreError};
 use magnetar_broker_topic::storage_quota::StorageUsage;
 use magnetar_common::topic_name::NamespaceName;
@@ -15,12 +16,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::Service;
 use crate::http::error::{AdminError, AdminResult};
 use crate::http::extract::{JsonBody, Namespace, Tenant};
 use crate::http::routes::Requirement::{Metrics, TenantAdmin};
 use crate::http::routes::{Routes, get};
-use crate::plan;
+use crate::{Service, plan};
 
 /// The usage under the quota of a tenant or a namespace.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -56,7 +56,7 @@ pub(crate) fn routes() -> Routes {
 }
 
 fn usage_where(service: &BrokerService, is_wanted: impl Fn(&str) -> bool) -> Json<Vec<AccountUsage>> {
-    let all: BTreeMap<String, StorageUsage> = service.storage_quotas.usage();
+    let all: BTreeMap<String, StorageUsage> = service.storage.quotas.usage();
     let describe = |(name, StorageUsage { quota_bytes, used_bytes })| {
         let state = match used_bytes {
             None => State::Unknown,
@@ -86,8 +86,8 @@ async fn of_namespace(
     Ok(usage_where(&service, |name| name == namespace.as_str() || name == namespace.tenant()))
 }
 
-async fn check_exists(service: &BrokerService, namespace: &NamespaceName) -> AdminResult<()> {
-    let found = service.store.namespace(namespace).await?.filter(|policies| !policies.deleted);
+async fn check_exists(node: &Node, namespace: &NamespaceName) -> AdminResult<()> {
+    let found = node.store.namespace(namespace).await?.filter(|policies| !policies.deleted);
     found.map(drop).ok_or_else(|| AdminError::not_found(format!("namespace {namespace}")))
 }
 

@@ -61,6 +61,6 @@ async fn remove(
 ) -> AdminResult<NoContent> {
     let target = Target::Tenant(name);
     service.access.check_may_delete_homes(&caller, &target).await?;
-    service.delete(&target, params.flag("force")).await?;
+    service.deletions.delete(&target, params.flag("force")).await?;
     Ok(NoContent)
 }

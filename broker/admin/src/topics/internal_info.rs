@@ -1,7 +1,7 @@
 //! Serves `internal-info`: a topic's stored ledgers and cursors, in the format of Pulsar's tools.
 
 use magnetar_broker_cluster::calls::routes::{self, TopicRead};
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_topic::timestamp::iso8601;
 use magnetar_common::topic_name::TopicName;
@@ -39,14 +39,14 @@ pub(crate) async fn read(service: Service, Topic(topic): Topic) -> AdminResult<J
     Ok(JsonOf::new(json!({ "version": 0, "partitions": partitions })))
 }
 
-async fn topic_info(service: &BrokerService, topic: &TopicName) -> AdminResult<Value> {
-    let stats = targets::load(service, topic).await?.internal_stats().await?;
+async fn topic_info(node: &Node, topic: &TopicName) -> AdminResult<Value> {
+    let stats = targets::load(node, topic).await?.internal_stats().await?;
     let mut ledgers = Vec::new();
     let mut created = None;
     let mut changed = None;
     for ledger in &stats.ledgers {
         let at = match LedgerId::from_wire(ledger.ledger_id).filter(|_| !ledger.offloaded) {
-            Some(id) => created_at(service, id).await?,
+            Some(id) => created_at(node, id).await?,
             None => None,
         };
         created = created.or(at);
@@ -77,8 +77,8 @@ async fn topic_info(service: &BrokerService, topic: &TopicName) -> AdminResult<V
 
 /// Returns a ledger's creation time in milliseconds since the Unix epoch, or `None` if the ledger has been
 /// deleted.
-async fn created_at(service: &BrokerService, id: LedgerId) -> AdminResult<Option<u64>> {
-    let record = service.metadata.get(&ledger_path(id)).await.map_err(StoreError::from)?;
+async fn created_at(node: &Node, id: LedgerId) -> AdminResult<Option<u64>> {
+    let record = node.metadata.get(&ledger_path(id)).await.map_err(StoreError::from)?;
     let record = record.and_then(|record| LedgerMetadata::decode(&record.bytes).ok());
     Ok(record.and_then(|record| u64::try_from(record.ctime_ms?).ok()))
 }

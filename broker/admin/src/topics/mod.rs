@@ -19,7 +19,7 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::response::NoContent;
 use magnetar_broker_cluster::calls::routes::MARKED;
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_topic::{CompactionStatus, InternalStats, Timeline, TopicStats};
 use magnetar_common::bundles::{BundleRange, InvalidRange};
@@ -35,9 +35,8 @@ use crate::http::routes::Requirement::{Consume, List, Lookup, TenantAdmin};
 use crate::http::routes::{delete, get, post, put};
 use crate::http::targets;
 use crate::messages::message_id::MessagePosition;
-use crate::plan;
 use crate::tenancy::namespace_topics::listed;
-use crate::{Routes, Service};
+use crate::{Routes, Service, plan};
 
 /// Maximum size of the properties of a topic or a subscription, which take room in the metadata store.
 const PROPERTY_BYTES_MAX: usize = 32 << 10;
@@ -186,14 +185,14 @@ async fn set_properties(
 }
 
 async fn change_properties(
-    service: &BrokerService,
+    node: &Node,
     topic: &TopicName,
     changes: Vec<(String, Option<String>)>,
 ) -> AdminResult<NoContent> {
-    if service.store.partitions(topic).await?.is_some() {
-        service.store.change_partitioned_properties(topic, &changes).await?;
+    if node.store.partitions(topic).await?.is_some() {
+        node.store.change_partitioned_properties(topic, &changes).await?;
     } else {
-        targets::load(service, topic).await?.change_properties(changes).await?;
+        targets::load(node, topic).await?.change_properties(changes).await?;
     }
     Ok(NoContent)
 }
@@ -246,7 +245,7 @@ async fn compaction_status(service: Service, Topic(topic): Topic) -> AdminResult
 
 async fn remove(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<NoContent> {
     if params.flag(MARKED) {
-        service.delete_marked_log(&topic).await?;
+        service.deletions.delete_marked_log(&topic).await?;
         return Ok(NoContent);
     }
     if service.store.partitions(&topic).await?.is_some() {
@@ -254,7 +253,7 @@ async fn remove(service: Service, Topic(topic): Topic, params: Params) -> AdminR
             "topic {topic} is partitioned; use delete-partitioned-topic (…/partitions)"
         )));
     }
-    service.delete_topic(&topic, params.flag("force")).await?;
+    service.deletions.delete_topic(&topic, params.flag("force")).await?;
     Ok(NoContent)
 }
 

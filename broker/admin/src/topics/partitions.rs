@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use axum::Extension;
-use axum::Json;
 use axum::response::NoContent;
+use axum::{Extension, Json};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_cluster::calls::routes::{self, TopicRead};
-use magnetar_broker_core::service::{BrokerService, partitions};
+use magnetar_broker_cluster::node::{Node, partitions};
 use magnetar_broker_core::transactions::STATE_TOPIC;
 use magnetar_broker_metadata::access::Caller;
 use magnetar_broker_metadata::namespace::PartitionedTopicMetadata;
@@ -23,10 +22,8 @@ use crate::http::routes::Requirement::{Lookup, TenantAdmin};
 use crate::http::routes::{get, post};
 use crate::http::targets;
 use crate::messages::message_id::MessagePosition;
-use crate::plan;
-use crate::topics::check_new_properties;
-use crate::topics::merged_stats;
-use crate::{Routes, Service};
+use crate::topics::{check_new_properties, merged_stats};
+use crate::{Routes, Service, plan};
 
 /// Returns the partition metadata route for segments, because tools request it for every topic.
 pub(crate) fn segment_routes() -> Routes {
@@ -156,7 +153,7 @@ async fn create_missed(service: Service, Topic(topic): Topic) -> AdminResult<NoC
 }
 
 async fn remove(service: Service, Topic(topic): Topic, params: Params) -> AdminResult<NoContent> {
-    service.delete_partitioned(&topic, params.flag("force")).await?;
+    service.deletions.delete_partitioned(&topic, params.flag("force")).await?;
     Ok(NoContent)
 }
 
@@ -233,8 +230,8 @@ async fn terminate(
     Ok(Json(last))
 }
 
-async fn metadata(service: &BrokerService, topic: &TopicName) -> AdminResult<PartitionedTopicMetadata> {
-    let found = service.store.partitions(topic).await?;
+async fn metadata(node: &Node, topic: &TopicName) -> AdminResult<PartitionedTopicMetadata> {
+    let found = node.store.partitions(topic).await?;
     found.ok_or_else(|| {
         AdminError::not_found(format!("partitioned topic {topic}"))
             .with_hint("for a non-partitioned topic, use the plain command, such as `stats`")
@@ -244,23 +241,23 @@ async fn metadata(service: &BrokerService, topic: &TopicName) -> AdminResult<Par
 /// Queries every partition that has been used. Returns the topic's metadata and the results by partition
 /// name. `ask` queries a local partition; `read` is the same query for another broker.
 async fn query_partitions<T: Serialize, F: Future<Output = Result<T, TopicError>>>(
-    service: &BrokerService,
+    node: &Node,
     topic: &TopicName,
     read: TopicRead<'_>,
     ask: impl Fn(Handle) -> F,
 ) -> AdminResult<(PartitionedTopicMetadata, Map<String, Value>)> {
-    let record = metadata(service, topic).await?;
+    let record = metadata(node, topic).await?;
     let ask = &ask;
     let one = |name: TopicName| async move {
-        if !targets::is_used(service, &name).await? {
+        if !targets::is_used(node, &name).await? {
             return Ok::<_, AdminError>(None);
         }
         let here = || async {
-            let response = ask(targets::load(service, &name).await?).await?;
+            let response = ask(targets::load(node, &name).await?).await?;
             serde_json::to_value(response).map_err(AdminError::internal)
         };
         let response =
-            service.calls.call_owner(&name, &routes::read_topic(&name, read), here).await.required()?;
+            node.calls.call_owner(&name, &routes::read_topic(&name, read), here).await.required()?;
         Ok(Some((name.to_string(), response)))
     };
     let names = (0..record.partitions).map(|partition| topic.with_partition(partition));

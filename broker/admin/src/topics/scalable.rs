@@ -7,6 +7,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::Query;
 use axum::response::NoContent;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::scalable::{Properties, Record, Step};
 use magnetar_broker_scalable as controller;
@@ -22,9 +23,8 @@ use crate::http::extract::{InPath, Last, Namespace, OptionalBody, Params, Subscr
 use crate::http::routes::Requirement::{Consume, List, Lookup, TenantAdmin};
 use crate::http::routes::{get, post, put};
 use crate::http::targets;
-use crate::plan;
 use crate::topics::scalable_stats;
-use crate::{Routes, Service};
+use crate::{Routes, Service, plan};
 
 pub(crate) fn routes() -> Routes {
     let topic_routes = Routes::new()
@@ -65,8 +65,8 @@ pub(crate) fn routes() -> Routes {
 }
 
 /// Returns a scalable topic's record, or 404.
-pub(crate) async fn record(service: &BrokerService, topic: &TopicName) -> AdminResult<Record> {
-    let found = service.store.scalable_in_use(topic).await?;
+pub(crate) async fn record(node: &Node, topic: &TopicName) -> AdminResult<Record> {
+    let found = node.store.scalable_in_use(topic).await?;
     found.ok_or_else(|| AdminError::not_found(format!("scalable topic {topic}")))
 }
 

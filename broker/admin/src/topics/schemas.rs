@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use bytes::Bytes;
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_message::schemas::Rule;
 use magnetar_broker_metadata::access::rules::Operation;
 use magnetar_broker_metadata::policies::PolicyCache;
@@ -265,8 +265,8 @@ async fn version_of(
 }
 
 /// Reads a topic's schema rule directly from the metadata store, bypassing the broker's policy cache.
-pub(crate) async fn rule(service: &BrokerService, topic: &TopicName) -> AdminResult<Rule> {
-    Ok(PolicyCache::new(service.store.clone()).schema_rule(topic).await?)
+pub(crate) async fn rule(node: &Node, topic: &TopicName) -> AdminResult<Rule> {
+    Ok(PolicyCache::new(node.store.clone()).schema_rule(topic).await?)
 }
 
 /// Checks whether a schema could be added to a topic, without adding it. An incompatible schema produces an

@@ -11,6 +11,7 @@ use std::time::Duration;
 use axum::http::{Method, StatusCode};
 use axum::response::NoContent;
 use axum::{Extension, Json};
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::transactions::{self, COORDINATORS, Description, Overview, Request, Response};
 use magnetar_broker_metadata::access::{Caller, Denied, Permission};
@@ -112,7 +113,8 @@ impl From<TransactionError> for AdminError {
 
 /// Returns an alert for each of the oldest transactions that hold something up.
 pub(crate) async fn alerts(service: &Arc<BrokerService>) -> Vec<Alert> {
-    let Ok(Ok(overviews)) = tokio::time::timeout(ALERTS_TIMEOUT, transactions::overviews(service)).await
+    let Ok(Ok(overviews)) =
+        tokio::time::timeout(ALERTS_TIMEOUT, transactions::overviews(&service.transactions)).await
     else {
         return Vec::new();
     };
@@ -147,7 +149,7 @@ fn with_name(text: &str, id: TransactionId, transactional_id: Option<&str>) -> S
 pub(crate) async fn name_in(service: &Arc<BrokerService>, why: &mut Why) {
     let Some(id) = blamed_in(&why.because) else { return };
     why.evidence["transaction"] = json!({ "coordinator": id.coordinator, "number": id.number });
-    let describe = transactions::call(service, id.coordinator, Request::Describe(id.number));
+    let describe = transactions::call(&service.transactions, id.coordinator, Request::Describe(id.number));
     if let Ok(Ok(Response::Described(found))) = tokio::time::timeout(ALERTS_TIMEOUT, describe).await {
         why.because = with_name(&why.because, id, found.producer.as_deref());
     }
@@ -168,7 +170,7 @@ struct Coordinator {
 }
 
 async fn coordinators(service: Service) -> AdminResult<Json<Vec<Coordinator>>> {
-    let owners = transactions::assignments(&service).await?;
+    let owners = transactions::assignments(&service.transactions).await?;
     let mut coordinators = Vec::new();
     for (id, owner) in (0..).zip(owners.iter()) {
         coordinators.push(Coordinator {
@@ -209,7 +211,7 @@ enum SelectedCoordinators {
 
 async fn coordinator_stats(service: Service, params: Params) -> AdminResult<Json<SelectedCoordinators>> {
     let only = selected(&params)?;
-    let mut overviews = transactions::overviews(&service).await?;
+    let mut overviews = transactions::overviews(&service.transactions).await?;
     let mut stats = |id| {
         let Overview { active, oldest, next_number, .. } = overviews.remove(&id).unwrap_or_default();
         let first_active = oldest.first().map_or(next_number, |oldest| oldest.info.id.number);
@@ -235,8 +237,8 @@ async fn scale(body: JsonBody<u32>) -> AdminResult<NoContent> {
     Ok(NoContent)
 }
 
-async fn is_permitted(service: &BrokerService, caller: &Caller, permission: Permission) -> AdminResult<bool> {
-    match service.access.check(caller, &permission).await {
+async fn is_permitted(node: &Node, caller: &Caller, permission: Permission) -> AdminResult<bool> {
+    match node.access.check(caller, &permission).await {
         Ok(()) => Ok(true),
         Err(Denied::Forbidden { .. }) => Ok(false),
         Err(Denied::Unknown(error)) => Err(error.into()),
@@ -244,12 +246,8 @@ async fn is_permitted(service: &BrokerService, caller: &Caller, permission: Perm
 }
 
 /// Removes the participants that the caller does not administer. Returns `None` if it may not see the transaction.
-async fn visible(
-    service: &BrokerService,
-    caller: &Caller,
-    mut found: Description,
-) -> AdminResult<Option<Description>> {
-    if is_permitted(service, caller, Permission::Superuser).await? {
+async fn visible(node: &Node, caller: &Caller, mut found: Description) -> AdminResult<Option<Description>> {
+    if is_permitted(node, caller, Permission::Superuser).await? {
         return Ok(Some(found));
     }
     let mut administers = BTreeMap::new();
@@ -258,7 +256,7 @@ async fn visible(
         if !administers.contains_key(&tenant) {
             administers.insert(
                 tenant.clone(),
-                is_permitted(service, caller, Permission::Administer(tenant.clone())).await?,
+                is_permitted(node, caller, Permission::Administer(tenant.clone())).await?,
             );
         }
         found.participants.extend(administers[&tenant].then_some(participant));
@@ -267,11 +265,12 @@ async fn visible(
 }
 
 async fn find(service: &Arc<BrokerService>, caller: &Caller, id: TransactionId) -> AdminResult<Description> {
-    let found = match transactions::call(service, id.coordinator, Request::Describe(id.number)).await {
-        Ok(Response::Described(found)) => visible(service, caller, found).await?,
-        Ok(_) | Err(TransactionError::NotFound) => None,
-        Err(error) => return Err(error.into()),
-    };
+    let found =
+        match transactions::call(&service.transactions, id.coordinator, Request::Describe(id.number)).await {
+            Ok(Response::Described(found)) => visible(service, caller, found).await?,
+            Ok(_) | Err(TransactionError::NotFound) => None,
+            Err(error) => return Err(error.into()),
+        };
     found.ok_or_else(|| AdminError::not_found(format!("open transaction {id}")))
 }
 
@@ -346,18 +345,18 @@ async fn abort(
     InPath(path): InPath<IdPath>,
 ) -> AdminResult<NoContent> {
     find(&service, &caller, path.id()).await?;
-    transactions::call(&service, path.coordinator, Request::Abort(path.number)).await?;
+    transactions::call(&service.transactions, path.coordinator, Request::Abort(path.number)).await?;
     Ok(NoContent)
 }
 
 /// Returns the request for the transactions that the caller may see, so that no other tenant's take their places.
-async fn listing_for(service: &BrokerService, caller: &Caller) -> AdminResult<Request> {
-    let mut administered = service.access.administered_by(caller);
+async fn listing_for(node: &Node, caller: &Caller) -> AdminResult<Request> {
+    let mut administered = node.access.administered_by(caller);
     if administered.includes(None).await? {
         return Ok(Request::Overview);
     }
     let mut tenants = BTreeSet::new();
-    for tenant in service.store.tenants().await? {
+    for tenant in node.store.tenants().await? {
         if administered.includes(Some(&tenant)).await? {
             tenants.insert(tenant);
         }
@@ -373,7 +372,7 @@ async fn slow(
     params: Params,
 ) -> AdminResult<Json<BTreeMap<String, TransactionMetadata>>> {
     let only = selected(&params)?;
-    let overviews = transactions::overviews_of(&service, &listing_for(&service, &caller).await?)
+    let overviews = transactions::overviews_of(&service.transactions, &listing_for(&service, &caller).await?)
         .await?
         .into_iter()
         .filter(|(id, _)| only.is_none_or(|only| only == *id));
@@ -399,7 +398,7 @@ async fn stats_of(service: &Arc<BrokerService>, topic: &TopicName) -> AdminResul
         return Err(AdminError::not_found(format!("topic {topic}"))
             .with_hint("name one partition of a partitioned topic"));
     }
-    Ok(transactions::topic_stats(service, topic).await?)
+    Ok(transactions::topic_stats(&service.transactions, topic).await?)
 }
 
 #[derive(Serialize, JsonSchema)]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::Extension;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_metadata::access::Caller;
 use magnetar_common::topic_name::{Domain, TopicName};
 use serde_json::{Value, json};
@@ -51,9 +51,9 @@ async fn views(
     Ok(Collected { is_partial, body: views })
 }
 
-async fn offsets(service: &BrokerService, caller: &Caller, partition: TopicName) -> AdminResult<Value> {
+async fn offsets(node: &Node, caller: &Caller, partition: TopicName) -> AdminResult<Value> {
     let number = partition.partition().unwrap_or(0);
-    match kafka_groups::offsets_at_owner(service, caller, &partition).await {
+    match kafka_groups::offsets_at_owner(node, caller, &partition).await {
         Ok((start, end)) => Ok(json!({ "partition": number, "start": start, "end": end })),
         Err(error) if error.is_transient() => Ok(json!({ "partition": number, "error": error.to_string() })),
         Err(error) => Err(error),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::{Extension, Json};
 use futures::stream::{self, StreamExt};
 use magnetar_broker_cluster::calls::routes::{self, TopicRead};
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::access::{Caller, Permission, Scope, Subscriptions};
 use magnetar_broker_topic::Why;
@@ -19,12 +20,10 @@ use crate::http::extract::{Subscription, Topic};
 use crate::http::routes::Requirement::{Consume, Lookup};
 use crate::http::routes::get;
 use crate::http::targets;
-use crate::readers::Wanted;
-use crate::readers::kafka_groups;
-use crate::survey::history;
-use crate::survey::too_few_bookies;
+use crate::readers::{self, Wanted, kafka_groups};
+use crate::survey::{history, too_few_bookies};
 use crate::topics::transactions;
-use crate::{Routes, Service, readers};
+use crate::{Routes, Service};
 
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -157,16 +156,16 @@ async fn diagnose_partition(
 
 /// Returns an explanation if too few bookies are writable for the topic's ensemble. Returns `None` if the
 /// metadata store is unavailable, so that the topic's own diagnosis is still used.
-async fn bookie_shortage(service: &BrokerService, topic: &TopicName) -> Option<String> {
+async fn bookie_shortage(node: &Node, topic: &TopicName) -> Option<String> {
     let check = async {
-        let needed = service
+        let needed = node
             .policies
             .of(topic)
             .await
             .ok()?
             .quorums
-            .map_or(service.config.ensemble, |quorums| quorums.ensemble);
-        too_few_bookies(&*Bookies::read(&service.metadata).await.ok()?, needed)
+            .map_or(node.config.ensemble, |quorums| quorums.ensemble);
+        too_few_bookies(&*Bookies::read(&node.metadata).await.ok()?, needed)
     };
     Some(format!(
         "too few bookies are writable: {}",

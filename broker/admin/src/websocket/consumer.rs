@@ -183,14 +183,14 @@ async fn open(
     };
     let withheld = vec![u32::from(flow.permits.is_some()); parts.len()];
     for part in &parts {
-        let mut consumer = Consumer::subscribe(&upgrade.service, part, options.clone()).await.map_err(
-            |error| match error {
+        let mut consumer = Consumer::subscribe(&upgrade.service.messaging, part, options.clone())
+            .await
+            .map_err(|error| match error {
                 ClientError::Topic(TopicError::ConsumerBusy { .. }) => {
                     AdminError::conflict(error.to_string())
                 }
                 error => error.into(),
-            },
-        )?;
+            })?;
         consumer.grant(prefetch.div_ceil(parts.len()) as u32);
         consumers.push((part.partition(), consumer));
     }

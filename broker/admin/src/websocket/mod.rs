@@ -20,7 +20,9 @@ use axum::response::{IntoResponse, Response};
 use futures::FutureExt;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use magnetar_broker_core::service::{BrokerService, Closer};
+use magnetar_broker_cluster::connections::Closer;
+use magnetar_broker_cluster::node::Node;
+use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::session::{Payer, Renewal};
 use magnetar_broker_metadata::access::Caller;
 use magnetar_common::identity::Credentials;
@@ -138,7 +140,7 @@ impl Upgrade {
             let id = service.connections.next_id();
             let closer = Closer::default();
             let _registered = service.connections.register(id, closer.clone());
-            let listed = service.list_connection(id, "websocket", &link);
+            let listed = service.clients.list_connection(id, "websocket", &link);
             service.clients.set_session(id, &admitted.session, Some(topic.0.namespace()));
             service.clients.set_client(id, &user_agent);
             let connection = listed.metered(TokioIo::new(connection));
@@ -173,10 +175,10 @@ struct Partitioned(TopicName, u32);
 
 impl Partitioned {
     /// Reads the number of partitions, and creates the topic if its namespace allows that.
-    async fn of(service: &BrokerService, caller: &Caller, topic: TopicName) -> AdminResult<Self> {
-        targets::policies(service, topic.namespace()).await?;
-        service.check_creation(caller, &topic).await?;
-        let partitions = service.topics.partitions_for_use(&topic, true).await?;
+    async fn of(node: &Node, caller: &Caller, topic: TopicName) -> AdminResult<Self> {
+        targets::policies(node, topic.namespace()).await?;
+        node.check_creation(caller, &topic).await?;
+        let partitions = node.topics.partitions_for_use(&topic, true).await?;
         Ok(Partitioned(topic, partitions))
     }
 
@@ -189,11 +191,11 @@ impl Partitioned {
     }
 
     /// Resolves within a minute after partitions were added.
-    async fn grown(&self, service: &BrokerService) {
+    async fn grown(&self, node: &Node) {
         loop {
-            service.clock.sleep(std::time::Duration::from_secs(60)).await;
+            node.clock.sleep(std::time::Duration::from_secs(60)).await;
             if self.1 > 0
-                && service.topics.partitions_for_use(&self.0, false).await.is_ok_and(|now| now > self.1)
+                && node.topics.partitions_for_use(&self.0, false).await.is_ok_and(|now| now > self.1)
             {
                 return;
             }

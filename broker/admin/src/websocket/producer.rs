@@ -9,8 +9,8 @@ use axum::Extension;
 use axum::response::Response;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::client::{Producer, ProducerEvent, ProducerOptions};
-use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::session::RequestCharge;
 use magnetar_broker_metadata::access::Caller;
 use magnetar_broker_topic::dispatch::key_hash;
@@ -113,13 +113,13 @@ pub(super) async fn open_producer(
     };
     let mut producers = Vec::new();
     for part in topic.parts() {
-        let producer = Producer::open(&service, &part, options.clone(), sender.clone()).await?;
+        let producer = Producer::open(&service.messaging, &part, options.clone(), sender.clone()).await?;
         producers.push((TopicName::partition(&part), producer));
     }
     let turn = (service.random.next_u64() as usize % producers.len(), step);
     let producer =
         WebProducer { producers, events, name, hash, turn, next_tag: 0, in_flight: HashMap::new() };
-    let payer = service.payer_of_message(&topic.0).await;
+    let payer = service.sessions.payer_of_message(&topic.0).await;
     Ok(upgrade.accept(
         producer,
         topic,
@@ -162,8 +162,8 @@ impl WebProducer {
     }
 }
 
-fn failure(service: &BrokerService, cause: Cause, reason: impl ToString, context: Option<Value>) -> Value {
-    service.meters.count_error("websocket", cause);
+fn failure(node: &Node, cause: Cause, reason: impl ToString, context: Option<Value>) -> Value {
+    node.meters.count_error("websocket", cause);
     let code = cause as u8;
     let reason = reason.to_string();
     let reason = &reason[..reason.floor_char_boundary(TEXT_BYTES_MAX)];
@@ -172,19 +172,19 @@ fn failure(service: &BrokerService, cause: Cause, reason: impl ToString, context
 
 impl WebProducer {
     /// Sends one message to its partition. The error is the response for the client.
-    async fn publish(&mut self, received: Received, service: &BrokerService) -> Result<(), Value> {
+    async fn publish(&mut self, received: Received, node: &Node) -> Result<(), Value> {
         let mut message: Message = serde_json::from_slice(&received.bytes)
-            .map_err(|error| failure(service, Cause::InvalidJson, error, None))?;
+            .map_err(|error| failure(node, Cause::InvalidJson, error, None))?;
         let context = message.context.take();
         if context.as_ref().is_some_and(|context| context.to_string().len() > TEXT_BYTES_MAX) {
             let reason = format!("context may have at most {TEXT_BYTES_MAX} bytes");
-            return Err(failure(service, Cause::InvalidJson, reason, None));
+            return Err(failure(node, Cause::InvalidJson, reason, None));
         }
         let chosen = message.key.as_deref().map_or(self.turn.0, |key| (self.hash)(key) as usize)
             % self.producers.len();
         let entry = self
-            .entry(message, service)
-            .map_err(|(cause, reason)| failure(service, cause, reason, context.clone()))?;
+            .entry(message, node)
+            .map_err(|(cause, reason)| failure(node, cause, reason, context.clone()))?;
         self.turn.0 = (self.turn.0 + self.turn.1) % self.producers.len();
         let (partition, producer) = &mut self.producers[chosen];
         self.in_flight
@@ -194,7 +194,7 @@ impl WebProducer {
         Ok(())
     }
 
-    fn entry(&self, message: Message, service: &BrokerService) -> Result<Bytes, (Cause, String)> {
+    fn entry(&self, message: Message, node: &Node) -> Result<Bytes, (Cause, String)> {
         let invalid = |error| (Cause::InvalidPayload, format!("the payload must be Base64: {error}"));
         let payload = BASE64_STANDARD.decode(&message.payload).map_err(invalid)?;
         let event_time = message.event_time.map(|time| {
@@ -203,7 +203,7 @@ impl WebProducer {
                 .or_else(from_text)
                 .ok_or((Cause::InvalidJson, "eventTime must be an RFC 3339 time or ms since 1970".into()))
         });
-        let now_ms = service.clock.unix_ms();
+        let now_ms = node.clock.unix_ms();
         let after =
             message.deliver_after_ms.filter(|ms| *ms > 0).map(|ms| now_ms.cast_signed().saturating_add(ms));
         let properties = message.properties.into_iter().flatten();
@@ -218,15 +218,15 @@ impl WebProducer {
             ..Default::default()
         };
         let entry = entry::build(&metadata, &payload);
-        let max = service.config.max_message_bytes;
+        let max = node.config.max_message_bytes;
         if entry.len() > max {
-            service.note_above_limit("websocket", &self.name, entry.len());
+            node.note_above_limit("websocket", &self.name, entry.len());
             return Err((Cause::NotStored, format!("a message may have at most {max} bytes")));
         }
         Ok(entry)
     }
 
-    fn on_event(&mut self, event: Option<ProducerEvent>, service: &BrokerService) -> Result<Value, Closed> {
+    fn on_event(&mut self, event: Option<ProducerEvent>, node: &Node) -> Result<Value, Closed> {
         let Some(ProducerEvent::Outcome { tag, result }) = event else {
             return Err(Closed::Failed("the topic has closed the producer; connect again".into()));
         };
@@ -238,7 +238,7 @@ impl WebProducer {
                     stored.position.map(|position| MessageId { partition, position, batch: None }.encode());
                 json!({ "result": "ok", "errorCode": 0, "messageId": id, "schemaVersion": 0, "context": context })
             }
-            Err(error) => failure(service, Cause::NotStored, error, context),
+            Err(error) => failure(node, Cause::NotStored, error, context),
         })
     }
 }

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use magnetar_broker_core::clients::Metered;
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::service::clients::Metered;
 use magnetar_broker_core::session::{Evicted, Payer, RequestCharge, Session, Unsent};
 use magnetar_broker_topic::Timer;
 use serde_json::Value;
@@ -85,7 +85,7 @@ impl Socket {
         payer: Payer,
         bytes_max: usize,
     ) -> Self {
-        let connection = Charged::new(connection, service.request_memory.clone(), payer);
+        let connection = Charged::new(connection, service.sessions.request_memory.clone(), payer);
         let config =
             WebSocketConfig::default().read_buffer_size(BUFFER_BYTES).write_buffer_size(BUFFER_BYTES);
         let config = config.max_message_size(Some(bytes_max)).max_frame_size(Some(bytes_max));

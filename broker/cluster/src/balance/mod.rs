@@ -8,6 +8,7 @@ mod condition;
 mod decide;
 #[cfg(test)]
 mod decide_tests;
+pub mod job;
 mod load;
 mod place;
 mod record;

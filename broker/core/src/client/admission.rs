@@ -8,9 +8,8 @@ use magnetar_broker_topic::{ENCRYPTION_REQUIRED, Handle, TopicError};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_pulsar::api;
 
-use super::ClientError;
-use crate::coordinator::StateTopic;
-use crate::service::BrokerService;
+use super::{ClientError, Messaging};
+use crate::state_topic::StateTopic;
 
 /// A loaded topic that a producer may join.
 pub struct Admitted {
@@ -19,7 +18,7 @@ pub struct Admitted {
     pub schema_version: Option<u64>,
 }
 
-impl BrokerService {
+impl Messaging {
     /// Admits a user's producer to a topic of this broker. The topic is created if its namespace allows auto-creation.
     #[magnetar_common::boxed]
     pub async fn admit_producer(
@@ -30,7 +29,7 @@ impl BrokerService {
     ) -> Result<Admitted, ClientError> {
         let topic = self.load_for_producer(name).await?;
         if let Some(subscription) = initial_subscription
-            && !self.may_create_subscription(name).await?
+            && !self.node.may_create_subscription(name).await?
             && !topic.subscriptions().await?.iter().any(|known| known == subscription)
         {
             let reason = format!(
@@ -45,7 +44,7 @@ impl BrokerService {
 
     pub(super) async fn load_for_producer(&self, name: &TopicName) -> Result<Handle, ClientError> {
         check_writable(name)?;
-        Ok(self.topics.get_or_load_for(name, true, Purpose::Publish).await?)
+        Ok(self.node.topics.get_or_load_for(name, true, Purpose::Publish).await?)
     }
 
     /// Applies the schema policies to a producer with this schema, and returns the version that its messages carry.
@@ -58,13 +57,13 @@ impl BrokerService {
         if let Some(schema) = schema.filter(|schema| !is_of_bytes(schema)) {
             return self.register_schema(topic, schema).await.map(Some);
         }
-        if self.enforces_schema(topic).await? {
+        if self.node.enforces_schema(topic).await? {
             return Err(ClientError::SchemaRequired);
         }
         match schema {
             // Clients also put the version of a bytes schema in their messages, and fetch that version to
             // read them.
-            Some(of_bytes) if self.policies.schema_rule(topic).await?.auto_update => {
+            Some(of_bytes) if self.node.policies.schema_rule(topic).await?.auto_update => {
                 self.register_schema(topic, of_bytes).await.map(Some)
             }
             _ => Ok(None),
@@ -75,17 +74,17 @@ impl BrokerService {
     /// auto-update.
     #[magnetar_common::boxed]
     pub async fn register_schema(&self, topic: &TopicName, schema: &api::Schema) -> Result<u64, ClientError> {
-        let rule = self.policies.schema_rule(topic).await?;
+        let rule = self.node.policies.schema_rule(topic).await?;
         if rule.auto_update {
-            return Ok(self.schemas.add(topic, schema, rule.strategy).await?);
+            return Ok(self.node.schemas.add(topic, schema, rule.strategy).await?);
         }
-        self.schemas.find(topic, schema).await?.ok_or(ClientError::UnknownSchema)
+        self.node.schemas.find(topic, schema).await?.ok_or(ClientError::UnknownSchema)
     }
 
     /// Fails if the topic requires encryption. A request that cannot encrypt calls this before it changes anything.
     #[magnetar_common::boxed]
     pub async fn check_plaintext_allowed(&self, topic: &TopicName) -> Result<(), ClientError> {
-        if self.policies.of(topic).await?.encryption_required {
+        if self.node.policies.of(topic).await?.encryption_required {
             return Err(TopicError::NotAllowed(ENCRYPTION_REQUIRED.into()).into());
         }
         Ok(())
@@ -94,7 +93,7 @@ impl BrokerService {
 
 /// Fails for a topic that only brokers may write to. A client's entry would stop the topic's coordinator.
 pub fn check_writable(topic: &TopicName) -> Result<(), ClientError> {
-    if crate::transactions::is_state_topic(topic) || StateTopic::KAFKA_GROUPS.contains(topic) {
+    if StateTopic::TRANSACTIONS.contains(topic) || StateTopic::KAFKA_GROUPS.contains(topic) {
         return Err(TopicError::NotAllowed(format!(
             "{topic} stores the state of transactions or groups; only brokers write to it"
         ))

@@ -16,8 +16,7 @@ use parking_lot::Mutex;
 use super::producer::Events;
 use super::receipts::Receipts;
 use super::relay::RemoteProducer;
-use super::{ClientError, EntrySchema, ProducerOptions};
-use crate::service::BrokerService;
+use super::{ClientError, EntrySchema, Messaging, ProducerOptions};
 
 /// Identifies a producer across its attachments. A topic replaces an attachment with one that has the same
 /// name and a higher epoch, and drops entries that still arrive from the old one. This prevents entries that
@@ -32,7 +31,7 @@ pub(super) struct Incarnation {
 /// The budget that entries for a local topic are charged to until they are durable.
 pub(super) enum Budget {
     /// The broker chooses the budget for each entry, because a topic's policies can change.
-    OfTenant(Arc<BrokerService>),
+    OfTenant(Arc<Messaging>),
     Given(ByteBudget),
 }
 
@@ -65,27 +64,27 @@ impl Drop for LocalProducer {
 impl Attachment {
     /// Makes one attempt to join the topic on the broker that owns it.
     pub(super) async fn at_owner(
-        service: &Arc<BrokerService>,
+        messaging: &Arc<Messaging>,
         name: &TopicName,
         options: &ProducerOptions,
         incarnation: Incarnation,
         events: Events,
     ) -> Result<Self, ClientError> {
-        let Some(owner) = service.calls.owner_of(name).await? else {
-            let topic = service.load_for_producer(name).await?;
-            return Self::here(service, name, topic, options, incarnation, events).await;
+        let Some(owner) = messaging.node.calls.owner_of(name).await? else {
+            let topic = messaging.load_for_producer(name).await?;
+            return Self::here(messaging, name, topic, options, incarnation, events).await;
         };
         let receipts = Arc::new(Mutex::new(Receipts::new(options.id, events)));
         let answered = Arc::clone(&receipts);
         let listener = Arc::new(move |event| answered.lock().on_event(event));
-        let opened = RemoteProducer::open(service, &owner, name, options, incarnation, listener).await;
-        let (remote, name) = opened.inspect_err(|_| service.calls.forget_owner(name))?;
+        let opened = RemoteProducer::open(messaging, &owner, name, options, incarnation, listener).await;
+        let (remote, name) = opened.inspect_err(|_| messaging.node.calls.forget_owner(name))?;
         Ok(Attachment { link: Link::Remote(remote), receipts, name })
     }
 
     /// Attaches a user's producer to a loaded topic of this broker.
     pub(super) async fn here(
-        service: &Arc<BrokerService>,
+        messaging: &Arc<Messaging>,
         name: &TopicName,
         topic: Handle,
         options: &ProducerOptions,
@@ -94,10 +93,10 @@ impl Attachment {
     ) -> Result<Self, ClientError> {
         super::check_writable(name)?;
         if options.schema == EntrySchema::Absent {
-            service.producer_schema(name, None).await?;
+            messaging.producer_schema(name, None).await?;
         }
-        let connection = service.new_client_id();
-        let budget = Budget::OfTenant(Arc::clone(service));
+        let connection = messaging.node.new_client_id();
+        let budget = Budget::OfTenant(Arc::clone(messaging));
         Self::local(topic, connection, Origin::User, budget, options, incarnation, events).await
     }
 
@@ -147,9 +146,9 @@ impl Attachment {
         match &self.link {
             Link::Local(local) => {
                 let ticket = match &local.budget {
-                    Budget::OfTenant(service) => {
+                    Budget::OfTenant(messaging) => {
                         local.topic.ready().await;
-                        service.budget_for(&local.topic).acquire(cost).await
+                        messaging.budget_for(&local.topic).acquire(cost).await
                     }
                     Budget::Given(budget) => budget.acquire(cost).await,
                 };

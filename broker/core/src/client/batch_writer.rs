@@ -11,8 +11,7 @@ use magnetar_proto_base::checksum::crc32c;
 use magnetar_proto_pulsar::message::summarize_entry;
 use tokio::sync::mpsc;
 
-use super::{ClientError, Producer, ProducerEvent, ProducerOptions, Stored};
-use crate::service::BrokerService;
+use super::{ClientError, Messaging, Producer, ProducerEvent, ProducerOptions, Stored};
 
 /// Maximum number of topics that are written to concurrently, and of producers that stay open for the next
 /// batch.
@@ -22,7 +21,7 @@ type Outcome = Result<Stored, ClientError>;
 
 /// Pipelines the entries for each topic through one producer, which stays open for the next batch.
 pub struct BatchWriter {
-    service: Arc<BrokerService>,
+    messaging: Arc<Messaging>,
     options: ProducerOptions,
     open: HashMap<Target, OpenProducer>,
 }
@@ -42,8 +41,8 @@ struct OpenProducer {
 
 impl BatchWriter {
     /// Creates a writer. It ignores `options.is_encrypted` and reads that flag from each entry instead.
-    pub fn new(service: &Arc<BrokerService>, options: ProducerOptions) -> Self {
-        BatchWriter { service: Arc::clone(service), options, open: HashMap::new() }
+    pub fn new(messaging: &Arc<Messaging>, options: ProducerOptions) -> Self {
+        BatchWriter { messaging: Arc::clone(messaging), options, open: HashMap::new() }
     }
 
     /// Stores each entry in its topic, which must not be partitioned. Returns the outcomes in the order of the entries.
@@ -57,7 +56,7 @@ impl BatchWriter {
         let mut writes = Vec::with_capacity(groups.len());
         for (target, group) in groups {
             let open = self.open.remove(&target);
-            writes.push(write_group(&self.service, &self.options, target, open, group));
+            writes.push(write_group(&self.messaging, &self.options, target, open, group));
         }
         let mut writes = stream::iter(writes).buffer_unordered(TOPICS_MAX);
         while let Some(written) = writes.next().await {
@@ -80,7 +79,7 @@ impl BatchWriter {
         let mut routed = Vec::with_capacity(entries.len());
         for (topic, entry) in entries {
             if !partitions.contains_key(&topic) {
-                let count = self.service.topics.partitions_for_use(&topic, true).await;
+                let count = self.messaging.node.topics.partitions_for_use(&topic, true).await;
                 partitions.insert(topic.clone(), count.map_err(ClientError::from));
             }
             let count = &partitions[&topic];
@@ -122,7 +121,7 @@ struct WrittenGroup {
 }
 
 async fn write_group(
-    service: &Arc<BrokerService>,
+    messaging: &Arc<Messaging>,
     options: &ProducerOptions,
     target: Target,
     open: Option<OpenProducer>,
@@ -131,7 +130,7 @@ async fn write_group(
     // A pending event can only be `Closed`, because all outcomes were received. Such a producer is replaced.
     let opened = match open.filter(|open| open.events.is_empty()) {
         Some(open) => Ok(open),
-        None => Box::pin(open_producer(service, options, &target)).await,
+        None => Box::pin(open_producer(messaging, options, &target)).await,
     };
     let mut open = match opened {
         Ok(open) => open,
@@ -156,12 +155,12 @@ async fn write_group(
 }
 
 async fn open_producer(
-    service: &Arc<BrokerService>,
+    messaging: &Arc<Messaging>,
     options: &ProducerOptions,
     target: &Target,
 ) -> Result<OpenProducer, ClientError> {
     let (sender, events) = mpsc::unbounded_channel();
     let options = ProducerOptions { is_encrypted: target.is_encrypted, ..options.clone() };
-    let producer = Producer::open(service, &target.topic, options, sender).await?;
+    let producer = Producer::open(messaging, &target.topic, options, sender).await?;
     Ok(OpenProducer { producer, events })
 }

@@ -15,11 +15,10 @@ use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::ids::Position;
 use magnetar_proto_pulsar::message::summarize_entry;
 
-use super::ClientError;
 use super::permits::Permits;
 use super::relay::RemoteConsumer;
 use super::retry::{RETRY_DELAY_MIN, with_retries};
-use crate::service::BrokerService;
+use super::{ClientError, Messaging};
 
 /// The options of a consumer.
 #[derive(Clone, Debug)]
@@ -56,7 +55,7 @@ pub struct Consumer {
 }
 
 struct Target {
-    service: Arc<BrokerService>,
+    messaging: Arc<Messaging>,
     topic: TopicName,
     options: ConsumerOptions,
     /// Whether the consumer subscribes again after it was detached.
@@ -80,13 +79,14 @@ impl Consumer {
     /// Nothing is delivered before [`Self::grant`].
     #[magnetar_common::boxed]
     pub async fn subscribe(
-        service: &Arc<BrokerService>,
+        messaging: &Arc<Messaging>,
         topic: &TopicName,
         options: ConsumerOptions,
     ) -> Result<Consumer, ClientError> {
         let follows = options.is_durable;
-        let target = Target { service: Arc::clone(service), topic: topic.clone(), options, follows };
-        let source = with_retries(&service.clock, ClientError::is_retriable, || target.subscribe()).await?;
+        let target = Target { messaging: Arc::clone(messaging), topic: topic.clone(), options, follows };
+        let source =
+            with_retries(&messaging.node.clock, ClientError::is_retriable, || target.subscribe()).await?;
         Ok(Consumer::new(target, source))
     }
 
@@ -94,18 +94,19 @@ impl Consumer {
     /// unloaded or the subscription is reset.
     #[magnetar_common::boxed]
     pub async fn attach(
-        service: &Arc<BrokerService>,
+        messaging: &Arc<Messaging>,
         name: &TopicName,
         topic: Handle,
         options: ConsumerOptions,
     ) -> Result<Consumer, ClientError> {
-        let target = Target { service: Arc::clone(service), topic: name.clone(), options, follows: false };
+        let target =
+            Target { messaging: Arc::clone(messaging), topic: name.clone(), options, follows: false };
         let source = target.subscribe_to(topic).await?;
         Ok(Consumer::new(target, source))
     }
 
     fn new(target: Target, source: Source) -> Consumer {
-        let account = target.service.accounts.of_tenant(target.topic.namespace().tenant());
+        let account = target.messaging.node.accounts.of_tenant(target.topic.namespace().tenant());
         Consumer {
             charge: account.charge(Purpose::Queues, 0),
             target: Arc::new(target),
@@ -272,27 +273,27 @@ impl Target {
         let is_retriable = |error: &ClientError| {
             error.is_retriable() || matches!(error, ClientError::Topic(TopicError::ConsumerBusy { .. }))
         };
-        self.service.calls.forget_owner(&self.topic);
-        self.service.clock.sleep(RETRY_DELAY_MIN).await;
-        with_retries(&self.service.clock, is_retriable, || self.subscribe()).await
+        self.messaging.node.calls.forget_owner(&self.topic);
+        self.messaging.node.clock.sleep(RETRY_DELAY_MIN).await;
+        with_retries(&self.messaging.node.clock, is_retriable, || self.subscribe()).await
     }
 
     #[magnetar_common::boxed]
     async fn subscribe(&self) -> Result<Source, ClientError> {
-        let Target { service, topic, options, .. } = self;
-        let Some(owner) = service.calls.owner_of(topic).await? else {
-            return self.subscribe_to(service.topics.get_or_load(topic, true).await?).await;
+        let Target { messaging, topic, options, .. } = self;
+        let Some(owner) = messaging.node.calls.owner_of(topic).await? else {
+            return self.subscribe_to(messaging.node.topics.get_or_load(topic, true).await?).await;
         };
-        let remote = RemoteConsumer::subscribe(service, &owner, topic, options).await;
-        remote.map(Source::Remote).inspect_err(|_| service.calls.forget_owner(topic))
+        let remote = RemoteConsumer::subscribe(messaging, &owner, topic, options).await;
+        remote.map(Source::Remote).inspect_err(|_| messaging.node.calls.forget_owner(topic))
     }
 
     async fn subscribe_to(&self, handle: Handle) -> Result<Source, ClientError> {
-        let Target { service, topic, options, .. } = self;
-        let create_missing = !options.is_durable || service.may_create_subscription(topic).await?;
-        let key = ConsumerKey { connection: service.new_client_id(), consumer_id: 0 };
+        let Target { messaging, topic, options, .. } = self;
+        let create_missing = !options.is_durable || messaging.node.may_create_subscription(topic).await?;
+        let key = ConsumerKey { connection: messaging.node.new_client_id(), consumer_id: 0 };
         let client = InProcess::new(handle.clone(), key.connection)
-            .charged_to(service.accounts.of_tenant(topic.namespace().tenant()));
+            .charged_to(messaging.node.accounts.of_tenant(topic.namespace().tenant()));
         let request = Subscribe {
             key,
             subscription: options.subscription.clone(),
@@ -312,7 +313,7 @@ impl Target {
             client: client.client(),
             welcome: Welcome::default(),
         };
-        service.count_outside_consumers(topic, &handle).await;
+        messaging.count_outside_consumers(topic, &handle).await;
         handle.subscribe(request).await?;
         Ok(Source::Local(client, key))
     }

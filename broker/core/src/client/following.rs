@@ -22,8 +22,7 @@ use super::attachment::{Attachment, Incarnation};
 use super::producer::Events;
 use super::retry::{PROGRESS_TIMEOUT, RETRY_DELAY_MIN, with_retries};
 use super::window::{WINDOW_BYTES_MAX, Window};
-use super::{ClientError, ProducerEvent, ProducerOptions, Stored};
-use crate::service::BrokerService;
+use super::{ClientError, Messaging, ProducerEvent, ProducerOptions, Stored};
 
 /// Timeout for the topic's owner to confirm that the producer is closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,7 +36,7 @@ pub(super) struct FollowingProducer {
 }
 
 struct Shared {
-    service: Arc<BrokerService>,
+    messaging: Arc<Messaging>,
     topic: TopicName,
     options: ProducerOptions,
     events: Events,
@@ -74,13 +73,13 @@ struct Joined {
 
 impl FollowingProducer {
     pub(super) async fn open(
-        service: Arc<BrokerService>,
+        messaging: Arc<Messaging>,
         topic: TopicName,
         options: ProducerOptions,
         events: Events,
     ) -> Result<Self, ClientError> {
         let shared = Arc::new(Shared {
-            service,
+            messaging,
             topic,
             options,
             events,
@@ -101,7 +100,7 @@ impl FollowingProducer {
             return self.shared.report(ProducerEvent::Outcome { tag, result: Err(failure.clone()) });
         }
         if pending.entries.is_empty() {
-            pending.progress_at = self.shared.service.clock.now();
+            pending.progress_at = self.shared.messaging.node.clock.now();
         }
         pending.entries.push_back(PendingEntry { tag, bytes, _window: ticket });
         drop(pending);
@@ -132,7 +131,7 @@ impl Shared {
             tokio::select! {
                 biased;
                 () = joined.attachment.close() => {}
-                () = self.service.clock.sleep(CLOSE_TIMEOUT) => {}
+                () = self.messaging.node.clock.sleep(CLOSE_TIMEOUT) => {}
             }
         }
     }
@@ -155,8 +154,8 @@ impl Shared {
                 }
             }
             *current = None;
-            self.service.calls.forget_owner(&self.topic);
-            self.service.clock.sleep(RETRY_DELAY_MIN).await;
+            self.messaging.node.calls.forget_owner(&self.topic);
+            self.messaging.node.clock.sleep(RETRY_DELAY_MIN).await;
             // An idle producer waits for its next entry before it reattaches, so that it does not reload an
             // unloaded topic.
             while self.is_idle() {
@@ -175,11 +174,11 @@ impl Shared {
             async move {
                 let (sender, events) = mpsc::unbounded_channel();
                 let attachment =
-                    Attachment::at_owner(&self.service, &self.topic, &self.options, this_attempt, sender);
+                    Attachment::at_owner(&self.messaging, &self.topic, &self.options, this_attempt, sender);
                 Ok(Joined { attachment: attachment.await?, events })
             }
         };
-        let joined = with_retries(&self.service.clock, ClientError::is_retriable, attempt).await?;
+        let joined = with_retries(&self.messaging.node.clock, ClientError::is_retriable, attempt).await?;
         incarnation.name = Some(joined.attachment.name.clone());
         Ok(joined)
     }
@@ -213,7 +212,7 @@ impl Shared {
 
     /// Resolves when entries have waited for [`PROGRESS_TIMEOUT`] without any outcome.
     async fn stalled(&self) {
-        let clock = &self.service.clock;
+        let clock = &self.messaging.node.clock;
         loop {
             let waited = {
                 let pending = self.pending.lock();
@@ -239,7 +238,7 @@ impl Shared {
         let mut pending = self.pending.lock();
         let at = number.checked_sub(pending.first).expect("an entry has no outcome before it is sent");
         let bytes = pending.entries.get(at as usize).filter(|_| pending.window.is_open())?.bytes.clone();
-        pending.window.on_send(bytes.len() + PUBLISH_COST_BYTES, self.service.clock.now());
+        pending.window.on_send(bytes.len() + PUBLISH_COST_BYTES, self.messaging.node.clock.now());
         Some(bytes)
     }
 
@@ -248,7 +247,7 @@ impl Shared {
         assert_eq!(number, pending.first, "outcomes arrive in the order of the sends");
         let entry = pending.entries.pop_front().expect("an outcome belongs to a pending entry");
         pending.first += 1;
-        let now = self.service.clock.now();
+        let now = self.messaging.node.clock.now();
         pending.progress_at = now;
         if !pending.window.is_open() {
             self.added.notify_one();

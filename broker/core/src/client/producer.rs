@@ -12,10 +12,9 @@ use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::ids::Position;
 use tokio::sync::mpsc;
 
-use super::ClientError;
 use super::attachment::{Attachment, Budget, Incarnation};
 use super::following::FollowingProducer;
-use crate::service::BrokerService;
+use super::{ClientError, Messaging};
 
 /// The channel for a producer's events. Several producers may share one. It holds one event for each entry
 /// that was sent, so the caller must keep reading it to bound its size.
@@ -44,7 +43,7 @@ pub struct Stored {
 pub enum EntrySchema {
     /// The entries have no schema. A topic that enforces its schema rejects the producer.
     Absent,
-    /// The schema policies were already applied: by [`BrokerService::producer_schema`], or when the messages that these entries
+    /// The schema policies were already applied: by [`Messaging::producer_schema`], or when the messages that these entries
     /// copy were published.
     Accepted,
 }
@@ -115,12 +114,13 @@ impl Producer {
     /// closes if the topic rejects it, or after 30 s without progress.
     #[magnetar_common::boxed]
     pub async fn open(
-        service: &Arc<BrokerService>,
+        messaging: &Arc<Messaging>,
         topic: &TopicName,
         options: ProducerOptions,
         events: Events,
     ) -> Result<Producer, ClientError> {
-        let following = FollowingProducer::open(Arc::clone(service), topic.clone(), options, events).await?;
+        let following =
+            FollowingProducer::open(Arc::clone(messaging), topic.clone(), options, events).await?;
         Ok(Producer(Kind::Following(following)))
     }
 
@@ -128,13 +128,13 @@ impl Producer {
     /// The producer closes when the topic is unloaded.
     #[magnetar_common::boxed]
     pub async fn attach(
-        service: &Arc<BrokerService>,
+        messaging: &Arc<Messaging>,
         name: &TopicName,
         topic: Handle,
         options: &ProducerOptions,
         events: Events,
     ) -> Result<Producer, ClientError> {
-        let attachment = Attachment::here(service, name, topic, options, Incarnation::default(), events);
+        let attachment = Attachment::here(messaging, name, topic, options, Incarnation::default(), events);
         Ok(Producer(Kind::Attached(attachment.await?)))
     }
 

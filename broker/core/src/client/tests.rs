@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use magnetar_broker_cluster::loading::Loader;
 use magnetar_broker_cluster::lookup::Owner;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_metadata::config::BrokerConfig;
 use magnetar_broker_metadata::namespace::{ClusterData, bootstrap};
 use magnetar_broker_topic::policies::{Fixed, Rate, TopicPolicies};
@@ -13,8 +14,7 @@ use magnetar_proto_pulsar::{api, entry};
 use tokio::sync::mpsc;
 
 use super::retry::PROGRESS_TIMEOUT;
-use super::{ClientError, Producer, ProducerEvent, ProducerOptions};
-use crate::service::BrokerService;
+use super::{ClientError, Messaging, Producer, ProducerEvent, ProducerOptions};
 
 fn is_timeout(event: Option<ProducerEvent>, expected: u64) -> bool {
     let Some(ProducerEvent::Outcome { tag, result }) = event else { return false };
@@ -31,19 +31,18 @@ async fn a_producer_without_progress_fails_its_entries_and_leaves_the_topic() {
     let metadata = Arc::clone(&env.managed_ledgers.metadata);
     bootstrap(&metadata, &config.cluster, &ClusterData::default(), 1).await.unwrap();
     let environment = env.environment.clone();
-    let service =
-        BrokerService::alone(config, metadata, environment, Owner::default(), Arc::new(Loader(env)));
-    let service = Arc::new(service);
+    let node = Node::alone(config, metadata, environment, Owner::default(), Arc::new(Loader(env)));
+    let messaging = Arc::new(Messaging::new(&node, Default::default()));
     let topic = "persistent://public/default/t".parse().unwrap();
     let (sender, mut events) = mpsc::unbounded_channel();
-    let mut producer = Producer::open(&service, &topic, ProducerOptions::default(), sender).await.unwrap();
+    let mut producer = Producer::open(&messaging, &topic, ProducerOptions::default(), sender).await.unwrap();
     let message = entry::build(&api::MessageMetadata::default(), b"text");
 
     producer.send(0, message.clone()).await;
     producer.send(1, message.clone()).await;
     assert!(matches!(events.recv().await, Some(ProducerEvent::Outcome { tag: 0, result: Ok(_) })));
-    let handle = service.topics.get(&topic).unwrap();
-    let budget = service.budget_for(&handle);
+    let handle = messaging.node.topics.get(&topic).unwrap();
+    let budget = messaging.budget_for(&handle);
     assert!(budget.used() > 0, "the throttled entry is charged to its tenant");
 
     world.clock.advance(PROGRESS_TIMEOUT);

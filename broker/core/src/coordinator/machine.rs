@@ -1,8 +1,5 @@
 //! Defines the contract between a coordinator and its state machine.
 
-use super::Coordinator;
-use crate::service::BrokerService;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,9 +30,6 @@ pub trait StateMachine: Sized + Send + 'static {
     }
 
     fn shared(&self) -> Self::Shared;
-
-    /// Starts the tasks that do IO on the machine's behalf. They must end when the machine is dropped.
-    fn start_helpers(_service: &Arc<BrokerService>, _coordinator: &Coordinator<Self>) {}
 
     /// Applies a stored record. A value of `None` is a tombstone. An error stops the coordinator before it serves anything.
     fn restore(&mut self, key: Bytes, value: Option<Bytes>) -> Result<(), UnknownRecord>;

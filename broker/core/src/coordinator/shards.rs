@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use magnetar_broker_cluster::loading::Purpose;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_metadata::namespace::LoadError;
 use magnetar_broker_topic::RateQuota;
 use magnetar_common::backoff::Backoff;
@@ -16,9 +17,8 @@ use tokio::sync::{Notify, mpsc};
 
 use super::handle::{Coordinator, Unavailable};
 use super::machine::StateMachine;
-use super::state_topic::StateTopic;
 use super::task::{self, Failure};
-use crate::service::BrokerService;
+use crate::state_topic::StateTopic;
 
 /// Maximum number of queued requests at one coordinator. Further requests wait in their connections.
 const REQUESTS_MAX: usize = 256;
@@ -33,7 +33,10 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from
 pub struct Coordinators<M: StateMachine> {
     topic: StateTopic,
     shards: Vec<Shard<M>>,
+    on_start: OnStart<M>,
 }
+
+type OnStart<M> = Box<dyn Fn(&Coordinator<M>) + Send + Sync>;
 
 struct Shard<M: StateMachine> {
     number: u32,
@@ -52,29 +55,37 @@ enum IfMissing {
 
 impl<M: StateMachine> Coordinators<M> {
     pub fn new(topic: StateTopic) -> Self {
+        Self::with_helpers(topic, |_| {})
+    }
+
+    /// `on_start` starts the tasks that do IO on behalf of a new coordinator. They must end when its machine is dropped.
+    pub fn with_helpers(
+        topic: StateTopic,
+        on_start: impl Fn(&Coordinator<M>) + Send + Sync + 'static,
+    ) -> Self {
         let shard = |number| Shard {
             number,
             topic: topic.shard_topic(number),
             coordinator: Mutex::new(None),
             started: Notify::new(),
         };
-        Coordinators { topic, shards: (0..topic.shards).map(shard).collect() }
+        Coordinators { topic, shards: (0..topic.shards).map(shard).collect(), on_start: Box::new(on_start) }
     }
 
     /// Returns the shard's coordinator once it has replayed the shard. The first request for a shard creates
     /// the shard.
-    pub async fn get(&self, service: &Arc<BrokerService>, shard: u32) -> Result<Coordinator<M>, Unavailable> {
+    pub async fn get(&self, node: &Arc<Node>, shard: u32) -> Result<Coordinator<M>, Unavailable> {
         let shard = &self.shards[shard as usize];
-        if !service.ownership.is_owned(&shard.topic) {
-            let may_go_on = service.ownership.is_held(&shard.topic) && M::idle_key().is_some();
+        if !node.ownership.is_owned(&shard.topic) {
+            let may_go_on = node.ownership.is_held(&shard.topic) && M::idle_key().is_some();
             return shard.serving().filter(|_| may_go_on).ok_or(Unavailable::NotCoordinator);
         }
-        let coordinator = self.get_or_start(service, shard, IfMissing::Create);
+        let coordinator = self.get_or_start(node, shard, IfMissing::Create);
         if !coordinator.loaded.is_triggered() {
             tokio::select! {
                 () = coordinator.loaded.triggered() => {}
                 () = coordinator.stopped() => return Err(Unavailable::NotCoordinator),
-                () = service.clock.sleep(LOAD_TIMEOUT) => return Err(Unavailable::Loading),
+                () = node.clock.sleep(LOAD_TIMEOUT) => return Err(Unavailable::Loading),
             }
         }
         Ok(coordinator)
@@ -87,78 +98,73 @@ impl<M: StateMachine> Coordinators<M> {
 
     /// Runs a coordinator for each existing shard as soon as this broker acquires the shard's bundle, so that
     /// the state machine's timers fire without a request. Returns when `stop` is signalled.
-    pub async fn keep_running(&self, service: &Arc<BrokerService>, stop: &Signal) {
+    pub async fn keep_running(&self, node: &Arc<Node>, stop: &Signal) {
         tokio::select! {
             biased;
             () = stop.triggered() => {}
-            _ = join_all(self.shards.iter().map(|shard| self.supervise(service, shard))) => {}
+            _ = join_all(self.shards.iter().map(|shard| self.supervise(node, shard))) => {}
         }
     }
 
-    async fn supervise(&self, service: &Arc<BrokerService>, shard: &Shard<M>) {
+    async fn supervise(&self, node: &Arc<Node>, shard: &Shard<M>) {
         let mut backoff = BACKOFF;
         loop {
-            if let Some(cluster) = &service.cluster {
+            if let Some(cluster) = &node.cluster {
                 cluster.wait_until_held(&shard.topic, true).await;
             }
-            match service.store.topic_exists(&shard.topic).await {
-                Ok(true) if service.ownership.is_owned(&shard.topic) => {
+            match node.store.topic_exists(&shard.topic).await {
+                Ok(true) if node.ownership.is_owned(&shard.topic) => {
                     // A restart must not undo the deletion of the state topic.
-                    let coordinator = self.get_or_start(service, shard, IfMissing::Fail);
+                    let coordinator = self.get_or_start(node, shard, IfMissing::Fail);
                     coordinator.stopped().await;
                     if coordinator.loaded.is_triggered() {
                         backoff.reset();
                     }
                 }
                 Ok(false) => {
-                    shard.wait_for_creation(service).await;
+                    shard.wait_for_creation(node).await;
                     backoff.reset();
                 }
                 // The lease is in doubt, or the metadata store is unavailable.
                 Ok(true) | Err(_) => {}
             }
-            service.clock.sleep(backoff.after_failure()).await;
+            node.clock.sleep(backoff.after_failure()).await;
         }
     }
 
-    fn get_or_start(
-        &self,
-        service: &Arc<BrokerService>,
-        shard: &Shard<M>,
-        if_missing: IfMissing,
-    ) -> Coordinator<M> {
+    fn get_or_start(&self, node: &Arc<Node>, shard: &Shard<M>, if_missing: IfMissing) -> Coordinator<M> {
         let mut latest = shard.coordinator.lock();
         if let Some(running) = latest.as_ref().filter(|coordinator| !coordinator.has_stopped()) {
             return running.clone();
         }
-        let mut machine = M::new(service.clock.now());
+        let mut machine = M::new(node.clock.now());
         machine.set_shard(shard.number);
-        machine.set_accounts(service.accounts.clone());
+        machine.set_accounts(node.accounts.clone());
         let (requests, queue) = mpsc::channel(REQUESTS_MAX);
         let coordinator = Coordinator {
             requests,
             loaded: Signal::new(),
             shared: machine.shared(),
             quota: RateQuota::default(),
-            clock: Arc::clone(&service.clock),
+            clock: Arc::clone(&node.clock),
         };
-        M::start_helpers(service, &coordinator);
-        let service = Arc::clone(service);
+        (self.on_start)(&coordinator);
+        let node = Arc::clone(node);
         let state_topic = self.topic;
         let topic = shard.topic.clone();
         let loaded = coordinator.loaded.clone();
         tokio::spawn(chained(async move {
             let name = &topic;
             let run = async move {
-                if if_missing == IfMissing::Create && service.topics.get(name).is_none() {
-                    state_topic.create(&service).await.map_err(LoadError::from)?;
+                if if_missing == IfMissing::Create && node.topics.get(name).is_none() {
+                    state_topic.create(&node).await.map_err(LoadError::from)?;
                 }
-                let handle = service.topics.get_or_load_for(name, false, Purpose::Publish).await?;
-                let connection = service.new_client_id();
-                let clock = Arc::clone(&service.clock);
-                let cluster = service.cluster.clone();
+                let handle = node.topics.get_or_load_for(name, false, Purpose::Publish).await?;
+                let connection = node.new_client_id();
+                let clock = Arc::clone(&node.clock);
+                let cluster = node.cluster.clone();
                 let has_lease = move || cluster.as_ref().is_none_or(|cluster| cluster.is_in_session());
-                drop(service);
+                drop(node);
                 task::run(machine, handle, connection, queue, loaded, has_lease, clock).await
             };
             let outcome: Result<(), Failure> = run.await;
@@ -181,9 +187,9 @@ impl<M: StateMachine> Shard<M> {
 
     /// Resolves when the shard may have been created: a request has started its coordinator here, or its
     /// bundle has moved to another broker.
-    async fn wait_for_creation(&self, service: &BrokerService) {
+    async fn wait_for_creation(&self, node: &Node) {
         let running = self.coordinator.lock().clone().filter(|coordinator| !coordinator.has_stopped());
-        match (running, &service.cluster) {
+        match (running, &node.cluster) {
             (Some(coordinator), _) => coordinator.stopped().await,
             (None, None) => self.started.notified().await,
             (None, Some(cluster)) => tokio::select! {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use magnetar_broker_cluster::loading::Loader;
 use magnetar_broker_cluster::lookup::Owner;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_metadata::config::BrokerConfig;
 use magnetar_broker_metadata::namespace::{ClusterData, bootstrap};
 use magnetar_broker_topic::testing::World;
@@ -14,7 +15,7 @@ use magnetar_common::shutdown::Signal;
 use tokio::sync::oneshot;
 
 use super::*;
-use crate::service::BrokerService;
+use crate::state_topic::StateTopic;
 
 const TOPIC: StateTopic = StateTopic { namespace: "test", name: "map", shards: 2 };
 
@@ -59,7 +60,7 @@ impl StateMachine for Map {
 
 struct Setup {
     _world: World,
-    service: Arc<BrokerService>,
+    node: Arc<Node>,
     coordinators: Coordinators<Map>,
 }
 
@@ -70,13 +71,12 @@ impl Setup {
         bootstrap(&metadata, "standalone", &ClusterData::default(), 4).await.unwrap();
         let environment = world.env.environment.clone();
         let loader = Arc::new(Loader(world.env.clone()));
-        let service =
-            BrokerService::alone(BrokerConfig::default(), metadata, environment, Owner::default(), loader);
-        Setup { _world: world, service: Arc::new(service), coordinators: Coordinators::new(TOPIC) }
+        let node = Node::alone(BrokerConfig::default(), metadata, environment, Owner::default(), loader);
+        Setup { _world: world, node, coordinators: Coordinators::new(TOPIC) }
     }
 
     async fn get(&self) -> Result<Coordinator<Map>, Unavailable> {
-        self.coordinators.get(&self.service, 0).await
+        self.coordinators.get(&self.node, 0).await
     }
 
     async fn write(&self, key: &'static str, value: Option<&'static str>) {
@@ -86,7 +86,7 @@ impl Setup {
 
     async fn unload(&self) {
         let coordinator = self.get().await.unwrap();
-        self.service.topics.unload(&TOPIC.shard_topic(0)).await.unwrap();
+        self.node.topics.unload(&TOPIC.shard_topic(0)).await.unwrap();
         coordinator.stopped().await;
     }
 }
@@ -96,7 +96,7 @@ async fn a_write_is_answered_once_it_is_durable_and_the_next_coordinator_replays
     let setup = Setup::start().await;
     for (count, (key, value)) in (1..).zip([("a", Some("1")), ("b", Some("2")), ("a", None)]) {
         setup.write(key, value).await;
-        let topic = setup.service.topics.get(&TOPIC.shard_topic(0)).unwrap();
+        let topic = setup.node.topics.get(&TOPIC.shard_topic(0)).unwrap();
         assert_eq!(topic.index().await.unwrap().borrow().end, count);
     }
     setup.unload().await;
@@ -132,6 +132,6 @@ async fn only_the_shards_that_exist_are_started_without_a_request() {
         }
         stop.trigger();
     };
-    tokio::join!(setup.coordinators.keep_running(&setup.service, &stop), started);
-    assert!(!setup.service.store.topic_exists(&TOPIC.shard_topic(1)).await.unwrap());
+    tokio::join!(setup.coordinators.keep_running(&setup.node, &stop), started);
+    assert!(!setup.node.store.topic_exists(&TOPIC.shard_topic(1)).await.unwrap());
 }

@@ -27,8 +27,8 @@ struct Later {
 
 impl Schedule {
     pub(super) async fn check_when_due(&self, host: &impl Host) -> Result<Infallible, ClientError> {
-        let clock = &host.service().clock;
-        let mut consumer = self.consume(host.service()).await?;
+        let clock = &host.messaging().node.clock;
+        let mut consumer = self.consume(host.messaging()).await?;
         // The subscription's limit on unacknowledged messages bounds the map.
         let mut later = BTreeMap::<(Duration, Position), u32>::new();
         let mut timer = Timer::new(Arc::clone(clock));

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_message::contents;
 use magnetar_broker_message::selector::properties::find;
 use magnetar_broker_metadata::access::{LostAccess, Permission, Scope, StoredCaller};
@@ -15,7 +16,6 @@ use magnetar_proto_pulsar::entry;
 
 use super::Log;
 use crate::client::ClientError;
-use crate::service::BrokerService;
 
 /// The names of the properties are part of the stored format. Only the id stays in a released message.
 pub(super) const TARGET: &str = "rocketmq.target";
@@ -99,15 +99,12 @@ impl HeldMessage {
 
     /// Returns the reason why the message's sender must not send it now. Retries and half messages have no sender, because a
     /// broker or a commit sends them.
-    pub(super) async fn lost_access(
-        &self,
-        service: &BrokerService,
-    ) -> Result<Option<LostAccess>, ClientError> {
+    pub(super) async fn lost_access(&self, node: &Node) -> Result<Option<LostAccess>, ClientError> {
         let Some(sender) = self.property(SENDER) else { return Ok(None) };
         // A sender that cannot be read has no known permission, so its message is kept for an administrator.
         let sender = serde_json::from_str(sender).unwrap_or_else(|_| StoredCaller::of_role(None, 0));
         let permission = Permission::Produce(Scope::Topic(self.target.without_partition()));
-        Ok(service.access.lost_access(&sender, &permission).await?)
+        Ok(node.access.lost_access(&sender, &permission).await?)
     }
 
     /// Returns the message as a dead letter for [`PARKED_TOPIC`], with the notes by which an administrator can replay it.
@@ -128,13 +125,13 @@ impl HeldMessage {
     }
 
     /// Returns false if the message's target was deleted since the message was sent.
-    pub(super) async fn has_target(&self, service: &BrokerService) -> Result<bool, ClientError> {
+    pub(super) async fn has_target(&self, node: &Node) -> Result<bool, ClientError> {
         let Some(incarnation) = self.incarnation() else { return Ok(true) };
         let topic = self.target.without_partition();
-        let Some(known) = service.catalog.describe(&topic, DESCRIPTION_AGE_MAX).await? else {
+        let Some(known) = node.catalog.describe(&topic, DESCRIPTION_AGE_MAX).await? else {
             return Ok(false);
         };
         // The description may be of an earlier topic, and has any age while the metadata store is unavailable.
-        Ok(known.incarnation == incarnation || service.store.incarnation(&topic).await? == Some(incarnation))
+        Ok(known.incarnation == incarnation || node.store.incarnation(&topic).await? == Some(incarnation))
     }
 }

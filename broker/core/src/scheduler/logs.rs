@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_metadata::access::{Caller, StoredCaller};
 use magnetar_broker_metadata::cache::Cache;
 use magnetar_broker_metadata::keyed_locks::KeyedLocks;
@@ -21,7 +22,6 @@ use serde_json::{Map, Value, json};
 use super::Host;
 use super::held::{ID, INCARNATION, SENDER, TARGET};
 use crate::client::ClientError;
-use crate::service::BrokerService;
 
 /// The kind of the holding logs in the keys of their records. It is part of the stored format.
 pub const HOLDING_LOGS: &str = "rocketmq";
@@ -78,38 +78,37 @@ struct TargetRules {
 impl KnownLogs {
     async fn rules_of(
         &self,
-        service: &BrokerService,
+        node: &Node,
         target: &TopicName,
         incarnation: Option<u64>,
     ) -> Result<TargetRules, StoreError> {
         let read = async {
-            let policies = service.policies.of(target).await?;
-            let own = service.policies.own(target).await?;
+            let policies = node.policies.of(target).await?;
+            let own = node.policies.own(target).await?;
             Ok(Some(TargetRules {
                 message_bytes_max: policies.message_bytes_max,
                 requires_encryption: policies.encryption_required,
-                requires_schema: service.enforces_schema(target).await?,
+                requires_schema: node.enforces_schema(target).await?,
                 is_protected: policies.inactive.is_none() && own.contains_key(INACTIVITY_POLICY),
             }))
         };
         let known = (target.clone(), incarnation);
-        let rules = service.reads.read_through(&self.targets, &known, Duration::ZERO, read).await?;
+        let rules = node.reads.read_through(&self.targets, &known, Duration::ZERO, read).await?;
         Ok(rules.expect("the read returns rules for every topic"))
     }
 
     /// Writes the record by which brokers find a holding log after a restart.
     async fn announce(
         &self,
-        service: &BrokerService,
+        node: &Node,
         log: &TopicName,
         incarnation: Option<u64>,
     ) -> Result<(), StoreError> {
         let known = (log.clone(), incarnation);
         let key = || key_of(log, HOLDING_LOGS);
         let is_announced = || async {
-            let read = async { Ok(service.metadata.get(&key()).await?.map(drop)) };
-            service
-                .reads
+            let read = async { Ok(node.metadata.get(&key()).await?.map(drop)) };
+            node.reads
                 .read_through(&self.seen, &known, Duration::MAX, read)
                 .await
                 .map(|found| found.is_some())
@@ -119,7 +118,7 @@ impl KnownLogs {
         }
         let _turn = self.announcing.lock(log).await;
         while !is_announced().await? {
-            announce(service, log, HOLDING_LOGS).await?;
+            announce(node, log, HOLDING_LOGS).await?;
         }
         Ok(())
     }
@@ -130,12 +129,12 @@ fn key_of(log: &TopicName, kind: &str) -> String {
 }
 
 /// Writes the record by which [`logs_of_this_broker`] finds a log of this kind, unless it exists.
-pub async fn announce(service: &BrokerService, log: &TopicName, kind: &str) -> Result<(), StoreError> {
+pub async fn announce(node: &Node, log: &TopicName, kind: &str) -> Result<(), StoreError> {
     let key = key_of(log, kind);
     let value = Bytes::from(json!({ "format": format!("{kind}-holding-1") }).to_string());
-    while service.metadata.get(&key).await?.is_none() {
+    while node.metadata.get(&key).await?.is_none() {
         let op = Op::Put { key: key.clone(), value: value.clone(), expect: Expect::Missing, lease: None };
-        service.store.write_routing(log.namespace(), op).await?;
+        node.store.write_routing(log.namespace(), op).await?;
     }
     Ok(())
 }
@@ -187,10 +186,10 @@ pub async fn hold<H: Host>(
     mut metadata: MessageMetadata,
     payload: &[u8],
 ) -> Result<Position, H::Error> {
-    let service = host.service();
+    let node = &host.messaging().node;
     let mut add = |key: &str, value| metadata.properties.push(KeyValue { key: key.into(), value });
     add(TARGET, target.local().to_owned());
-    add(ID, service.random.next_u64().to_string());
+    add(ID, node.random.next_u64().to_string());
     if let Some(incarnation) = incarnation {
         add(INCARNATION, incarnation.to_string());
     }
@@ -199,12 +198,12 @@ pub async fn hold<H: Host>(
     }
     let entry = entry::build(&metadata, payload);
     let known = host.known_logs();
-    let rules = known.rules_of(service, target, incarnation).await.map_err(ClientError::from)?;
+    let rules = known.rules_of(node, target, incarnation).await.map_err(ClientError::from)?;
     // The target would refuse the message only at its release, long after the producer has its receipt.
     if let Some(bytes_max) = rules.message_bytes_max.filter(|max| entry.len() > *max) {
         let bytes = entry.len();
         let setting = "the topic's maxMessageSize policy";
-        service.note_oversized(Oversized {
+        node.note_oversized(Oversized {
             protocol: "any",
             subject: target.as_str(),
             bytes,
@@ -224,13 +223,12 @@ pub async fn hold<H: Host>(
     // also protects it from a later change of its namespace's.
     if !rules.is_protected && incarnation.is_some() {
         let keep = |own: &mut Map<String, Value>| own.extend([never_inactive()]);
-        service
-            .store
+        node.store
             .update_topic_policies(&target.without_partition(), keep)
             .await
             .map_err(ClientError::from)?;
         // This refreshes the last known rules, so that the next message needs no write during an outage.
-        known.rules_of(service, target, incarnation).await.map_err(ClientError::from)?;
+        known.rules_of(node, target, incarnation).await.map_err(ClientError::from)?;
     }
     append(host, log, target, incarnation, entry).await
 }
@@ -243,25 +241,25 @@ pub(super) async fn append<H: Host>(
     entry: Bytes,
 ) -> Result<Position, H::Error> {
     let log = log.topic(target.namespace());
-    host.known_logs().announce(host.service(), &log, incarnation).await.map_err(ClientError::from)?;
+    host.known_logs().announce(&host.messaging().node, &log, incarnation).await.map_err(ClientError::from)?;
     host.append(&log, entry).await
 }
 
 /// Returns the logs of one kind that this broker must keep open, so that their messages are released although no client uses them.
 #[magnetar_common::boxed]
-pub async fn logs_of_this_broker(service: &BrokerService, kind: &str) -> Result<Vec<TopicName>, StoreError> {
+pub async fn logs_of_this_broker(node: &Node, kind: &str) -> Result<Vec<TopicName>, StoreError> {
     let prefix = format!("{TIMED_TOPICS}/");
     let mut last = None;
     let mut logs = Vec::new();
     loop {
-        let page = service.metadata.scan(&prefix, last.as_deref(), PAGE_RECORDS).await?;
+        let page = node.metadata.scan(&prefix, last.as_deref(), PAGE_RECORDS).await?;
         for (key, _) in &page {
             let Some((namespace, name)) = key[prefix.len()..].rsplit_once('/') else { continue };
             let Some((namespace, _)) = namespace.rsplit_once('/').filter(|(_, own)| *own == kind) else {
                 continue;
             };
             let Ok(log) = format!("persistent://{namespace}/{name}").parse() else { continue };
-            if matches!(service.calls.owner_of(&log).await, Ok(None)) {
+            if matches!(node.calls.owner_of(&log).await, Ok(None)) {
                 logs.push(log);
             }
         }
@@ -295,17 +293,17 @@ mod tests {
         let metadata = Arc::new(Unreadable { store, is_down: false.into() });
         let environment = world.env.environment.clone();
         let loader = Arc::new(Loader(world.env.clone()));
-        let service = BrokerService::alone(config, metadata.clone(), environment, Owner::default(), loader);
+        let node = Node::alone(config, metadata.clone(), environment, Owner::default(), loader);
         let log = Log::Half.topic(&NamespaceName::default_namespace());
         let target = "persistent://public/default/t".parse().unwrap();
         let logs = KnownLogs::default();
-        logs.rules_of(&service, &target, Some(1)).await.unwrap();
-        logs.announce(&service, &log, Some(1)).await.unwrap();
+        logs.rules_of(&node, &target, Some(1)).await.unwrap();
+        logs.announce(&node, &log, Some(1)).await.unwrap();
 
-        service.policies.changes().note();
+        node.policies.changes().note();
         metadata.is_down.store(true, Ordering::Relaxed);
-        logs.announce(&service, &log, Some(1)).await.unwrap();
-        logs.rules_of(&service, &target, Some(1)).await.unwrap();
-        assert!(logs.announce(&service, &log, Some(2)).await.is_err());
+        logs.announce(&node, &log, Some(1)).await.unwrap();
+        logs.rules_of(&node, &target, Some(1)).await.unwrap();
+        assert!(logs.announce(&node, &log, Some(2)).await.is_err());
     }
 }

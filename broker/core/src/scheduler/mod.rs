@@ -34,6 +34,8 @@ use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::ids::Position;
 use parking_lot::Mutex;
 
+use crate::client::Messaging;
+
 pub use self::arrivals::{Arrivals, Release};
 pub use self::held::HeldMessage;
 pub use self::logs::{
@@ -41,7 +43,6 @@ pub use self::logs::{
 };
 use self::state::State;
 use crate::client::{ClientError, Consumer, ConsumerOptions};
-use crate::service::BrokerService;
 
 /// The only subscription of a holding log. The name is part of the stored format.
 pub const SUBSCRIPTION: &str = "rocketmq";
@@ -61,7 +62,7 @@ static FAILURES: FailureLog = FailureLog::new("release held messages");
 pub trait Host: Send + Sync {
     type Error: From<ClientError> + Display + Send;
 
-    fn service(&self) -> &Arc<BrokerService>;
+    fn messaging(&self) -> &Arc<Messaging>;
 
     fn known_logs(&self) -> &KnownLogs;
 
@@ -161,7 +162,7 @@ impl Schedule {
             };
             tracing::debug!(topic = %self.name, %error, "could not consume a holding log; retrying");
             self.note_doubt(host);
-            host.service().clock.sleep(RETRY_DELAY).await;
+            host.messaging().node.clock.sleep(RETRY_DELAY).await;
         }
     }
 
@@ -215,14 +216,14 @@ impl Schedule {
         };
         let messages =
             &messages[..1 + messages[1..].iter().take(RELEASED_MAX - 1).take_while(is_alike).count()];
-        if !first.has_target(host.service()).await? {
+        if !first.has_target(&host.messaging().node).await? {
             tracing::debug!(topic = %first.target, "dropping held messages, because their topic was deleted");
             return Ok(messages.len());
         }
         let mut permitted_count = 0;
         let mut parked = Vec::new();
         for message in messages {
-            match message.lost_access(host.service()).await? {
+            match message.lost_access(&host.messaging().node).await? {
                 None if parked.is_empty() => permitted_count += 1,
                 Some(lost) if permitted_count == 0 => parked.push(message.parked(&lost)),
                 _ => break,
@@ -232,7 +233,7 @@ impl Schedule {
             return self.park(host, &parked).await;
         }
         let messages = &messages[..permitted_count];
-        let now_ms = host.service().clock.unix_ms();
+        let now_ms = host.messaging().node.clock.unix_ms();
         let earliest_ms =
             messages.iter().map(|message| message.earliest_release_ms(self.log)).min().unwrap_or(0);
         let release = Release {
@@ -273,14 +274,15 @@ impl Schedule {
     }
 
     fn note_doubt(&self, host: &impl Host) {
-        self.doubtful_until_ms.fetch_max(host.service().clock.unix_ms() + CLOCK_SKEW_MS, Ordering::Relaxed);
+        self.doubtful_until_ms
+            .fetch_max(host.messaging().node.clock.unix_ms() + CLOCK_SKEW_MS, Ordering::Relaxed);
     }
 
     fn note_failure(&self, host: &impl Host, error: &impl Display) {
-        FAILURES.failed(host.service().clock.now(), self.name.as_str(), error);
+        FAILURES.failed(host.messaging().node.clock.now(), self.name.as_str(), error);
     }
 
-    async fn consume(&self, service: &Arc<BrokerService>) -> Result<Consumer, ClientError> {
+    async fn consume(&self, messaging: &Arc<Messaging>) -> Result<Consumer, ClientError> {
         let options = ConsumerOptions {
             subscription: SUBSCRIPTION.into(),
             consumer_name: Some("scheduler".into()),
@@ -289,7 +291,7 @@ impl Schedule {
             is_durable: true,
             start: None,
         };
-        let mut consumer = Consumer::attach(service, &self.name, self.topic.clone(), options).await?;
+        let mut consumer = Consumer::attach(messaging, &self.name, self.topic.clone(), options).await?;
         consumer.grant(WORKING_MAX as u32);
         Ok(consumer)
     }

@@ -122,7 +122,7 @@ impl Lanes {
 
 impl Schedule {
     pub(super) async fn release_when_due(&self, host: &impl Host) -> Result<Infallible, ClientError> {
-        let mut consumer = self.consume(host.service()).await?;
+        let mut consumer = self.consume(host.messaging()).await?;
         let rereading = Semaphore::new(REREADING_MAX);
         let mut lanes = Lanes::default();
         let mut attempts = FuturesUnordered::new();
@@ -171,7 +171,7 @@ impl Schedule {
             }
             Batch::Postponed { positions, waits } => {
                 if waits {
-                    host.service().clock.sleep(RETRY_DELAY).await;
+                    host.messaging().node.clock.sleep(RETRY_DELAY).await;
                 }
                 let _turn = rereading.acquire().await;
                 attempt.left = positions;
@@ -189,7 +189,7 @@ impl Schedule {
         };
         if let Err(error) = released {
             self.note_failure(host, &error);
-            let policies = host.service().policies.of(&attempt.target).await;
+            let policies = host.messaging().node.policies.of(&attempt.target).await;
             let bytes_max = policies.ok().and_then(|policies| policies.message_bytes_max);
             let is_of_message = bytes_max.is_some_and(|bytes_max| first_bytes > bytes_max);
             attempt.failure = Some(if is_of_message { Failure::OfFirstMessage } else { Failure::OfTarget });
@@ -230,7 +230,7 @@ impl Schedule {
         for recalled in messages.extract_if(.., |_| are_held.next() == Some(false)) {
             left.retain(|position| *position != recalled.position);
         }
-        if !host.service().ownership.is_owned(&self.name) {
+        if !host.messaging().node.ownership.is_owned(&self.name) {
             // A new owner may have accepted a recall. It has then fenced the cursor, so this write fails.
             self.acknowledge(Vec::new()).await?;
         }

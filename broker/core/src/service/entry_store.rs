@@ -8,6 +8,8 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use magnetar_broker_cluster::calls::{CallError, routes};
 use magnetar_broker_cluster::loading::Purpose;
+use magnetar_broker_maintenance::inventory::group_lag;
+use magnetar_broker_maintenance::readers;
 use magnetar_broker_metadata::namespace::LoadError;
 use magnetar_broker_topic::replication::{LinkStatus, Replicators};
 use magnetar_broker_topic::retention::{ReaderChange, TopicRecord};
@@ -24,14 +26,13 @@ use super::BrokerService;
 use crate::client::{
     BatchWriter, ClientError, EntrySchema, Producer, ProducerEvent, ProducerOptions, partition_for,
 };
-use crate::readers;
 use crate::transactions;
 
 /// The subscription that retains the entries of a dead-letter topic. Without a subscription they would
 /// expire.
 pub const DEAD_LETTER_SUBSCRIPTION: &str = "dead-letters";
 
-const STOPPING: &str = "the broker is stopping";
+pub(super) const STOPPING: &str = "the broker is stopping";
 
 /// The link from this broker's topics to other topics, to coordinators and to replicators. It is created
 /// before the service, because topics need it when they are loaded.
@@ -103,7 +104,7 @@ impl ReaderRegistry for EntryStore {
         let found = self.with_topic(topic);
         Box::pin(async move {
             let (service, topic) = found?;
-            readers::change(&service, &topic, &[change]).await.map_err(|error| error.to_string())
+            readers::change(&service.readers, &topic, &[change]).await.map_err(|error| error.to_string())
         })
     }
 
@@ -111,12 +112,12 @@ impl ReaderRegistry for EntryStore {
         let found = self.with_topic(topic);
         Box::pin(async move {
             let (service, topic) = found?;
-            readers::groups::of_partition(&service, &topic).await
+            readers::groups::of_partition(&service.readers, &topic).await
         })
     }
 
     fn fastest_reported(&self, topic: &str) -> Option<u64> {
-        self.service.get()?.upgrade()?.group_lag.fastest(&topic.parse().ok()?)
+        group_lag::fastest(&self.service.get()?.upgrade()?.inventory, &topic.parse().ok()?)
     }
 }
 
@@ -159,19 +160,19 @@ impl Coordinators for EntryStore {
         participant: Participant,
     ) -> BoxFuture<'static, Result<TransactionInfo, TransactionError>> {
         let service = self.running();
-        async move { transactions::join(&service?, claim, participant).await }.boxed()
+        async move { transactions::join(&service?.transactions, claim, participant).await }.boxed()
     }
 
     fn status(&self, id: TransactionId) -> BoxFuture<'static, Result<Status, TransactionError>> {
         let service = self.running();
-        async move { transactions::status(&service?, id).await }.boxed()
+        async move { transactions::status(&service?.transactions, id).await }.boxed()
     }
 }
 
 /// Writes a topic's queued dead letters in order until the queue is empty. The producer is then closed,
 /// because it would keep the topic in use.
 async fn write_letters(service: Arc<BrokerService>, waiting: Arc<LetterQueues>, topic: TopicName) {
-    let mut writer = BatchWriter::new(&service, copy_options(Some(DEAD_LETTER_SUBSCRIPTION)));
+    let mut writer = BatchWriter::new(&service.messaging, copy_options(Some(DEAD_LETTER_SUBSCRIPTION)));
     while let Some(letters) = take_letters(&waiting, &topic) {
         if letters.iter().any(|letter| letter.must_exist) {
             create_if_missing(&service, &topic).await;
@@ -264,7 +265,7 @@ impl BrokerService {
         let stored = async {
             crate::client::check_writable(topic)?;
             let handle = self.topics.get_or_load_for(topic, true, Purpose::Publish).await?;
-            let budget = self.budget_for(&handle);
+            let budget = self.messaging.budget_for(&handle);
             let (sender, mut events) = mpsc::unbounded_channel();
             let client = self.new_client_id();
             let mut producer =

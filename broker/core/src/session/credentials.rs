@@ -86,7 +86,7 @@ impl Session {
     /// Replaces the credentials with new ones of the same role. After an error the old ones stay in force. Cancel-safe.
     #[magnetar_common::boxed]
     pub async fn renew(&self, login: Login) -> Result<(), Rejected> {
-        let verified_at = self.0.service.clock.now();
+        let verified_at = self.0.sessions.node.clock.now();
         let expires_ms = self.verify(&login).await?.unwrap_or(NEVER);
         self.0.credentials.replace(VerifiedLogin { login, expires_ms, verified_at });
         Ok(())
@@ -106,7 +106,7 @@ impl Session {
 
     /// Resolves when these credentials have become invalid and the time to renew them has passed.
     async fn outlive(&self, accepted: &Arc<VerifiedLogin>, renewal: Renewal<'_>) -> Ended {
-        let clock = &self.0.service.clock;
+        let clock = &self.0.sessions.node.clock;
         let mut verified_at = accepted.verified_at;
         let ended = loop {
             let now = clock.now();
@@ -139,7 +139,7 @@ impl Session {
 
     /// Verifies a login for the session's role, and returns the expiry time of its credentials.
     async fn verify(&self, login: &Login) -> Result<Option<u64>, Rejected> {
-        let (caller, expires_ms) = self.0.service.access.admit(login, &self.0.link).await?;
+        let (caller, expires_ms) = self.0.sessions.node.access.admit(login, &self.0.link).await?;
         if caller.has_other_groups_than(&self.0.caller) {
             // The token is valid, so the client must not get an error that it treats as final.
             return Err(Rejected::Unavailable("a token with other groups needs a new connection"));
@@ -151,6 +151,6 @@ impl Session {
     }
 
     fn time_until(&self, unix_ms: u64) -> Duration {
-        Duration::from_millis(unix_ms.saturating_sub(self.0.service.clock.unix_ms()))
+        Duration::from_millis(unix_ms.saturating_sub(self.0.sessions.node.clock.unix_ms()))
     }
 }

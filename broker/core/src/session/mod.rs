@@ -14,6 +14,10 @@ mod unsent;
 
 use std::sync::Arc;
 
+use magnetar_broker_cluster::node::Node;
+use magnetar_common::identity::sign_on::SignOn;
+use magnetar_common::topic_name::TopicName;
+
 pub use magnetar_broker_cluster::socket::Socket;
 use magnetar_broker_metadata::access::users::KnownUser;
 use magnetar_broker_metadata::access::{Caller, Denied, Login, Permission};
@@ -33,14 +37,46 @@ use self::payers::Payers;
 pub use self::permits::Permit;
 use self::permits::Permits;
 pub use self::unsent::{StalledReaders, UNSENT_STEP_BYTES, Unsent};
-use crate::service::BrokerService;
+
+/// The state that all sessions of a broker share.
+pub struct Sessions {
+    node: Arc<Node>,
+    pub stalled_readers: StalledReaders,
+    /// The memory of large requests that are being received or handled.
+    pub request_memory: RequestMemory,
+    /// The console's client of an identity provider, if it has one.
+    pub sign_on: Option<Arc<SignOn>>,
+}
+
+impl Sessions {
+    pub fn new(node: &Arc<Node>, sign_on: Option<Arc<SignOn>>) -> Self {
+        let request_memory = RequestMemory::new(node.accounts.clone(), Arc::clone(&node.clock));
+        Sessions {
+            node: Arc::clone(node),
+            stalled_readers: StalledReaders::default(),
+            request_memory,
+            sign_on,
+        }
+    }
+
+    /// Returns the memory account to charge for receiving a message to a topic of any broker. The caller has
+    /// checked the client's permission.
+    pub async fn payer_of_message(&self, topic: &TopicName) -> Payer {
+        // An error is ignored here, because the publish itself reports unreadable policies.
+        let is_throttled = self.node.policies.of(topic).await.is_ok_and(|policies| {
+            policies.publish_rate.is_limited()
+                || policies.resource_groups.iter().any(|group| group.publish.is_limited())
+        });
+        Payer::of_message(topic.namespace().tenant(), is_throttled)
+    }
+}
 
 /// An authenticated client. Clones share one session.
 #[derive(Clone)]
 pub struct Session(Arc<Shared>);
 
 struct Shared {
-    service: Arc<BrokerService>,
+    sessions: Arc<Sessions>,
     link: Link,
     caller: Caller,
     credentials: Credentials,
@@ -77,8 +113,8 @@ impl Session {
     ///
     /// [`Rejected::Unavailable`] is a temporary failure, which the handler must report in a way that makes
     /// the client retry.
-    pub async fn login(service: &Arc<BrokerService>, login: Login, link: &Link) -> Result<Self, Rejected> {
-        Self::login_after(None, service, login, None, link).await
+    pub async fn login(sessions: &Arc<Sessions>, login: Login, link: &Link) -> Result<Self, Rejected> {
+        Self::login_after(None, sessions, login, None, link).await
     }
 
     /// Works like [`Self::login`], on a connection that may have an earlier session. If both have the same role, the
@@ -86,31 +122,31 @@ impl Session {
     #[magnetar_common::boxed]
     pub async fn login_after(
         earlier: Option<&Session>,
-        service: &Arc<BrokerService>,
+        sessions: &Arc<Sessions>,
         login: Login,
         original_details: Option<&[u8]>,
         link: &Link,
     ) -> Result<Self, Rejected> {
-        let verified_at = service.clock.now();
-        let verified = service.access.verify(&login, original_details, link).await?;
+        let verified_at = sessions.node.clock.now();
+        let verified = sessions.node.access.verify(&login, original_details, link).await?;
         let credentials = Credentials::new(login, verified.expires_ms, verified_at);
         let secret = verified.changed.map_or(Secret::Login, Secret::UserLogin);
-        Self::new(earlier, service, link, verified.caller, credentials, secret)
+        Self::new(earlier, sessions, link, verified.caller, credentials, secret)
     }
 
     /// Opens the session of a role whose secret the protocol checks itself, as with signed requests. The session ends
     /// when `removed` is given. The protocol marks the link as admitted once it has checked a signature.
     pub fn with_secret(
         earlier: Option<&Session>,
-        service: &Arc<BrokerService>,
+        sessions: &Arc<Sessions>,
         role: &str,
         link: &Link,
         removed: Signal,
     ) -> Result<Self, Rejected> {
         Self::checked_by_protocol(
             earlier,
-            service,
-            service.access.caller_with_role(role, link)?,
+            sessions,
+            sessions.node.access.caller_with_role(role, link)?,
             link,
             removed,
         )
@@ -119,29 +155,29 @@ impl Session {
     /// Works like [`Self::with_secret`], for a stored user.
     pub fn of_user(
         earlier: Option<&Session>,
-        service: &Arc<BrokerService>,
+        sessions: &Arc<Sessions>,
         user: &KnownUser,
         link: &Link,
     ) -> Result<Self, Rejected> {
-        let caller = service.access.caller_of_user(user, link)?;
-        Self::checked_by_protocol(earlier, service, caller, link, user.changed.clone())
+        let caller = sessions.node.access.caller_of_user(user, link)?;
+        Self::checked_by_protocol(earlier, sessions, caller, link, user.changed.clone())
     }
 
     fn checked_by_protocol(
         earlier: Option<&Session>,
-        service: &Arc<BrokerService>,
+        sessions: &Arc<Sessions>,
         caller: Caller,
         link: &Link,
         removed: Signal,
     ) -> Result<Self, Rejected> {
         let login = Login { credentials: identity::Credentials::None, original: None };
-        let credentials = Credentials::new(login, None, service.clock.now());
-        Self::new(earlier, service, link, caller, credentials, Secret::CheckedByProtocol(removed))
+        let credentials = Credentials::new(login, None, sessions.node.clock.now());
+        Self::new(earlier, sessions, link, caller, credentials, Secret::CheckedByProtocol(removed))
     }
 
     fn new(
         earlier: Option<&Session>,
-        service: &Arc<BrokerService>,
+        sessions: &Arc<Sessions>,
         link: &Link,
         caller: Caller,
         credentials: Credentials,
@@ -149,8 +185,12 @@ impl Session {
     ) -> Result<Self, Rejected> {
         let payers = match earlier.filter(|earlier| earlier.0.caller == caller) {
             Some(earlier) => Ok(Arc::clone(&earlier.0.payers)),
-            None => Payers::new(&service.accounts, caller.principal(), service.access.is_superuser(&caller))
-                .map(Arc::new),
+            None => Payers::new(
+                &sessions.node.accounts,
+                caller.principal(),
+                sessions.node.access.is_superuser(&caller),
+            )
+            .map(Arc::new),
         };
         let payers = payers.map_err(|refused| {
             tracing::warn!(peer = link.peer, reason = %refused, "rejecting a login");
@@ -158,12 +198,12 @@ impl Session {
         })?;
         Ok(Self(Arc::new(Shared {
             payers,
-            service: Arc::clone(service),
+            sessions: Arc::clone(sessions),
             link: link.clone(),
             caller,
             credentials,
             secret,
-            permits: Permits::new(service.policies.changes().count()),
+            permits: Permits::new(sessions.node.policies.changes().count()),
         })))
     }
 
@@ -188,7 +228,8 @@ impl Session {
         if matches!(checked, Err(Denied::Unknown(StoreError::Metadata(_))))
             && let Some(grants) = self.outdated_grants(permission)
         {
-            Box::pin(self.0.service.access.check_with(&self.0.caller, permission, Some(&grants))).await?;
+            Box::pin(self.0.sessions.node.access.check_with(&self.0.caller, permission, Some(&grants)))
+                .await?;
             return self.enter(permission).map(drop);
         }
         checked
@@ -199,29 +240,29 @@ impl Session {
     #[magnetar_common::boxed]
     pub async fn last_known_refusal(&self, permission: &Permission) -> Option<Denied> {
         let grants = self.outdated_grants(permission)?;
-        let checked = self.0.service.access.check_with(&self.0.caller, permission, Some(&grants)).await;
+        let checked = self.0.sessions.node.access.check_with(&self.0.caller, permission, Some(&grants)).await;
         checked.err().filter(|denied| matches!(denied, Denied::Forbidden { .. }))
     }
 
     fn outdated_grants(&self, permission: &Permission) -> Option<Arc<Grants>> {
-        let namespace = permission.namespace().filter(|_| self.0.service.access.is_on())?;
-        self.0.service.policies.outdated_grants(namespace, self.0.permits.changes_at_login)
+        let namespace = permission.namespace().filter(|_| self.0.sessions.node.access.is_on())?;
+        self.0.sessions.node.policies.outdated_grants(namespace, self.0.permits.changes_at_login)
     }
 
     /// Checks a permission, counts the session against the connection limit of the permission's tenant, and returns that
     /// tenant's account. Administration needs neither, so that it works while a tenant is at its limits.
     async fn check_and_enter(&self, permission: &Permission) -> Result<Option<Account>, Denied> {
-        let service = &self.0.service;
-        let check = || service.access.check(&self.0.caller, permission);
+        let sessions = &self.0.sessions;
+        let check = || sessions.node.access.check(&self.0.caller, permission);
         // A client that is at work must not wait for each read during an outage.
-        if self.outdated_grants(permission).is_some() && !service.access.is_superuser(&self.0.caller) {
-            Box::pin(service.reads.unless_silent(check())).await??;
+        if self.outdated_grants(permission).is_some() && !sessions.node.access.is_superuser(&self.0.caller) {
+            Box::pin(sessions.node.reads.unless_silent(check())).await??;
         } else {
             check().await?;
         }
         if let Some(namespace) = permission.namespace()
-            && service.access.is_on()
-            && !service.access.is_superuser(&self.0.caller)
+            && sessions.node.access.is_on()
+            && !sessions.node.access.is_superuser(&self.0.caller)
         {
             self.0.permits.note_use(namespace);
         }
@@ -257,7 +298,7 @@ impl Session {
     /// Returns an empty charge for the connection's output. The broker calls `disconnect` if the client does not read it
     /// while others wait for the memory.
     pub fn unsent(&self, disconnect: impl Fn() + Send + Sync + 'static) -> Unsent {
-        Unsent::new(Arc::clone(&self.0.payers), self.0.service.stalled_readers.clone(), disconnect)
+        Unsent::new(Arc::clone(&self.0.payers), self.0.sessions.stalled_readers.clone(), disconnect)
     }
 
     /// Resolves when the credentials become invalid, or when a [`Permit`] that is in use is revoked. Never
@@ -265,7 +306,7 @@ impl Session {
     ///
     /// Run this in its own task, so that a client that is throttled or does not read cannot delay it.
     pub async fn ended(&self, renewal: Renewal<'_>) -> Ended {
-        if !self.0.service.access.is_on() {
+        if !self.0.sessions.node.access.is_on() {
             return std::future::pending().await;
         }
         let invalid = async {

@@ -103,7 +103,7 @@ impl Session {
     /// Checks all the permissions, and charges the permit's holder to the first one's tenant.
     /// [`Self::ended`] resolves if one of them is revoked while the permit is held. Cancel-safe.
     pub async fn permit(&self, permissions: Vec<Permission>) -> Result<Permit, Denied> {
-        let changes = self.0.service.policies.changes();
+        let changes = self.0.sessions.node.policies.changes();
         let count = changes.count();
         let mut account = None;
         for permission in &permissions {
@@ -126,7 +126,7 @@ impl Session {
         checked: &mut u64,
         permission: impl FnOnce() -> Permission,
     ) -> Result<bool, Denied> {
-        let count = self.0.service.policies.changes().count();
+        let count = self.0.sessions.node.policies.changes().count();
         if *checked == count {
             return Ok(false);
         }
@@ -151,7 +151,7 @@ impl Session {
     }
 
     pub(super) async fn permit_revoked(&self) -> Denied {
-        let changes = self.0.service.policies.changes();
+        let changes = self.0.sessions.node.policies.changes();
         let mut checked = Some(self.0.permits.changes_at_login);
         loop {
             if let Some(count) = checked {
@@ -160,7 +160,7 @@ impl Session {
                     () = self.0.permits.outdated.notified() => {}
                 }
             }
-            self.0.service.clock.sleep(RECHECK_DELAY).await;
+            self.0.sessions.node.clock.sleep(RECHECK_DELAY).await;
             let count = changes.count();
             checked = match self.check_permits().boxed().await {
                 Ok(()) => Some(count),
@@ -198,11 +198,11 @@ impl Session {
             }
             tokio::task::consume_budget().await;
         }
-        let service = &self.0.service;
+        let sessions = &self.0.sessions;
         let namespaces = self.0.permits.namespaces.lock().clone();
         for namespace in &namespaces {
             // A check that needs the grants later reads them itself if this fails.
-            let _ = service.reads.unless_silent(service.policies.grants(namespace)).await;
+            let _ = sessions.node.reads.unless_silent(sessions.node.policies.grants(namespace)).await;
         }
         outcome
     }

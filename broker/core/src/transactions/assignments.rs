@@ -8,8 +8,7 @@ use magnetar_broker_cluster::lookup::Owner;
 use magnetar_broker_metadata::namespace::StoreError;
 use tokio::sync::Mutex;
 
-use super::{COORDINATORS, STATE_TOPIC};
-use crate::service::BrokerService;
+use super::{COORDINATORS, STATE_TOPIC, Transactions};
 
 /// Maximum age of a result. All watchers of a broker share it, so their number adds no lookups.
 const AGE_MAX: Duration = Duration::from_millis(400);
@@ -22,19 +21,19 @@ pub(super) type Cache = Mutex<Option<(Duration, Arc<[Option<Owner>]>)>>;
 
 /// Returns the broker of each coordinator, or `None` for a coordinator that has none at the moment.
 #[magnetar_common::boxed]
-pub async fn assignments(service: &BrokerService) -> Result<Arc<[Option<Owner>]>, StoreError> {
-    let mut cache = service.transactions.assignments.lock().await;
+pub async fn assignments(transactions: &Transactions) -> Result<Arc<[Option<Owner>]>, StoreError> {
+    let mut cache = transactions.assignments.lock().await;
     match &*cache {
-        Some((at, owners)) if service.clock.now() < *at + AGE_MAX => return Ok(Arc::clone(owners)),
+        Some((at, owners)) if transactions.node.clock.now() < *at + AGE_MAX => return Ok(Arc::clone(owners)),
         Some((_, owners)) if owners.iter().any(Option::is_some) => {}
-        _ => STATE_TOPIC.create(service).await?,
+        _ => STATE_TOPIC.create(&transactions.node).await?,
     }
     let owner = |shard| async move {
-        tokio::time::timeout(LOOKUP_TIMEOUT, service.calls.serving(&STATE_TOPIC.shard_topic(shard)))
+        tokio::time::timeout(LOOKUP_TIMEOUT, transactions.node.calls.serving(&STATE_TOPIC.shard_topic(shard)))
             .await
             .ok()?
     };
     let owners: Arc<[_]> = join_all((0..COORDINATORS).map(owner)).await.into();
-    *cache = Some((service.clock.now(), Arc::clone(&owners)));
+    *cache = Some((transactions.node.clock.now(), Arc::clone(&owners)));
     Ok(owners)
 }

@@ -4,17 +4,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream::FuturesUnordered;
-use futures::{StreamExt, stream};
+use futures::StreamExt;
+use futures::stream::{self, FuturesUnordered};
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_topic::transactions::{Decision, Participant};
 use magnetar_common::backoff::Backoff;
 use magnetar_common::crash_points::{self, CrashPoint};
 
-use super::routing;
 use super::table::Table;
+use super::{Transactions, routing};
 use crate::coordinator::Coordinator;
-use crate::service::BrokerService;
 
 /// Maximum number of participants of one transaction that are called at the same time.
 const CONCURRENCY: usize = 64;
@@ -43,7 +42,7 @@ impl Completion {
 }
 
 /// Completes the transactions of one coordinator until it stops.
-pub(super) async fn run(service: Arc<BrokerService>, coordinator: Coordinator<Table>) {
+pub(super) async fn run(transactions: Arc<Transactions>, coordinator: Coordinator<Table>) {
     let Some(mut decided) = coordinator.shared().lock().take() else { return };
     let mut running = FuturesUnordered::new();
     loop {
@@ -51,7 +50,7 @@ pub(super) async fn run(service: Arc<BrokerService>, coordinator: Coordinator<Ta
             biased;
             Some(()) = running.next() => {}
             completion = decided.recv() => match completion {
-                Some(completion) => running.push(complete(&service, &coordinator, completion)),
+                Some(completion) => running.push(complete(&transactions, &coordinator, completion)),
                 // The coordinator has stopped, and its successor starts the completions again.
                 None => return,
             },
@@ -59,33 +58,37 @@ pub(super) async fn run(service: Arc<BrokerService>, coordinator: Coordinator<Ta
     }
 }
 
-async fn complete(service: &Arc<BrokerService>, coordinator: &Coordinator<Table>, completion: Completion) {
+async fn complete(
+    transactions: &Arc<Transactions>,
+    coordinator: &Coordinator<Table>,
+    completion: Completion,
+) {
     let Completion { decision, recipients } = completion;
     let mut left = Vec::from_iter(recipients);
     let mut backoff = BACKOFF;
     crash_points::reached(CrashPoint::TransactionDecided).await;
     loop {
         // Each round calls every recipient once, so that unavailable ones cannot hold up the others for long.
-        let calls = stream::iter(left).map(|recipient| Box::pin(failed(service, decision, recipient)));
+        let calls = stream::iter(left).map(|recipient| Box::pin(failed(transactions, decision, recipient)));
         left = calls.buffer_unordered(CONCURRENCY).filter_map(std::future::ready).collect().await;
         if left.is_empty() {
             return coordinator.notify(move |table| table.complete(decision.id.number)).await;
         }
-        service.clock.sleep(backoff.after_failure()).await;
+        transactions.node.clock.sleep(backoff.after_failure()).await;
     }
 }
 
 /// Sends the decision to one recipient. Returns the recipient if it has not confirmed.
 async fn failed(
-    service: &Arc<BrokerService>,
+    transactions: &Arc<Transactions>,
     decision: Decision,
     recipient: Participant,
 ) -> Option<Participant> {
-    let Err(error) = routing::end_at(service, &recipient, decision).await else {
+    let Err(error) = routing::end_at(transactions, &recipient, decision).await else {
         FAILURES.succeeded();
         crash_points::reached(CrashPoint::TransactionEndedInTopic).await;
         return None;
     };
-    FAILURES.failed(service.clock.now(), &format!("transaction {}", decision.id), &error);
+    FAILURES.failed(transactions.node.clock.now(), &format!("transaction {}", decision.id), &error);
     Some(recipient)
 }

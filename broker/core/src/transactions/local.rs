@@ -11,10 +11,10 @@ use tokio::sync::oneshot;
 
 use super::table::Table;
 use super::{
-    COORDINATORS, Origin, Overview, ProducerDescription, Protocol, Request, Response, check_cluster,
+    COORDINATORS, Origin, Overview, ProducerDescription, Protocol, Request, Response, Transactions,
+    check_cluster,
 };
 use crate::coordinator::{Coordinator, StateMachine, Unavailable};
-use crate::service::BrokerService;
 
 /// Maximum time for which a request waits until the participants have confirmed an outcome.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -24,7 +24,7 @@ const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A handle to a coordinator that runs on this broker.
 pub struct Local {
-    service: Arc<BrokerService>,
+    transactions: Arc<Transactions>,
     coordinator: Coordinator<Table>,
 }
 
@@ -41,17 +41,19 @@ impl From<Unavailable> for TransactionError {
 
 impl Local {
     /// Returns the coordinator with this number once it has loaded its state.
-    pub async fn get(service: &Arc<BrokerService>, coordinator: u64) -> Result<Local, TransactionError> {
+    pub async fn get(transactions: &Arc<Transactions>, coordinator: u64) -> Result<Local, TransactionError> {
         let shard = u32::try_from(coordinator).ok().filter(|shard| *shard < COORDINATORS);
-        let coordinator =
-            service.transactions.coordinators.get(service, shard.ok_or(TransactionError::NotFound)?).await?;
-        Ok(Local { service: Arc::clone(service), coordinator })
+        let coordinator = transactions
+            .coordinators
+            .get(&transactions.node, shard.ok_or(TransactionError::NotFound)?)
+            .await?;
+        Ok(Local { transactions: Arc::clone(transactions), coordinator })
     }
 
     /// Returns the coordinators that are running on this broker, without starting any.
-    pub fn running(service: &Arc<BrokerService>) -> Vec<Local> {
-        let running = service.transactions.coordinators.running().into_iter();
-        running.map(|coordinator| Local { service: Arc::clone(service), coordinator }).collect()
+    pub fn running(transactions: &Arc<Transactions>) -> Vec<Local> {
+        let running = transactions.coordinators.running().into_iter();
+        running.map(|coordinator| Local { transactions: Arc::clone(transactions), coordinator }).collect()
     }
 
     /// Charges the records of later requests to a tenant's publish rate limit, and waits until that allows a write.
@@ -99,7 +101,7 @@ impl Local {
             if let Some(result) = attempt.await? {
                 return Ok(result);
             }
-            self.service.clock.sleep(PAUSE_POLL_INTERVAL).await;
+            self.transactions.node.clock.sleep(PAUSE_POLL_INTERVAL).await;
         }
     }
 
@@ -113,7 +115,7 @@ impl Local {
             if !must_wait.await? {
                 return Ok(());
             }
-            self.service.clock.sleep(PAUSE_POLL_INTERVAL).await;
+            self.transactions.node.clock.sleep(PAUSE_POLL_INTERVAL).await;
         }
     }
 
@@ -123,7 +125,7 @@ impl Local {
         tokio::select! {
             biased;
             completed = completion => completed.is_ok(),
-            () = self.service.clock.sleep(COMPLETION_TIMEOUT) => false,
+            () = self.transactions.node.clock.sleep(COMPLETION_TIMEOUT) => false,
         }
     }
 
@@ -153,7 +155,7 @@ impl Local {
         role: Option<String>,
         timeout_ms: u64,
     ) -> Result<TransactionId, TransactionError> {
-        check_cluster(&self.service)?;
+        check_cluster(&self.transactions.node)?;
         self.call_early(move |table| table.begin(role, timeout_ms)).await
     }
 
@@ -189,8 +191,8 @@ impl Local {
         timeout_ms: u64,
         held: Option<ProducerEpoch>,
     ) -> Result<ProducerEpoch, TransactionError> {
-        check_cluster(&self.service)?;
-        let terms = super::timeout_limit::terms_of(&self.service, &name, timeout_ms).await?;
+        check_cluster(&self.transactions.node)?;
+        let terms = super::timeout_limit::terms_of(&self.transactions.node, &name, timeout_ms).await?;
         let init = move |table: &mut Table| {
             Ok((table.init_producer(&name, terms, held)?, completion_of_producer(table, &name)))
         };
@@ -207,7 +209,7 @@ impl Local {
         participants: Vec<Participant>,
         origin: Origin,
     ) -> Result<(), TransactionError> {
-        check_cluster(&self.service)?;
+        check_cluster(&self.transactions.node)?;
         self.call_when_idle(name.clone(), move |table| {
             table.add_for_producer(&name, producer, role, participants, origin)
         })
@@ -259,7 +261,7 @@ impl Local {
             }
             Request::Join(ref claim @ Claim::Producer { ref name, is_implicit, .. }, participant) => {
                 if is_implicit {
-                    check_cluster(&self.service)?;
+                    check_cluster(&self.transactions.node)?;
                 }
                 let claim = claim.clone();
                 self.call_when_idle(name.clone(), |table| {

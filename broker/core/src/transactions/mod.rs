@@ -19,11 +19,15 @@ mod table;
 mod tests;
 mod timeout_limit;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use magnetar_broker_topic::transactions::TransactionError;
-use magnetar_broker_topic::transactions::TransactionId;
+use magnetar_broker_cluster::groups::GroupStores;
+use magnetar_broker_cluster::node::Node;
+use magnetar_broker_topic::transactions::{TransactionError, TransactionId};
+use magnetar_common::runtime::chained;
 use magnetar_common::topic_name::TopicName;
+
+use crate::coordinator::Coordinator;
 
 pub use self::assignments::assignments;
 pub use self::description::{Description, Overview, ProducerDescription, tenant_of};
@@ -34,43 +38,53 @@ pub use self::routing::{
     PEER, PeerRequest, Request, Response, call, join, overviews, overviews_of, serve_peer, status,
     topic_stats,
 };
-use self::table::Table;
-use crate::coordinator::{Coordinators, StateTopic};
-use crate::service::BrokerService;
 use magnetar_common::shutdown::Signal;
 
-/// The topic that stores the coordinators' state. Pulsar's clients find the coordinators by looking up its partitions.
-pub const STATE_TOPIC: StateTopic =
-    StateTopic { namespace: "system", name: "transaction_coordinator_assign", shards: COORDINATORS };
+use self::table::Table;
+use crate::coordinator::Coordinators;
+use crate::state_topic::StateTopic;
 
-pub const COORDINATORS: u32 = 16;
+pub const STATE_TOPIC: StateTopic = StateTopic::TRANSACTIONS;
+
+pub const COORDINATORS: u32 = STATE_TOPIC.shards;
 
 /// The entry in the `protocols` of a broker's record with which the broker announces that it knows transactions.
 pub const ANNOUNCEMENT: (&str, &str) = ("magnetar.transactions", "1");
 
 /// The coordinators of one broker.
 pub struct Transactions {
+    node: Arc<Node>,
+    groups: GroupStores,
     coordinators: Coordinators<Table>,
     assignments: assignments::Cache,
 }
 
-impl Default for Transactions {
-    fn default() -> Self {
-        Transactions { coordinators: Coordinators::new(STATE_TOPIC), assignments: Default::default() }
+impl Transactions {
+    pub fn new(node: &Arc<Node>, groups: GroupStores) -> Arc<Self> {
+        Arc::new_cyclic(|own: &Weak<Self>| {
+            let own = own.clone();
+            let complete = move |coordinator: &Coordinator<Table>| {
+                if let Some(transactions) = own.upgrade() {
+                    tokio::spawn(chained(completion::run(transactions, coordinator.clone())));
+                }
+            };
+            let coordinators = Coordinators::with_helpers(STATE_TOPIC, complete);
+            Transactions { node: Arc::clone(node), groups, coordinators, assignments: Default::default() }
+        })
     }
 }
 
 /// Starts each coordinator when this broker acquires its bundle, so that transactions time out and complete without
 /// a request. Returns when `stop` is signalled.
-pub async fn run(service: Arc<BrokerService>, stop: Signal) {
-    service.transactions.coordinators.keep_running(&service, &stop).await;
+pub async fn run(transactions: Arc<Transactions>, stop: Signal) {
+    transactions.coordinators.keep_running(&transactions.node, &stop).await;
 }
 
 /// Has a broker assigned to the coordinator of a transaction, which then completes the transaction or lets it time out.
 /// A coordinator whose broker has crashed may otherwise stay stopped until a producer needs it.
-pub async fn wake_coordinator(service: &BrokerService, id: TransactionId) {
+pub async fn wake_coordinator(node: &Node, id: TransactionId) {
     if let Ok(shard) = u32::try_from(id.coordinator) {
-        service.calls.serving(&STATE_TOPIC.shard_topic(shard)).await;
+        node.calls.serving(&STATE_TOPIC.shard_topic(shard)).await;
     }
 }
 
@@ -80,8 +94,8 @@ pub fn is_state_topic(topic: &TopicName) -> bool {
 }
 
 /// Fails while the cluster has a broker that does not know transactions. It would deliver aborted messages.
-pub fn check_cluster(service: &BrokerService) -> Result<(), TransactionError> {
-    let Some(cluster) = &service.cluster else { return Ok(()) };
+pub fn check_cluster(node: &Node) -> Result<(), TransactionError> {
+    let Some(cluster) = &node.cluster else { return Ok(()) };
     match cluster.directory().now().values().find(|broker| !broker.protocols.contains_key(ANNOUNCEMENT.0)) {
         Some(broker) => Err(TransactionError::NotAllowed(format!(
             "broker {} ({}) does not support transactions and would deliver aborted messages; upgrade or remove it",

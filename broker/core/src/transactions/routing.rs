@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use magnetar_broker_cluster::calls::{CallError, Endpoint, Route};
+use magnetar_broker_cluster::groups::Groups;
 use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_topic::Purpose;
 use magnetar_broker_topic::transactions::{
@@ -16,9 +17,7 @@ use magnetar_common::backoff::Backoff;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::{Deserialize, Serialize};
 
-use super::{COORDINATORS, Description, Local, Overview, STATE_TOPIC, timeout_limit};
-use crate::protocol::Groups;
-use crate::service::BrokerService;
+use super::{COORDINATORS, Description, Local, Overview, STATE_TOPIC, Transactions, timeout_limit};
 
 pub const PEER: Endpoint<PeerRequest, Result<Response, TransactionError>> =
     Endpoint::new(Route::Transactions);
@@ -100,7 +99,7 @@ fn unexpected(response: &Response) -> TransactionError {
 /// Verifies a claim with its coordinator. On success, the participant is durably part of the transaction.
 #[magnetar_common::boxed]
 pub async fn join(
-    service: &Arc<BrokerService>,
+    transactions: &Arc<Transactions>,
     claim: Claim,
     participant: Participant,
 ) -> Result<TransactionInfo, TransactionError> {
@@ -108,15 +107,17 @@ pub async fn join(
         Claim::Id { id, .. } => id.coordinator,
         Claim::Producer { name, .. } => STATE_TOPIC.shard_of(name).into(),
     };
-    match call(service, coordinator, Request::Join(claim, participant.clone())).await? {
-        Response::Joined(info) => timeout_limit::check(service, &participant, &info).await.map(|()| info),
+    match call(transactions, coordinator, Request::Join(claim, participant.clone())).await? {
+        Response::Joined(info) => {
+            timeout_limit::check(&transactions.node, &participant, &info).await.map(|()| info)
+        }
         other => Err(unexpected(&other)),
     }
 }
 
 #[magnetar_common::boxed]
-pub async fn status(service: &Arc<BrokerService>, id: TransactionId) -> Result<Status, TransactionError> {
-    match call(service, id.coordinator, Request::Status(id.number)).await? {
+pub async fn status(transactions: &Arc<Transactions>, id: TransactionId) -> Result<Status, TransactionError> {
+    match call(transactions, id.coordinator, Request::Status(id.number)).await? {
         Response::Status(status) => Ok(status),
         other => Err(unexpected(&other)),
     }
@@ -125,34 +126,42 @@ pub async fn status(service: &Arc<BrokerService>, id: TransactionId) -> Result<S
 /// Returns the state of the transactions in an existing topic of any broker.
 #[magnetar_common::boxed]
 pub async fn topic_stats(
-    service: &Arc<BrokerService>,
+    transactions: &Arc<Transactions>,
     topic: &TopicName,
 ) -> Result<TransactionStats, TransactionError> {
-    match at_owner(service, topic, &PeerRequest::TopicStats(topic.to_string())).await? {
+    match at_owner(transactions, topic, &PeerRequest::TopicStats(topic.to_string())).await? {
         Response::Topic(stats) => Ok(stats),
         other => Err(unexpected(&other)),
     }
 }
 
 /// Returns the state of each coordinator that has ever been used, by its number.
-pub async fn overviews(service: &Arc<BrokerService>) -> Result<BTreeMap<u32, Overview>, TransactionError> {
-    overviews_of(service, &Request::Overview).await
+pub async fn overviews(
+    transactions: &Arc<Transactions>,
+) -> Result<BTreeMap<u32, Overview>, TransactionError> {
+    overviews_of(transactions, &Request::Overview).await
 }
 
 /// Works like [`overviews`], for any request that is answered with an overview.
 #[magnetar_common::boxed]
 pub async fn overviews_of(
-    service: &Arc<BrokerService>,
+    transactions: &Arc<Transactions>,
     request: &Request,
 ) -> Result<BTreeMap<u32, Overview>, TransactionError> {
-    if service.store.partitions(&STATE_TOPIC.topic_name()).await.map_err(unavailable)?.is_none() {
+    if transactions.node.store.partitions(&STATE_TOPIC.topic_name()).await.map_err(unavailable)?.is_none() {
         return Ok(BTreeMap::new());
     }
     let overview = |shard| async move {
-        if !service.store.topic_exists(&STATE_TOPIC.shard_topic(shard)).await.map_err(unavailable)? {
+        if !transactions
+            .node
+            .store
+            .topic_exists(&STATE_TOPIC.shard_topic(shard))
+            .await
+            .map_err(unavailable)?
+        {
             return Ok(None);
         }
-        match call(service, shard.into(), request.clone()).await? {
+        match call(transactions, shard.into(), request.clone()).await? {
             Response::Overview(overview) => Ok(Some((shard, overview))),
             other => Err(unexpected(&other)),
         }
@@ -163,7 +172,7 @@ pub async fn overviews_of(
 /// Sends a request to a coordinator, and retries it for a few seconds while the coordinator is unavailable.
 #[magnetar_common::boxed]
 pub async fn call(
-    service: &Arc<BrokerService>,
+    transactions: &Arc<Transactions>,
     coordinator: u64,
     request: Request,
 ) -> Result<Response, TransactionError> {
@@ -173,24 +182,25 @@ pub async fn call(
         .ok_or(TransactionError::NotFound)?;
     let topic = STATE_TOPIC.shard_topic(shard);
     let request = PeerRequest::Coordinator(shard, request);
-    let deadline = service.clock.now() + RETRY_TIMEOUT;
+    let deadline = transactions.node.clock.now() + RETRY_TIMEOUT;
     let mut backoff = BACKOFF;
     loop {
-        match at_owner(service, &topic, &request).await {
-            Err(error) if error.is_transient() && service.clock.now() + backoff.delay() < deadline => {}
+        match at_owner(transactions, &topic, &request).await {
+            Err(error)
+                if error.is_transient() && transactions.node.clock.now() + backoff.delay() < deadline => {}
             result => return result,
         }
         if !backoff.has_failed() {
             // No broker serves the topic before it exists. The next attempt reports any lasting failure.
-            let _ = tokio::time::timeout(ATTEMPT_TIMEOUT, STATE_TOPIC.create(service)).await;
+            let _ = tokio::time::timeout(ATTEMPT_TIMEOUT, STATE_TOPIC.create(&transactions.node)).await;
         }
-        service.clock.sleep(backoff.after_failure()).await;
+        transactions.node.clock.sleep(backoff.after_failure()).await;
     }
 }
 
 /// Makes one attempt to record an outcome at a topic or a group. A deleted one confirms.
 pub(super) async fn end_at(
-    service: &Arc<BrokerService>,
+    transactions: &Arc<Transactions>,
     recipient: &Participant,
     decision: Decision,
 ) -> Result<(), TransactionError> {
@@ -198,57 +208,65 @@ pub(super) async fn end_at(
         Participant::Topic(topic) | Participant::Subscription { topic, .. } => {
             topic.parse().map_err(unavailable)?
         }
-        Participant::Group { protocol, name } => groups_of(service, protocol)?.state_topic_of(name),
+        Participant::Group { protocol, name } => groups_of(transactions, protocol)?.state_topic_of(name),
     };
-    match at_owner(service, &topic, &PeerRequest::End(recipient.clone(), decision)).await {
+    match at_owner(transactions, &topic, &PeerRequest::End(recipient.clone(), decision)).await {
         // Only the missing record counts, because a topic whose deletion has merely begun may still survive.
-        Err(_) if matches!(service.store.topic_exists(&topic).await, Ok(false)) => Ok(()),
+        Err(_) if matches!(transactions.node.store.topic_exists(&topic).await, Ok(false)) => Ok(()),
         result => result.map(drop),
     }
 }
 
-fn groups_of<'a>(service: &'a BrokerService, protocol: &str) -> Result<&'a dyn Groups, TransactionError> {
-    service
-        .groups_of(protocol)
+fn groups_of<'a>(transactions: &'a Transactions, protocol: &str) -> Result<&'a dyn Groups, TransactionError> {
+    transactions
+        .groups
+        .of(protocol)
         .ok_or_else(|| unavailable(format!("this broker does not know the groups of {protocol}")))
 }
 
 async fn at_owner(
-    service: &Arc<BrokerService>,
+    transactions: &Arc<Transactions>,
     topic: &TopicName,
     request: &PeerRequest,
 ) -> Result<Response, TransactionError> {
     let call = PEER.call(request).once().within(ATTEMPT_TIMEOUT);
-    let here = || async { Ok::<_, CallError>(serve_peer(service, request.clone()).await) };
-    service.calls.call_owner(topic, &call, here).await.required().map_err(unavailable)?
+    let here = || async { Ok::<_, CallError>(serve_peer(transactions, request.clone()).await) };
+    transactions.node.calls.call_owner(topic, &call, here).await.required().map_err(unavailable)?
 }
 
 /// Serves a request for a coordinator or a participant of this broker.
 #[magnetar_common::boxed]
 pub async fn serve_peer(
-    service: &Arc<BrokerService>,
+    transactions: &Arc<Transactions>,
     request: PeerRequest,
 ) -> Result<Response, TransactionError> {
     match request {
         PeerRequest::Coordinator(shard, request) => {
-            Local::get(service, shard.into()).await?.serve(request).await
+            Local::get(transactions, shard.into()).await?.serve(request).await
         }
         PeerRequest::TopicStats(topic) => {
-            let handle = service
+            let handle = transactions
+                .node
                 .topics
                 .get_or_load(&topic.parse().map_err(unavailable)?, false)
                 .await
                 .map_err(unavailable)?;
             handle.transaction_stats().await.map(Response::Topic).map_err(unavailable)
         }
-        PeerRequest::End(Participant::Group { protocol, name }, decision) => groups_of(service, &protocol)?
-            .end_transaction(service, &name, decision)
-            .await
-            .map(|()| Response::Done),
+        PeerRequest::End(Participant::Group { protocol, name }, decision) => {
+            groups_of(transactions, &protocol)?
+                .end_transaction(&name, decision)
+                .await
+                .map(|()| Response::Done)
+        }
         PeerRequest::End(Participant::Topic(topic) | Participant::Subscription { topic, .. }, decision) => {
             let topic: TopicName = topic.parse().map_err(unavailable)?;
-            let handle =
-                service.topics.get_or_load_for(&topic, false, Purpose::Read).await.map_err(unavailable)?;
+            let handle = transactions
+                .node
+                .topics
+                .get_or_load_for(&topic, false, Purpose::Read)
+                .await
+                .map_err(unavailable)?;
             handle.end_transaction(decision).await.map_err(unavailable)?;
             Ok(Response::Done)
         }
@@ -257,18 +275,18 @@ pub async fn serve_peer(
 
 /// Durably forgets the named producers of a deleted namespace at every coordinator. Idempotent.
 pub(crate) async fn forget_namespace(
-    service: &Arc<BrokerService>,
+    transactions: &Arc<Transactions>,
     namespace: &NamespaceName,
 ) -> Result<(), StoreError> {
     if *namespace == STATE_TOPIC.namespace_name()
-        || service.store.partitions(&STATE_TOPIC.topic_name()).await?.is_none()
+        || transactions.node.store.partitions(&STATE_TOPIC.topic_name()).await?.is_none()
     {
         return Ok(());
     }
     let forget = |shard| async move {
-        if service.store.topic_exists(&STATE_TOPIC.shard_topic(shard)).await? {
+        if transactions.node.store.topic_exists(&STATE_TOPIC.shard_topic(shard)).await? {
             let forgotten =
-                call(service, shard.into(), Request::ForgetNamespace(namespace.to_string())).await;
+                call(transactions, shard.into(), Request::ForgetNamespace(namespace.to_string())).await;
             forgotten.map_err(|error| {
                 StoreError::Unplaced(format!("could not delete the namespace's transactional ids: {error}"))
             })?;

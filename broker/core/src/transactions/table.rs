@@ -18,17 +18,15 @@ use magnetar_broker_topic::accounts::{Account, Accounts, Charge, Purpose, Refuse
 use magnetar_broker_topic::transactions::{
     Claim, Decision, Outcome, Participant, Status, TransactionError, TransactionId, TransactionInfo,
 };
-use magnetar_common::runtime::chained;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-use super::completion::{self, Completion};
+use super::completion::Completion;
 use super::description::Overview;
 use super::outcomes::Outcomes;
 use super::producers::Producers;
 use super::records::{Header, Key, Verdict, parse};
-use crate::coordinator::{Coordinator, Outbox, StateMachine, UnknownRecord};
-use crate::service::BrokerService;
+use crate::coordinator::{Outbox, StateMachine, UnknownRecord};
 
 /// Number of low bits of a transaction's number that count within a term. The term takes the 32 bits above them.
 const COUNTER_BITS: u32 = 26;
@@ -533,10 +531,6 @@ impl StateMachine for Table {
 
     fn shared(&self) -> Completions {
         Arc::clone(&self.completions)
-    }
-
-    fn start_helpers(service: &Arc<BrokerService>, coordinator: &Coordinator<Self>) {
-        tokio::spawn(chained(completion::run(Arc::clone(service), coordinator.clone())));
     }
 
     fn restore(&mut self, key: Bytes, value: Option<Bytes>) -> Result<(), UnknownRecord> {

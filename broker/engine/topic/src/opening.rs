@@ -2,16 +2,14 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::future::join;
-use futures::future::{OptionFuture, join4};
+use futures::future::{OptionFuture, join, join4};
 use magnetar_broker_log::cursor::{CursorStore, TakenOver};
 use magnetar_broker_log::managed_ledger::{Conditions, ManagedLedger, MlConfig, MlEnv};
 use magnetar_broker_log::offload::Tier;
 use magnetar_common::Environment;
 use magnetar_common::crash_points::{self, CrashPoint};
-use magnetar_common::metadata::MetadataError;
+use magnetar_common::metadata::{MetadataError, SilenceWatch};
 use magnetar_common::runtime::chained;
 use magnetar_common::topic_name::{Domain, SYSTEM_TENANT, TopicName};
 use tokio::sync::{Semaphore, mpsc};
@@ -82,6 +80,7 @@ pub struct TopicEnv {
     pub backup_hold: Arc<BackupHold>,
     /// The time until which the topics may remove messages by the policies that they have.
     pub policies_validity: Arc<crate::Validity>,
+    pub metadata_silence: SilenceWatch,
     /// The broker's object stores, if it has any.
     pub tier: Option<Arc<Tier>>,
     /// The broker's measurements, to which topics add their own.
@@ -248,7 +247,6 @@ async fn start(
         restored_ms: crate::backup::restore_times(&log).map_or(0, |(_, restore_ms)| restore_ms),
         terminated: is_sealing || log.stored().is_ok_and(|ml| ml.terminated().is_some()),
         is_sealing,
-        metadata_silent_until: Duration::ZERO,
         transactions: None,
         replicators: Box::default(),
         replicators_retry_at: None,

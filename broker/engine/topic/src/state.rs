@@ -71,8 +71,6 @@ pub(super) struct TopicState {
     pub(super) terminated: bool,
     /// Whether a terminated topic's log still accepts the markers of its open transactions.
     pub(super) is_sealing: bool,
-    /// The time until which the metadata store counts as silent, because it has left a check of the owner unanswered.
-    pub(crate) metadata_silent_until: Duration,
     /// The names of the subscriptions that replicate the topic to other clusters.
     pub(super) replicators: Box<[Name]>,
     /// The time at which a failed change of those subscriptions is retried.

@@ -75,6 +75,7 @@ impl World {
             storage_quotas: Arc::default(),
             backup_hold: Default::default(),
             policies_validity: Default::default(),
+            metadata_silence: Default::default(),
             tier: None,
             meters: None,
             groups: Arc::default(),

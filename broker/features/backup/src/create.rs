@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::{StreamExt, stream};
+use magnetar_broker_maintenance::secrets::key_in_use;
 use magnetar_broker_topic::timestamp::iso8601;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 
@@ -12,7 +13,6 @@ use super::job::{CONCURRENCY, Job, log_env};
 use super::moment::{Copying, Results};
 use super::surroundings::Surroundings;
 use super::{schedule, secrets};
-use magnetar_broker_core::secrets::key_in_use;
 
 /// Backs up one namespace, or all of them.
 #[magnetar_common::boxed]

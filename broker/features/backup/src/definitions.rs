@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::{StreamExt, TryStreamExt, stream};
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_log::cursor::CursorStore;
 use magnetar_broker_log::managed_ledger::{ImageSource, Restored, StoredLedgers, TopicImage};
 use magnetar_broker_metadata::access::is_access_key;
@@ -153,13 +153,13 @@ fn topic_of_key(key: &str) -> Option<TopicName> {
 
 /// Returns `only`, or else all namespaces of users.
 pub(super) async fn namespaces(
-    service: &BrokerService,
+    node: &Node,
     only: Option<&NamespaceName>,
 ) -> Result<Vec<NamespaceName>, BackupError> {
     let mut records = BTreeMap::new();
     match only {
-        Some(only) => add_record(service, layout::namespace(only), &mut records).await?,
-        None => add_records(service, layout::POLICIES, &mut records).await?,
+        Some(only) => add_record(node, layout::namespace(only), &mut records).await?,
+        None => add_records(node, layout::POLICIES, &mut records).await?,
     }
     let found = Vec::from_iter(records.keys().filter_map(|key| namespace_of_key(key)));
     match only {
@@ -171,33 +171,33 @@ pub(super) async fn namespaces(
 }
 
 async fn add_record(
-    service: &BrokerService,
+    node: &Node,
     key: String,
     records: &mut BTreeMap<String, Value>,
 ) -> Result<(), BackupError> {
-    match service.metadata.get(&key).await? {
+    match node.metadata.get(&key).await? {
         Some(found) => insert(key, &found.bytes, records),
         None => Ok(()),
     }
 }
 
 pub(super) async fn add_records(
-    service: &BrokerService,
+    node: &Node,
     parent: &str,
     records: &mut BTreeMap<String, Value>,
 ) -> Result<(), BackupError> {
-    scan(service, parent, |key, bytes| insert(key, bytes, records)).await
+    scan(node, parent, |key, bytes| insert(key, bytes, records)).await
 }
 
 async fn scan(
-    service: &BrokerService,
+    node: &Node,
     parent: &str,
     mut visit: impl FnMut(String, &[u8]) -> Result<(), BackupError>,
 ) -> Result<(), BackupError> {
     let prefix = format!("{parent}/");
     let mut last = None;
     loop {
-        let page = service.metadata.scan(&prefix, last.as_deref(), PAGE_SIZE).await?;
+        let page = node.metadata.scan(&prefix, last.as_deref(), PAGE_SIZE).await?;
         let Some((key, _)) = page.last() else { return Ok(()) };
         last = Some(key.clone());
         // A record on a lease ends with its broker.
@@ -242,9 +242,9 @@ fn insert(key: String, bytes: &[u8], records: &mut BTreeMap<String, Value>) -> R
     Ok(())
 }
 
-async fn default_retention(service: &BrokerService) -> Result<Option<Value>, BackupError> {
+async fn default_retention(node: &Node) -> Result<Option<Value>, BackupError> {
     let mut policies = Policies::default();
-    service.store.broker_settings().await?.complete(&mut policies, &service.config.cluster);
+    node.store.broker_settings().await?.complete(&mut policies, &node.config.cluster);
     Ok(policies.others.remove(RETENTION))
 }
 
@@ -252,7 +252,7 @@ impl Definitions {
     /// Returns what a topic's name has in the cluster that would take the place of these definitions, if anything.
     pub(super) async fn contradiction(
         &self,
-        service: &BrokerService,
+        node: &Node,
         topic: &TopicName,
     ) -> Result<Option<&'static str>, BackupError> {
         let own_records = [
@@ -261,7 +261,7 @@ impl Definitions {
         ];
         let mut stored = BTreeMap::new();
         for (key, difference) in own_records {
-            add_record(service, key.clone(), &mut stored).await?;
+            add_record(node, key.clone(), &mut stored).await?;
             // A partitioned topic that exists keeps its policies, even if it has none.
             if !stored.is_empty() && stored.get(&key) != self.records.get(&key) {
                 return Ok(Some(difference));
@@ -269,7 +269,7 @@ impl Definitions {
         }
         // Versions that were added after the backup do no harm.
         let mut schemas = BTreeMap::new();
-        add_records(service, &schemas_key(topic), &mut schemas).await?;
+        add_records(node, &schemas_key(topic), &mut schemas).await?;
         for (key, stored) in &schemas {
             if self.records.get(key).is_some_and(|record| record != stored) {
                 return Ok(Some("another schema"));
@@ -321,18 +321,15 @@ impl Definitions {
     }
 
     /// Reads the records of one namespace with its tenant, or of the whole cluster.
-    pub(super) async fn read(
-        service: &BrokerService,
-        only: Option<&NamespaceName>,
-    ) -> Result<Self, BackupError> {
+    pub(super) async fn read(node: &Node, only: Option<&NamespaceName>) -> Result<Self, BackupError> {
         let mut records = BTreeMap::new();
         if let Some(namespace) = only {
-            add_record(service, layout::tenant(namespace.tenant()), &mut records).await?;
-            add_record(service, layout::namespace(namespace), &mut records).await?;
+            add_record(node, layout::tenant(namespace.tenant()), &mut records).await?;
+            add_record(node, layout::namespace(namespace), &mut records).await?;
         } else {
-            add_record(service, layout::DYNAMIC_CONFIGURATION.into(), &mut records).await?;
-            add_records(service, layout::RESOURCE_GROUPS, &mut records).await?;
-            add_records(service, layout::POLICIES, &mut records).await?;
+            add_record(node, layout::DYNAMIC_CONFIGURATION.into(), &mut records).await?;
+            add_records(node, layout::RESOURCE_GROUPS, &mut records).await?;
+            add_records(node, layout::POLICIES, &mut records).await?;
         }
         let mut damaged = BTreeMap::new();
         for parent in of_namespaces() {
@@ -345,7 +342,7 @@ impl Definitions {
                 }
                 Ok(())
             };
-            scan(service, &parent, add).await?;
+            scan(node, &parent, add).await?;
         }
         let is_orphan = |key: &&String| {
             namespace_of_key(key).is_some_and(|name| !records.contains_key(&layout::namespace(&name)))
@@ -355,8 +352,8 @@ impl Definitions {
         }
         Ok(Definitions {
             format: FORMAT,
-            cluster: service.config.cluster.clone(),
-            default_retention: default_retention(service).await?,
+            cluster: node.config.cluster.clone(),
+            default_retention: default_retention(node).await?,
             records,
             topics: BTreeMap::new(),
             damaged,
@@ -366,7 +363,7 @@ impl Definitions {
     /// Checks all records, and then writes them, parents first. An earlier attempt has written those of the `restored` namespaces.
     pub(super) async fn write(
         &self,
-        service: &BrokerService,
+        node: &Node,
         existing: Existing,
         restored: &BTreeSet<NamespaceName>,
     ) -> Result<Imported, BackupError> {
@@ -376,8 +373,8 @@ impl Definitions {
                 self.format
             )));
         }
-        let own_retention = default_retention(service).await?;
-        let skipped = super::registries::keys_to_skip(service, &self.records).await?;
+        let own_retention = default_retention(node).await?;
+        let skipped = super::registries::keys_to_skip(node, &self.records).await?;
         let mut by_kind = BTreeMap::<Kind, Vec<_>>::new();
         let mut imported = Imported::default();
         let rules = self.records.keys().filter(|key| is_access_key(key) && !is_user_key(key));
@@ -396,7 +393,7 @@ impl Definitions {
             // The user that runs the restore must keep its password, and an older user would hide a newer one.
             if is_user_key(key)
                 && let Some(name) = value["name"].as_str()
-                && service.access.has_user(name).await?
+                && node.access.has_user(name).await?
             {
                 imported.count(false);
                 continue;
@@ -412,23 +409,23 @@ impl Definitions {
             let awaits_rules = kind == Kind::Namespace
                 && namespace.as_ref().is_some_and(|namespace| with_rules.contains(namespace));
             let stage = if is_access_key(key) && value["effect"] == "deny" { Kind::Denial } else { kind };
-            let mut bytes = self.encode(key, value, kind, &service.config).map_err(invalid)?;
+            let mut bytes = self.encode(key, value, kind, &node.config).map_err(invalid)?;
             let parent = match (kind, namespace) {
                 (Kind::Namespace, Some(namespace)) => Some(Target::Tenant(namespace.tenant().into())),
                 (_, namespace) => namespace.map(Target::Namespace),
             };
             let replaces = match (kind, existing) {
                 (Kind::OfNamespace(_), Existing::Keep | Existing::ReplaceUnusedDefault)
-                    if Area::of_key(key).is_none() && has_topic_of(service, key).await? =>
+                    if Area::of_key(key).is_none() && has_topic_of(node, key).await? =>
                 {
                     imported.count(false);
                     continue;
                 }
                 (Kind::Namespace, Existing::ReplaceUnusedDefault) => {
-                    is_unused_default(service, key).await? && differs(service, key, &bytes).await?
+                    is_unused_default(node, key).await? && differs(node, key, &bytes).await?
                 }
                 (Kind::Cluster, _) | (_, Existing::Keep | Existing::ReplaceUnusedDefault) => false,
-                (Kind::Tenant, _) => is_initial_tenant(service, key).await?,
+                (Kind::Tenant, _) => is_initial_tenant(node, key).await?,
                 _ => true,
             };
             if awaits_rules {
@@ -438,9 +435,9 @@ impl Definitions {
                 by_kind.entry(stage).or_default().push((key.clone(), bytes, parent, replaces));
             }
         }
-        self.add_broker_settings(service, &mut imported).await?;
+        self.add_broker_settings(node, &mut imported).await?;
         for records in by_kind.into_values() {
-            let write = |(key, bytes, parent, replaces)| put(service, key, bytes, parent, replaces);
+            let write = |(key, bytes, parent, replaces)| put(node, key, bytes, parent, replaces);
             let created: Vec<bool> =
                 stream::iter(records).map(write).buffered(CONCURRENCY).try_collect().await?;
             for is_created in created {
@@ -448,21 +445,17 @@ impl Definitions {
             }
         }
         for namespace in &with_rules {
-            self.add_withheld_grants(service, namespace).await?;
+            self.add_withheld_grants(node, namespace).await?;
         }
         Ok(imported)
     }
 
     /// Completes a namespace that this attempt or an interrupted one has written. Grants that were set meanwhile win.
-    async fn add_withheld_grants(
-        &self,
-        service: &BrokerService,
-        namespace: &NamespaceName,
-    ) -> Result<(), BackupError> {
+    async fn add_withheld_grants(&self, node: &Node, namespace: &NamespaceName) -> Result<(), BackupError> {
         let Some(record) = self.records.get(&layout::namespace(namespace)) else { return Ok(()) };
-        let stored = service.store.namespace(namespace).await?;
+        let stored = node.store.namespace(namespace).await?;
         if stored.is_some_and(|policies| policies.others.contains_key(RULES_PENDING)) {
-            let updated = service.store.update_namespace(namespace, |policies| {
+            let updated = node.store.update_namespace(namespace, |policies| {
                 if policies.others.remove(RULES_PENDING).is_some()
                     && let Some(grants) = record.get(GRANTS)
                 {
@@ -476,19 +469,15 @@ impl Definitions {
     }
 
     /// Sets the dynamic settings that this cluster has not set.
-    async fn add_broker_settings(
-        &self,
-        service: &BrokerService,
-        imported: &mut Imported,
-    ) -> Result<(), BackupError> {
+    async fn add_broker_settings(&self, node: &Node, imported: &mut Imported) -> Result<(), BackupError> {
         let Some(Value::Object(settings)) = self.records.get(layout::DYNAMIC_CONFIGURATION) else {
             return Ok(());
         };
-        let own = service.store.set_broker_settings().await?;
+        let own = node.store.set_broker_settings().await?;
         for name in BrokerSettings::names() {
             let Some(text) = settings.get(name).and_then(Value::as_str) else { continue };
             if !own.contains_key(name) {
-                service.store.set_broker_setting(name, Some(text)).await?;
+                node.store.set_broker_setting(name, Some(text)).await?;
             }
             imported.count(!own.contains_key(name));
         }
@@ -580,28 +569,28 @@ fn rename_cluster(record: &mut Map<String, Value>, from: &str, to: &str) {
 }
 
 /// Returns whether a topic exists under the name to which a policy, a schema or a topic's record belongs.
-async fn has_topic_of(service: &BrokerService, key: &str) -> Result<bool, BackupError> {
+async fn has_topic_of(node: &Node, key: &str) -> Result<bool, BackupError> {
     let topic = topic_of_key(key)
         .ok_or_else(|| BackupError::Refused(format!("record {key:?} does not name a topic")))?;
     Ok(match topic.domain() {
-        Domain::Persistent => service.store.has_persistent_topic(&topic).await?,
-        _ => service.store.partitions(&topic).await?.is_some(),
+        Domain::Persistent => node.store.has_persistent_topic(&topic).await?,
+        _ => node.store.partitions(&topic).await?.is_some(),
     })
 }
 
 /// Returns whether a key is that of the tenant with which every cluster starts, and the tenant has no administrators yet.
-async fn is_initial_tenant(service: &BrokerService, key: &str) -> Result<bool, BackupError> {
+async fn is_initial_tenant(node: &Node, key: &str) -> Result<bool, BackupError> {
     if key != layout::tenant(NamespaceName::default_namespace().tenant()) {
         return Ok(false);
     }
-    let found = service.metadata.get(key).await?;
+    let found = node.metadata.get(key).await?;
     let tenant = found.and_then(|found| serde_json::from_slice::<TenantInfo>(&found.bytes).ok());
     Ok(tenant.is_some_and(|tenant| tenant.admin_roles.is_empty()))
 }
 
 /// Returns whether a key is that of the namespace with which every cluster starts, and the namespace has no topics yet.
-pub(super) async fn is_unused_default(service: &BrokerService, key: &str) -> Result<bool, BackupError> {
-    let store = &service.store;
+pub(super) async fn is_unused_default(node: &Node, key: &str) -> Result<bool, BackupError> {
+    let store = &node.store;
     let namespace = NamespaceName::default_namespace();
     Ok(key == layout::namespace(&namespace)
         && store.stored_topics(&namespace).await?.is_empty()
@@ -610,14 +599,14 @@ pub(super) async fn is_unused_default(service: &BrokerService, key: &str) -> Res
 }
 
 /// Returns whether a record exists and differs from `wanted`.
-async fn differs(service: &BrokerService, key: &str, wanted: &[u8]) -> Result<bool, BackupError> {
+async fn differs(node: &Node, key: &str, wanted: &[u8]) -> Result<bool, BackupError> {
     let parse = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).ok();
-    Ok(service.metadata.get(key).await?.is_some_and(|found| parse(&found.bytes) != parse(wanted)))
+    Ok(node.metadata.get(key).await?.is_some_and(|found| parse(&found.bytes) != parse(wanted)))
 }
 
 /// Returns whether an imported topic would conflict with another kind of topic of the same name.
-async fn is_name_taken(service: &BrokerService, topic: &TopicName) -> Result<bool, BackupError> {
-    let store = &service.store;
+async fn is_name_taken(node: &Node, topic: &TopicName) -> Result<bool, BackupError> {
+    let store = &node.store;
     Ok(match topic.partition() {
         _ if topic.form() != Form::Regular => store.scalable(&topic.scalable()).await?.is_none(),
         Some(index) => match store.partitions(&topic.whole()).await? {
@@ -629,9 +618,9 @@ async fn is_name_taken(service: &BrokerService, topic: &TopicName) -> Result<boo
 }
 
 /// Returns the checks that a tenant or a namespace exists and is not being deleted.
-async fn is_alive(service: &BrokerService, target: &Target) -> Result<Vec<Op>, BackupError> {
+async fn is_alive(node: &Node, target: &Target) -> Result<Vec<Op>, BackupError> {
     let key = target.record_key();
-    let found = service
+    let found = node
         .metadata
         .get(&key)
         .await?
@@ -641,7 +630,7 @@ async fn is_alive(service: &BrokerService, target: &Target) -> Result<Vec<Op>, B
 
 /// Writes a record. Returns false if it exists and is kept.
 async fn put(
-    service: &BrokerService,
+    node: &Node,
     key: String,
     bytes: Vec<u8>,
     parent: Option<Target>,
@@ -650,9 +639,9 @@ async fn put(
     let expect = if replaces { Expect::Any } else { Expect::Missing };
     let mut ops = vec![Op::Put { key: key.clone(), value: bytes.into(), expect, lease: None }];
     if let Some(parent) = parent {
-        ops.extend(is_alive(service, &parent).await?);
+        ops.extend(is_alive(node, &parent).await?);
     }
-    match service.metadata.transact(ops).await {
+    match node.metadata.transact(ops).await {
         Ok(_) => Ok(true),
         Err(MetadataError::Conflict { key: failed }) if failed == key => Ok(false),
         Err(error) => Err(BackupError::from(error).about(key)),
@@ -660,33 +649,30 @@ async fn put(
 }
 
 pub(super) async fn restore_topic(
-    service: &BrokerService,
+    node: &Node,
     topic: &TopicName,
     image: &TopicImage,
     source: Option<&ImageSource<'_>>,
 ) -> Result<Restored, BackupError> {
-    let mut checks = is_alive(service, &Target::Namespace(topic.namespace().clone())).await?;
+    let mut checks = is_alive(node, &Target::Namespace(topic.namespace().clone())).await?;
     checks.push(Target::Topic(topic.clone()).is_unmarked());
-    let env = log_env(service)?;
-    let config = service.config.managed_ledgers();
+    let env = log_env(node)?;
+    let config = node.config.managed_ledgers();
     Ok(image.restore(&env, &config, &topic.managed_ledger_name(), source, checks).await?)
 }
 
 /// Returns the definitions of one namespace or of the whole cluster, with their topics and subscriptions, and without
 /// the credentials of users.
 #[magnetar_common::boxed]
-pub async fn export(
-    service: &BrokerService,
-    only: Option<NamespaceName>,
-) -> Result<Definitions, BackupError> {
-    let env = &log_env(service)?;
+pub async fn export(node: &Node, only: Option<NamespaceName>) -> Result<Definitions, BackupError> {
+    let env = &log_env(node)?;
     let mut topics = Vec::new();
-    for namespace in namespaces(service, only.as_ref()).await? {
-        topics.extend(service.store.stored_topics(&namespace).await?);
+    for namespace in namespaces(node, only.as_ref()).await? {
+        topics.extend(node.store.stored_topics(&namespace).await?);
     }
     let read = |topic: TopicName| async move {
         let name = topic.managed_ledger_name();
-        let Some(record) = service.metadata.get(&layout::managed_ledger(&name)).await? else {
+        let Some(record) = node.metadata.get(&layout::managed_ledger(&name)).await? else {
             return Ok(None);
         };
         let mut properties = StoredLedgers::properties(&name, &record.bytes).map_err(BackupError::failed)?;
@@ -697,7 +683,7 @@ pub async fn export(
         Ok::<_, BackupError>(Some((topic.to_string(), TopicDefinition { properties, subscriptions })))
     };
     let topics: Vec<_> = stream::iter(topics).map(read).buffered(CONCURRENCY).try_collect().await?;
-    let mut definitions = Definitions::read(service, only.as_ref()).await?;
+    let mut definitions = Definitions::read(node, only.as_ref()).await?;
     definitions.topics = topics.into_iter().flatten().collect();
     // The secrets of an unreadable user cannot be told from the rest of its bytes.
     definitions.records.retain(|key, record| !is_user_key(key) || record.is_object());
@@ -711,7 +697,7 @@ pub async fn export(
 
 /// Creates the records and topics that do not exist. A topic that exists gets no new subscriptions.
 #[magnetar_common::boxed]
-pub async fn import(service: &BrokerService, definitions: Definitions) -> Result<Imported, BackupError> {
+pub async fn import(node: &Node, definitions: Definitions) -> Result<Imported, BackupError> {
     let mut images = Vec::new();
     for (name, TopicDefinition { properties, subscriptions }) in definitions.topics.clone() {
         let invalid = |reason: String| BackupError::Refused(reason).about(format_args!("topic {name:?}"));
@@ -726,13 +712,13 @@ pub async fn import(service: &BrokerService, definitions: Definitions) -> Result
             .keys()
             .try_for_each(|name| check_subscription_name(name))
             .map_err(|error| invalid(error.to_string()))?;
-        images.push((topic, TopicImage::empty(service.random.next_u64(), properties, subscriptions)));
+        images.push((topic, TopicImage::empty(node.random.next_u64(), properties, subscriptions)));
     }
-    let mut imported = definitions.write(service, Existing::ReplaceUnusedDefault, &BTreeSet::new()).await?;
+    let mut imported = definitions.write(node, Existing::ReplaceUnusedDefault, &BTreeSet::new()).await?;
     let create = |(topic, image): (TopicName, TopicImage)| async move {
-        let is_taken = is_name_taken(service, &topic).await?;
+        let is_taken = is_name_taken(node, &topic).await?;
         Ok::<_, BackupError>(
-            !is_taken && restore_topic(service, &topic, &image, None).await? == Restored::Created,
+            !is_taken && restore_topic(node, &topic, &image, None).await? == Restored::Created,
         )
     };
     let created: Vec<bool> = stream::iter(images).map(create).buffered(CONCURRENCY).try_collect().await?;

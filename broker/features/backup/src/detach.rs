@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use magnetar_broker_core::jobs::{self, Scope};
+use magnetar_broker_cluster::jobs::{self, Scope};
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_log::managed_ledger::{BorrowedLedger, Capture};
 use magnetar_broker_topic::Handle;
@@ -113,21 +114,28 @@ pub(super) async fn request(job: &Job) -> Result<(), BackupError> {
 }
 
 /// The job that detaches the topics of each restore.
-#[derive(Default)]
 pub struct DetachRestored {
+    service: Arc<BrokerService>,
     /// The requests that the last round has found, each with its version.
     seen: Vec<(String, Version)>,
     has_failed: bool,
 }
 
+impl DetachRestored {
+    pub fn new(service: &Arc<BrokerService>) -> Self {
+        DetachRestored { service: Arc::clone(service), seen: Vec::new(), has_failed: false }
+    }
+}
+
 impl jobs::Job for DetachRestored {
     const SCOPE: Scope = Scope::Leader;
 
-    fn interval(&mut self, _: &BrokerService) -> Duration {
+    fn interval(&mut self, _: &Node) -> Duration {
         if self.has_failed { RETRY_DELAY } else { CHECK_INTERVAL }
     }
 
-    async fn round(&mut self, service: &Arc<BrokerService>) {
+    async fn round(&mut self, _: &Arc<Node>) {
+        let service = &Arc::clone(&self.service);
         let outcome = Box::pin(self.serve_requests(service)).await;
         // A metadata store that is unavailable has its own warnings.
         self.has_failed = outcome.is_err() && !self.seen.is_empty();

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
+use magnetar_broker_cluster::jobs::within;
 use magnetar_broker_cluster::lookup::Owner;
 use magnetar_broker_cluster::ownership::Directory;
-use magnetar_broker_core::jobs::within;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::transactions::{self, COORDINATORS, Request};
 use serde::{Deserialize, Serialize};
@@ -98,7 +98,8 @@ pub(super) async fn without_commits<T>(
 ) -> Result<T, BackupError> {
     let token = service.random.next_u64();
     let ask_all = |request: Request| {
-        (0..COORDINATORS).map(move |shard| transactions::call(service, shard.into(), request.clone()))
+        (0..COORDINATORS)
+            .map(move |shard| transactions::call(&service.transactions, shard.into(), request.clone()))
     };
     // The coordinators that are not running start before the pause.
     try_join_all(ask_all(Request::Status(0))).await.map_err(BackupError::failed)?;

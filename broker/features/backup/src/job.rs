@@ -3,8 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_cluster::node::Node;
+use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_log::managed_ledger::{MlEnv, StoredState};
 use magnetar_broker_log::offload::{ObjectError, Store, Tier};
+use magnetar_broker_maintenance::unloaded::TopicRecords;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
@@ -13,8 +16,6 @@ use serde::Serialize;
 
 use super::definitions::namespaces;
 use super::error::BackupError;
-use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::unloaded::TopicRecords;
 
 /// The ephemeral key of the running job that changes a store. Pruning must not delete what a new backup reuses.
 const LOCK: &str = "/magnetar/backup-lock";
@@ -157,16 +158,16 @@ impl Job {
     }
 }
 
-pub(super) fn log_env(service: &BrokerService) -> Result<MlEnv, BackupError> {
+pub(super) fn log_env(node: &Node) -> Result<MlEnv, BackupError> {
     let ledgers =
-        service.ledgers.clone().ok_or_else(|| BackupError::Refused("the broker has no bookies".into()))?;
-    let metadata = service.metadata.clone();
-    let clock = service.clock.clone();
-    let random = service.random.clone();
+        node.ledgers.clone().ok_or_else(|| BackupError::Refused("the broker has no bookies".into()))?;
+    let metadata = node.metadata.clone();
+    let clock = node.clock.clone();
+    let random = node.random.clone();
     Ok(MlEnv { ledgers, metadata, clock, random })
 }
 
 /// Returns whether a restore is running, so that some of its topics may not exist yet.
-pub async fn is_restoring(service: &BrokerService) -> Result<bool, MetadataError> {
-    Ok(service.metadata.get(LOCK).await?.is_some_and(|lock| lock.bytes == "restore"))
+pub async fn is_restoring(node: &Node) -> Result<bool, MetadataError> {
+    Ok(node.metadata.get(LOCK).await?.is_some_and(|lock| lock.bytes == "restore"))
 }

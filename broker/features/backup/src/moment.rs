@@ -334,22 +334,17 @@ impl Copying<'_> {
     async fn export_groups(&self) -> Result<GroupOffsets, BackupError> {
         let service = &self.job.service;
         let mut exported = GroupOffsets::new();
-        for protocol in &service.protocols {
-            let Some(groups) = protocol.groups() else { continue };
+        for (protocol, groups) in service.groups.all() {
             let export = |(shard, topic): (u32, TopicName)| async move {
                 let namespace = self.only.map(ToString::to_string);
-                let request =
-                    PeerRequest::ExportGroups { protocol: protocol.name().into(), shard, namespace };
+                let request = PeerRequest::ExportGroups { protocol: protocol.into(), shard, namespace };
                 let attempt = || async {
                     let is_used = service.store.topic_exists(&topic).await?;
                     if is_used { call_owner(service, &topic, request.clone()).await } else { Ok(Vec::new()) }
                 };
                 self.job.retrying(attempt).await.map_err(|error| error.about(&topic))
             };
-            exported.insert(
-                protocol.name().to_owned(),
-                try_join_all((0..).zip(groups.shards()).map(export)).await?,
-            );
+            exported.insert(protocol.to_owned(), try_join_all((0..).zip(groups.shards()).map(export)).await?);
         }
         Ok(exported)
     }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use magnetar_broker_cluster::calls::{Endpoint, Route};
+use magnetar_broker_cluster::groups::Groups;
 use magnetar_broker_cluster::lookup::Owner;
-use magnetar_broker_core::protocol::Groups;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::topic_name::TopicName;
 use serde::de::DeserializeOwned;
@@ -75,11 +75,11 @@ pub async fn serve_peer(service: &Arc<BrokerService>, request: PeerRequest) -> R
         PeerRequest::Hold { token, step } => hold::serve(service, token, step).map(|()| Value::Null),
         PeerRequest::ExportGroups { protocol, shard, namespace } => {
             let namespace = namespace.map(|name| name.parse()).transpose().map_err(invalid)?;
-            let offsets = groups_with(service, &protocol, shard)?.export(service, shard, namespace).await;
+            let offsets = groups_with(service, &protocol, shard)?.export(shard, namespace).await;
             Ok(offsets.map_err(BackupError::failed)?.into())
         }
         PeerRequest::ImportGroups { protocol, shard, offsets } => {
-            let stored = groups_with(service, &protocol, shard)?.import(service, shard, offsets).await;
+            let stored = groups_with(service, &protocol, shard)?.import(shard, offsets).await;
             stored.map(|()| Value::Null).map_err(BackupError::failed)
         }
     }
@@ -90,7 +90,7 @@ pub(super) fn groups_with<'a>(
     protocol: &str,
     shard: u32,
 ) -> Result<&'a dyn Groups, BackupError> {
-    let groups = service.groups_of(protocol).filter(|groups| (shard as usize) < groups.shards().len());
+    let groups = service.groups.of(protocol).filter(|groups| (shard as usize) < groups.shards().len());
     groups.ok_or_else(|| {
         BackupError::Refused(format!("this release has no shard {shard} of {protocol} groups"))
     })

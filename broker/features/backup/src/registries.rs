@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_metadata::records::routing_key;
 use magnetar_common::topic_name::NamespaceName;
 use serde_json::Value;
@@ -47,13 +47,13 @@ fn last_id(registry: &Registry<'_>) -> Option<u64> {
 }
 
 async fn relation(
-    service: &BrokerService,
+    node: &Node,
     saved: &Registry<'_>,
     namespace: &NamespaceName,
 ) -> Result<Relation, BackupError> {
     let mut records = Records::new();
     for kind in KINDS {
-        add_records(service, routing_key(namespace, kind, "").trim_end_matches('/'), &mut records).await?;
+        add_records(node, routing_key(namespace, kind, "").trim_end_matches('/'), &mut records).await?;
     }
     let present = registry_in(&records, namespace);
     if present.len() < saved.len() && present.iter().all(|(key, record)| saved.get(key) == Some(record)) {
@@ -69,17 +69,14 @@ async fn relation(
 }
 
 /// Returns the keys that must not be written, because their registry is up to date. Fails if a namespace has another registry.
-pub(super) async fn keys_to_skip(
-    service: &BrokerService,
-    records: &Records,
-) -> Result<BTreeSet<String>, BackupError> {
+pub(super) async fn keys_to_skip(node: &Node, records: &Records) -> Result<BTreeSet<String>, BackupError> {
     let mut skipped = BTreeSet::new();
     for namespace in BTreeSet::from_iter(records.keys().filter_map(|key| namespace_of_key(key))) {
         let saved = registry_in(records, &namespace);
         if saved.is_empty() {
             continue;
         }
-        match relation(service, &saved, &namespace).await? {
+        match relation(node, &saved, &namespace).await? {
             Relation::Incomplete => {}
             Relation::SameOrLater => {
                 skipped.extend(saved.keys().map(|(kind, name)| routing_key(&namespace, kind, "") + name));
@@ -97,13 +94,13 @@ pub(super) async fn keys_to_skip(
 
 /// Returns a warning if the registry of `to` lacks schemas that the messages of a topic of `from` may refer to.
 pub(super) async fn missing_schemas(
-    service: &BrokerService,
+    node: &Node,
     records: &Records,
     from: &NamespaceName,
     to: &NamespaceName,
 ) -> Result<Option<String>, BackupError> {
     let saved = registry_in(records, from);
-    if saved.is_empty() || relation(service, &saved, to).await? == Relation::SameOrLater {
+    if saved.is_empty() || relation(node, &saved, to).await? == Relation::SameOrLater {
         return Ok(None);
     }
     Ok(Some(format!(

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_log::managed_ledger::{ImageSource, Restored};
 use magnetar_broker_metadata::access::is_access_key;
 use magnetar_broker_topic::policies::RESOURCE_GROUP;
@@ -170,29 +170,25 @@ async fn restore_locked(job: &Job, id: &str, selection: &Selection) -> Result<Ma
 
 /// Returns whether a namespace keeps its current grants and rules when one topic is restored into it.
 async fn keeps_own_access(
-    service: &BrokerService,
+    node: &Node,
     namespace: &NamespaceName,
     existing: Existing,
 ) -> Result<bool, BackupError> {
     let key = layout::namespace(namespace);
-    let is_replaced = existing == Existing::ReplaceUnusedDefault && is_unused_default(service, &key).await?;
-    let stored = service.store.namespace(namespace).await?;
+    let is_replaced = existing == Existing::ReplaceUnusedDefault && is_unused_default(node, &key).await?;
+    let stored = node.store.namespace(namespace).await?;
     Ok(!is_replaced && stored.is_some_and(|policies| !policies.others.contains_key(RULES_PENDING)))
 }
 
 /// Returns whether the topic's namespace exists, and would delete messages that `retention` keeps.
-async fn inherits_less(
-    service: &BrokerService,
-    topic: &TopicName,
-    retention: &Value,
-) -> Result<bool, BackupError> {
-    if service.store.namespace(topic.namespace()).await?.is_none() {
+async fn inherits_less(node: &Node, topic: &TopicName, retention: &Value) -> Result<bool, BackupError> {
+    if node.store.namespace(topic.namespace()).await?.is_none() {
         return Ok(false);
     }
     let mut own = Map::new();
-    let current = service.policies.with_own(topic, &own).await?.retention;
+    let current = node.policies.with_own(topic, &own).await?.retention;
     own.insert(RETENTION.to_owned(), retention.clone());
-    let earlier = service.policies.with_own(topic, &own).await?.retention;
+    let earlier = node.policies.with_own(topic, &own).await?.retention;
     Ok(current.time.unwrap_or(Duration::MAX) < earlier.time.unwrap_or(Duration::MAX)
         || current.size_bytes.unwrap_or(u64::MAX) < earlier.size_bytes.unwrap_or(u64::MAX))
 }
@@ -248,15 +244,15 @@ async fn leave_notice(job: &Job, id: &str) -> Result<(), BackupError> {
 
 /// Describes the topics whose messages would have expired if the time since the backup counted.
 async fn expired_topics(
-    service: &BrokerService,
+    node: &Node,
     topics: &[(usize, TopicName)],
     backup_ms: u64,
 ) -> Result<Vec<String>, BackupError> {
-    let age = Duration::from_millis(service.clock.unix_ms().saturating_sub(backup_ms));
+    let age = Duration::from_millis(node.clock.unix_ms().saturating_sub(backup_ms));
     let mut by_retention = Vec::new();
     let mut by_ttl = Vec::new();
     for topic in BTreeSet::from_iter(topics.iter().map(|(_, topic)| topic.without_partition())) {
-        let policies = service.policies.of(&topic).await?;
+        let policies = node.policies.of(&topic).await?;
         if policies.retention_limits().and_then(|limits| limits.time).is_some_and(|time| time < age) {
             by_retention.push(topic.clone());
         }
@@ -279,12 +275,9 @@ async fn expired_topics(
 }
 
 /// Describes the first policies that need more than this cluster has.
-async fn unmet_policies(
-    service: &BrokerService,
-    definitions: &Definitions,
-) -> Result<Vec<String>, BackupError> {
-    let bookies = Bookies::read(&service.metadata).await?.writable().count() as u64;
-    let groups = service.metadata.children(layout::RESOURCE_GROUPS).await?;
+async fn unmet_policies(node: &Node, definitions: &Definitions) -> Result<Vec<String>, BackupError> {
+    let bookies = Bookies::read(&node.metadata).await?.writable().count() as u64;
+    let groups = node.metadata.children(layout::RESOURCE_GROUPS).await?;
     let is_missing =
         |group: &&str| !groups.iter().any(|known| decode(known).is_some_and(|known| known == *group));
     let describe = |(key, property, value): (&str, &str, &Value)| {
@@ -408,7 +401,7 @@ async fn import_groups(job: &Job, exported: GroupOffsets, selection: &Selection)
             let topic = &topic;
             let shard = topic.partition().unwrap_or(0);
             let groups = groups_with(service, &protocol, shard)?;
-            job.retrying(|| async { Ok(groups.create_shards(service).await?) }).await?;
+            job.retrying(|| async { Ok(groups.create_shards().await?) }).await?;
             while !left.is_empty() {
                 let mut bytes = 0;
                 let fitting = left.iter().rev().take_while(|offsets| {

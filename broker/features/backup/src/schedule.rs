@@ -3,6 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_cluster::jobs::{self, Scope};
+use magnetar_broker_cluster::node::Node;
+use magnetar_broker_core::service::BrokerService;
 use magnetar_common::metadata::{Expect, MetadataError};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -12,8 +15,6 @@ use super::create::id_prefix;
 use super::error::BackupError;
 use super::job::Job;
 use super::prune::Keep;
-use magnetar_broker_core::jobs::{self, Scope};
-use magnetar_broker_core::service::BrokerService;
 
 const SCHEDULE: &str = "/magnetar/backup-schedule";
 
@@ -43,9 +44,9 @@ pub struct ScheduleStatus {
     pub last_good_ms: Option<u64>,
 }
 
-pub async fn schedule_status(service: &BrokerService) -> Result<ScheduleStatus, BackupError> {
+pub async fn schedule_status(node: &Node) -> Result<ScheduleStatus, BackupError> {
     let (schedule, last_good_ms) =
-        futures::future::try_join(service.store.setting(SCHEDULE), service.store.setting(LAST_GOOD)).await?;
+        futures::future::try_join(node.store.setting(SCHEDULE), node.store.setting(LAST_GOOD)).await?;
     Ok(ScheduleStatus { schedule, last_good_ms })
 }
 
@@ -60,12 +61,12 @@ pub async fn set_schedule(job: &Job, interval: Duration, keep: Option<usize>) ->
     Ok(())
 }
 
-pub async fn end_schedule(service: &BrokerService) -> Result<(), BackupError> {
-    remove(service, SCHEDULE).await
+pub async fn end_schedule(node: &Node) -> Result<(), BackupError> {
+    remove(node, SCHEDULE).await
 }
 
-pub(super) async fn note_good_backup(service: &BrokerService, started_ms: u64) -> Result<(), BackupError> {
-    service.metadata.put(LAST_GOOD, started_ms.to_string().into(), Expect::Any).await?;
+pub(super) async fn note_good_backup(node: &Node, started_ms: u64) -> Result<(), BackupError> {
+    node.metadata.put(LAST_GOOD, started_ms.to_string().into(), Expect::Any).await?;
     Ok(())
 }
 
@@ -95,26 +96,33 @@ pub(super) async fn note_deleted_backups(
     }
 }
 
-async fn remove(service: &BrokerService, key: &str) -> Result<(), BackupError> {
-    match service.metadata.delete(key, Expect::Any).await {
+async fn remove(node: &Node, key: &str) -> Result<(), BackupError> {
+    match node.metadata.delete(key, Expect::Any).await {
         Ok(()) | Err(MetadataError::NotFound { .. }) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }
 
-#[derive(Default)]
 pub struct ScheduledBackups {
+    service: Arc<BrokerService>,
     not_before: Duration,
+}
+
+impl ScheduledBackups {
+    pub fn new(service: &Arc<BrokerService>) -> Self {
+        ScheduledBackups { service: Arc::clone(service), not_before: Duration::ZERO }
+    }
 }
 
 impl jobs::Job for ScheduledBackups {
     const SCOPE: Scope = Scope::Leader;
 
-    fn interval(&mut self, _: &BrokerService) -> Duration {
+    fn interval(&mut self, _: &Node) -> Duration {
         CHECK_INTERVAL
     }
 
-    async fn round(&mut self, service: &Arc<BrokerService>) {
+    async fn round(&mut self, _: &Arc<Node>) {
+        let service = &Arc::clone(&self.service);
         // The next round reads the schedule again.
         let Ok(ScheduleStatus { schedule: Some(schedule), last_good_ms }) = schedule_status(service).await
         else {

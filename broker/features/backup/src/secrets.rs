@@ -4,8 +4,8 @@
 
 use std::fmt;
 
-use magnetar_broker_core::secrets::{open_cluster, remove_plain_from_cluster, seal_cluster};
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::node::Node;
+use magnetar_broker_maintenance::secrets::{open_cluster, remove_plain_from_cluster, seal_cluster};
 use magnetar_broker_metadata::access::users::{CREDENTIALS, KeySecret, Secrets, is_user_key};
 use magnetar_broker_metadata::namespace::{BrokerSettings, ClusterData};
 use magnetar_broker_metadata::secret_keys::{SecretKey, SecretKeys};
@@ -139,14 +139,10 @@ pub(super) fn warnings_of_backup(contents: &Contents) -> Vec<String> {
 }
 
 /// Names the secrets of the restored part that the backup lacks, or that this broker cannot decrypt.
-pub(super) fn warnings_of_restore(
-    service: &BrokerService,
-    contents: &Contents,
-    selection: &Selection,
-) -> Vec<String> {
-    let keys = &service.config.secret_keys;
+pub(super) fn warnings_of_restore(node: &Node, contents: &Contents, selection: &Selection) -> Vec<String> {
+    let keys = &node.config.secret_keys;
     let records = &contents.definitions.records;
-    let has_clusters = *selection == Selection::All && contents.definitions.cluster == service.config.cluster;
+    let has_clusters = *selection == Selection::All && contents.definitions.cluster == node.config.cluster;
     let mut warnings = Vec::new();
     for secret in &contents.omitted_secrets {
         let is_restored = match secret {

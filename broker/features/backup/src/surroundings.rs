@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_metadata::namespace::BookieAffinityGroup;
 use magnetar_common::bookies::Bookies;
 use magnetar_common::layout;
@@ -28,11 +28,11 @@ pub(super) struct Surroundings {
 
 impl Surroundings {
     pub(super) async fn read(
-        service: &BrokerService,
+        node: &Node,
         definitions: &Definitions,
         of_cluster: bool,
     ) -> Result<Self, BackupError> {
-        let store = &service.store;
+        let store = &node.store;
         let mut found = Surroundings::default();
         for namespace in
             BTreeSet::from_iter(definitions.records.keys().filter_map(|key| namespace_of_key(key)))
@@ -43,10 +43,9 @@ impl Surroundings {
         }
         if of_cluster {
             found.racks = store.setting(layout::BOOKIE_RACKS).await?;
-            for name in
-                service.metadata.children(layout::CLUSTERS).await?.iter().filter_map(|name| decode(name))
+            for name in node.metadata.children(layout::CLUSTERS).await?.iter().filter_map(|name| decode(name))
             {
-                if name != service.config.cluster
+                if name != node.config.cluster
                     && let Some(record) = store.setting(&layout::cluster(&name)).await?
                 {
                     found.clusters.insert(name, record);
@@ -59,14 +58,14 @@ impl Surroundings {
     /// Writes the records that the selection needs, after its namespaces exist. Returns warnings.
     pub(super) async fn write(
         &self,
-        service: &BrokerService,
+        node: &Node,
         selection: &Selection,
         backed_up_cluster: &str,
     ) -> Result<Vec<String>, BackupError> {
         let mut warnings = Vec::new();
         if *selection == Selection::All {
             // A cluster of another name is a test or a copy, and must not send its messages to the original's partners.
-            let is_successor = backed_up_cluster == service.config.cluster;
+            let is_successor = backed_up_cluster == node.config.cluster;
             let names = Vec::from_iter(self.clusters.keys().map(String::as_str)).join(", ");
             if is_successor && !names.is_empty() {
                 warnings.push(format!(
@@ -85,7 +84,7 @@ impl Surroundings {
             for (key, record) in
                 clusters.chain(self.racks.iter().map(|racks| (layout::BOOKIE_RACKS.into(), racks)))
             {
-                match service.metadata.put(&key, record.to_string().into(), Expect::Missing).await {
+                match node.metadata.put(&key, record.to_string().into(), Expect::Missing).await {
                     Ok(_) | Err(MetadataError::Conflict { .. }) => {}
                     Err(error) => return Err(error.into()),
                 }
@@ -94,11 +93,11 @@ impl Surroundings {
         for (name, group) in &self.affinity {
             let namespace = name.parse::<NamespaceName>().map_err(BackupError::failed)?;
             let Some(namespace) = selection.namespace_after(&namespace) else { continue };
-            if service.store.bookie_affinity(&namespace).await?.is_some() {
+            if node.store.bookie_affinity(&namespace).await?.is_some() {
                 continue;
             }
-            if has_bookies(service, group).await? {
-                service.store.set_bookie_affinity(&namespace, Some(group)).await?;
+            if has_bookies(node, group).await? {
+                node.store.set_bookie_affinity(&namespace, Some(group)).await?;
             } else {
                 warnings.push(format!("the bookie affinity of {namespace} is not restored, because its groups have no bookie here"));
             }
@@ -107,9 +106,9 @@ impl Surroundings {
     }
 }
 
-async fn has_bookies(service: &BrokerService, affinity: &BookieAffinityGroup) -> Result<bool, BackupError> {
-    let racks: Value = service.store.setting(layout::BOOKIE_RACKS).await?.unwrap_or_default();
-    let bookies = Bookies::read(&service.metadata).await?;
+async fn has_bookies(node: &Node, affinity: &BookieAffinityGroup) -> Result<bool, BackupError> {
+    let racks: Value = node.store.setting(layout::BOOKIE_RACKS).await?.unwrap_or_default();
+    let bookies = Bookies::read(&node.metadata).await?;
     let mut groups = affinity.primary.iter().chain(&affinity.secondary).flat_map(|names| names.split(','));
     Ok(groups.any(|group| {
         bookies.writable().any(|(bookie, _)| racks[group.trim()].get(bookie.to_string()).is_some())

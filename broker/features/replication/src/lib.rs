@@ -25,9 +25,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_cluster::loading::Purpose;
-use magnetar_broker_core::features::Replication;
-use magnetar_broker_core::protocol::Metric;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::features::Replication;
+use magnetar_broker_core::service::protocol::Metric;
 use magnetar_broker_metadata::namespace::LoadError;
 use magnetar_broker_topic::replication::LinkStatus;
 use magnetar_broker_topic::{Handle, TopicError};

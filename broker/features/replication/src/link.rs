@@ -181,7 +181,8 @@ impl Link {
             is_durable: true,
             start: None,
         };
-        let consumer = Consumer::attach(&self.service, &self.name, self.topic.clone(), options).await?;
+        let consumer =
+            Consumer::attach(&self.service.messaging, &self.name, self.topic.clone(), options).await?;
         let session =
             session.insert(Session { consumer, flight: Arc::default(), outlet: None, allowed_at: None });
         session.consumer.grant(PERMITS);

@@ -8,11 +8,11 @@ use std::time::Duration;
 use axum::http::Method;
 use magnetar_broker_cluster::calls::http::{PeerAnswer, PeerClient};
 use magnetar_broker_cluster::calls::routes::topic_path;
+use magnetar_broker_cluster::jobs::within;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::client::ForeignCluster;
-use magnetar_broker_core::jobs::within;
-use magnetar_broker_core::secrets;
-use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_log::failure_log::FailureLog;
+use magnetar_broker_maintenance::secrets;
 use magnetar_broker_metadata::namespace::ClusterData;
 use magnetar_common::identity::{Credentials, CredentialsFrom};
 use magnetar_common::net::tls::{TlsClient, TlsClientConfig, TlsIdentity, system_authorities};
@@ -42,25 +42,25 @@ pub(super) struct Remote {
 }
 
 impl Remotes {
-    pub(super) async fn get(&self, service: &BrokerService, cluster: &str) -> Result<Arc<Remote>, Stall> {
+    pub(super) async fn get(&self, node: &Node, cluster: &str) -> Result<Arc<Remote>, Stall> {
         // The lock lets the links of many topics share one read.
         let mut known = self.0.lock().await;
         let last = match known.get(cluster) {
-            Some((remote, read_at)) if service.clock.now() < *read_at + RECORD_AGE_MAX => {
+            Some((remote, read_at)) if node.clock.now() < *read_at + RECORD_AGE_MAX => {
                 return Ok(Arc::clone(remote));
             }
             last => last.map(|(remote, _)| Arc::clone(remote)),
         };
-        let remote = match (service.store.cluster(cluster).await, last) {
+        let remote = match (node.store.cluster(cluster).await, last) {
             (Ok(None), _) => {
                 known.remove(cluster);
                 return Err(stall("the cluster is not registered; use `magnetar admin clusters create`"));
             }
             (Ok(Some(record)), Some(last)) if last.record == record => last,
-            (Ok(Some(record)), _) => Arc::new(Remote::new(service, record)?),
+            (Ok(Some(record)), _) => Arc::new(Remote::new(node, record)?),
             (Err(error), last) => last.ok_or(error)?,
         };
-        known.insert(cluster.to_owned(), (Arc::clone(&remote), service.clock.now()));
+        known.insert(cluster.to_owned(), (Arc::clone(&remote), node.clock.now()));
         Ok(remote)
     }
 }
@@ -89,14 +89,14 @@ fn credentials(record: &ClusterData, has_certificate: bool) -> (CredentialsFrom,
 }
 
 impl Remote {
-    fn new(service: &BrokerService, record: ClusterData) -> Result<Remote, Stall> {
+    fn new(node: &Node, record: ClusterData) -> Result<Remote, Stall> {
         if text(&record, "authenticationPlugin").is_some_and(|plugin| !plugin.ends_with("Token")) {
             return Err(stall(
                 "the cluster's record names an unsupported authentication plugin; use a token or a client certificate",
             ));
         }
         let mut opened = record.clone();
-        secrets::open_cluster(&service.config.secret_keys, &mut opened).map_err(stall)?;
+        secrets::open_cluster(&node.config.secret_keys, &mut opened).map_err(stall)?;
         let path = |name| text(&record, name).map(PathBuf::from);
         let identity = path("brokerClientCertificateFilePath").zip(path("brokerClientKeyFilePath"));
         let (source, fixed) = credentials(&opened, identity.is_some());
@@ -110,17 +110,17 @@ impl Remote {
         };
         let url =
             url.as_deref().ok_or_else(|| stall("the cluster's record has no service URL of its brokers"))?;
-        let peers = PeerClient::new(service.environment.clone(), tls, source).with_credentials(fixed);
+        let peers = PeerClient::new(node.environment.clone(), tls, source).with_credentials(fixed);
         let listener = text(&record, "listenerName").map(str::to_owned);
         let brokers =
-            ForeignCluster::new(peers, url, listener, service.config.publish_buffer_bytes / BUDGET_DIVISOR);
+            ForeignCluster::new(peers, url, listener, node.config.publish_buffer_bytes / BUDGET_DIVISOR);
         Ok(Remote { record, brokers })
     }
 
     /// Makes sure that the remote cluster has the topic, or the partitioned topic with this partition.
-    pub(super) async fn prepare(&self, service: &BrokerService, topic: &TopicName) -> Result<(), Stall> {
+    pub(super) async fn prepare(&self, node: &Node, topic: &TopicName) -> Result<(), Stall> {
         let whole = topic.without_partition();
-        let here = service
+        let here = node
             .store
             .partitions(&whole)
             .await?
@@ -153,12 +153,8 @@ impl Remote {
 
     /// Gives the remote topic this topic's own retention and compaction threshold, unless it has its own. The link works
     /// without them, because it may lack the permission, and Apache Pulsar may have no policies of topics.
-    pub(super) async fn offer_policies(
-        &self,
-        service: &BrokerService,
-        topic: &TopicName,
-    ) -> Result<(), Stall> {
-        let own = service.policies.own(topic).await?;
+    pub(super) async fn offer_policies(&self, node: &Node, topic: &TopicName) -> Result<(), Stall> {
+        let own = node.policies.own(topic).await?;
         // The threshold comes first. The retention of a compacted topic alone would remove the newest value of a key.
         for (property, path) in
             [("compaction_threshold", "compactionThreshold"), ("retention_policies", "retention")]
@@ -180,10 +176,10 @@ impl Remote {
                     Err(String::from_utf8_lossy(&answer.body).into_owned())
                 }
             };
-            let outcome = within(&service.clock, POLICY_TIMEOUT, offer).await;
+            let outcome = within(&node.clock, POLICY_TIMEOUT, offer).await;
             if let Err(reason) = outcome.unwrap_or_else(|| Err("the remote cluster does not respond".into()))
             {
-                POLICY_FAILURES.failed(service.clock.now(), topic.as_str(), &printable(&reason));
+                POLICY_FAILURES.failed(node.clock.now(), topic.as_str(), &printable(&reason));
                 break;
             }
         }

@@ -116,7 +116,10 @@ impl<'a> Control<'a> {
         // The record is deleted last, because a retry would find nothing to do without it.
         let unchanged =
             Op::Check { key: layout::scalable_topic(self.topic), expect: Expect::Version(self.version) };
-        self.service.remove_belongings(&Target::Topic(self.topic.whole()), Mode::Forced, &unchanged).await?;
+        self.service
+            .deletions
+            .remove_belongings(&Target::Topic(self.topic.whole()), Mode::Forced, &unchanged)
+            .await?;
         Ok(self.service.store.delete_scalable(self.topic, self.version).await?)
     }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
 use magnetar_broker_cluster::lookup::LookupOptions;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::scalable::{Assignment, Group, Progress, Reading};
 use magnetar_common::topic_name::TopicName;
@@ -257,22 +258,22 @@ fn on_event(group: &mut Group<Address>, event: Event) -> bool {
 /// Returns the subscription's next progress state on a sealed segment, given the `known` state. The first
 /// check of a segment returns without waiting. If the owner does not respond, the segment counts as unread.
 async fn check_progress(
-    service: &BrokerService,
+    node: &Node,
     segment: TopicName,
     subscription: &str,
     known: Option<Progress>,
     silence: Duration,
 ) -> Progress {
     if known == Some(Progress::Silent) {
-        service.clock.sleep(WITHHOLD_DURATION).await;
+        node.clock.sleep(WITHHOLD_DURATION).await;
         return Progress::Unread;
     }
     let ask = Order::Progress { subscription: subscription.to_owned(), silence: known.map(|_| silence) };
-    match order(service, &segment, &ask).await {
+    match order(node, &segment, &ask).await {
         Ok(progress) => progress,
         Err(error) => {
             tracing::debug!(%segment, subscription, %error, "could not check whether the segment is drained; retrying");
-            service.clock.sleep(PROGRESS_RETRY_DELAY).await;
+            node.clock.sleep(PROGRESS_RETRY_DELAY).await;
             Progress::Unread
         }
     }
@@ -280,13 +281,13 @@ async fn check_progress(
 
 /// Resolves when another broker controls the topic. A broker that cannot reach the metadata store keeps
 /// acting as the controller.
-async fn moved_away(service: &BrokerService, topic: &TopicName) {
-    let ownership = &service.ownership;
+async fn moved_away(node: &Node, topic: &TopicName) {
+    let ownership = &node.ownership;
     if !ownership.is_shared() {
         std::future::pending::<()>().await;
     }
     loop {
-        service.clock.sleep(OWNERSHIP_CHECK_INTERVAL).await;
+        node.clock.sleep(OWNERSHIP_CHECK_INTERVAL).await;
         let moved = !ownership.is_owned(topic)
             && ownership.locate(topic, LookupOptions::default()).await.is_ok()
             && !ownership.is_owned(topic);

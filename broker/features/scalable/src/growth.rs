@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::namespace::{StoreError, TopicFeed};
 use magnetar_common::backoff::Backoff;
@@ -29,7 +30,7 @@ impl PartitionWatch {
     }
 
     /// Waits until the topic has more partitions, and returns the new count. Cancel-safe.
-    pub(super) async fn next(&mut self, service: &BrokerService) -> u32 {
+    pub(super) async fn next(&mut self, node: &Node) -> u32 {
         let mut backoff = BACKOFF;
         loop {
             if self.feed.topics().binary_search(&self.topic.with_partition(self.partitions)).is_err() {
@@ -40,7 +41,7 @@ impl PartitionWatch {
                 }
                 continue;
             }
-            match service.store.partitions(&self.topic).await {
+            match node.store.partitions(&self.topic).await {
                 Ok(Some(record)) if record.partitions > self.partitions => {
                     self.partitions = record.partitions;
                     return self.partitions;
@@ -50,7 +51,7 @@ impl PartitionWatch {
                     tracing::debug!(topic = %self.topic, %error, "could not read the topic's partition count; retrying")
                 }
             }
-            service.clock.sleep(backoff.after_failure()).await;
+            node.clock.sleep(backoff.after_failure()).await;
         }
     }
 }

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
+use magnetar_broker_cluster::node::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_metadata::scalable::Record;

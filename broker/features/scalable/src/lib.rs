@@ -24,14 +24,16 @@ mod tests;
 
 use std::sync::Arc;
 
+use magnetar_broker_cluster::node::Node;
+
 pub use feed::{LayoutFeed, follow_records};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 pub use groups::{MemberUpdate, Membership};
 pub use keeper::run_maintenance;
 use magnetar_broker_cluster::calls::CallError;
-use magnetar_broker_core::features::Controller;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::features::Controller;
 use magnetar_broker_metadata::namespace::{LoadError, StoreError};
 use magnetar_broker_metadata::scalable::{Layout, Properties, Record};
 use magnetar_common::topic_name::{Form, TopicName};
@@ -76,13 +78,13 @@ impl Controller for Deletions {
 /// this.
 #[magnetar_common::boxed]
 pub async fn create(
-    service: &BrokerService,
+    node: &Node,
     topic: &TopicName,
     segments: u32,
     properties: Properties,
 ) -> Result<(), LoadError> {
-    let now_ms = service.clock.unix_ms();
+    let now_ms = node.clock.unix_ms();
     let layout = Layout::new(segments, now_ms).map_err(StoreError::from)?;
-    service.store.check_topic_limit_for(topic, segments).await?;
-    Ok(service.store.create_scalable(topic, &Record::new(layout, properties, now_ms)).await?)
+    node.store.check_topic_limit_for(topic, segments).await?;
+    Ok(node.store.create_scalable(topic, &Record::new(layout, properties, now_ms)).await?)
 }

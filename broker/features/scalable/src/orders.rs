@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_cluster::calls::{CallError, Endpoint, Route};
 use magnetar_broker_cluster::loading::Purpose;
-use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
+use magnetar_broker_cluster::node::Node;
+use magnetar_broker_cluster::node::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_metadata::namespace::LoadError;
 use magnetar_broker_metadata::scalable::{Progress, Subscriptions};
 use magnetar_broker_topic::policies::Traffic;
@@ -83,35 +83,31 @@ pub enum Order {
 
 /// Sends an order to the segment's owner, and returns the reply.
 pub async fn order<T: DeserializeOwned>(
-    service: &BrokerService,
+    node: &Node,
     segment: &TopicName,
     order: &Order,
 ) -> Result<T, CallError> {
     let call = ORDER.call(&(segment.to_string(), order.clone()));
     let answer =
-        service.calls.call_owner(segment, &call, || carry_out(service, segment, order)).await.required()?;
+        node.calls.call_owner(segment, &call, || carry_out(node, segment, order)).await.required()?;
     Ok(serde_json::from_value(answer)?)
 }
 
 /// Sends an order to the owners of several segments, and returns the replies in the order of `segments`.
 pub async fn order_all<T: DeserializeOwned>(
-    service: &BrokerService,
+    node: &Node,
     segments: Vec<TopicName>,
     what: &Order,
 ) -> Result<Vec<T>, CallError> {
-    let one = |segment: TopicName| async move { order(service, &segment, what).await };
+    let one = |segment: TopicName| async move { order(node, &segment, what).await };
     stream::iter(segments).map(one).buffered(TOPICS_AT_A_TIME).try_collect().await
 }
 
 /// Executes an order on a segment that this broker serves, and returns the reply.
 #[magnetar_common::boxed]
-pub async fn carry_out(
-    service: &BrokerService,
-    segment: &TopicName,
-    order: &Order,
-) -> Result<Value, CallError> {
-    let topics = &service.topics;
-    if !service.ownership.is_owned(segment) {
+pub async fn carry_out(node: &Node, segment: &TopicName, order: &Order) -> Result<Value, CallError> {
+    let topics = &node.topics;
+    if !node.ownership.is_owned(segment) {
         return Err(LoadError::NotServed(segment.clone()).into());
     }
     let stored = |purpose| topics.load_stored(segment, purpose);
@@ -134,7 +130,7 @@ pub async fn carry_out(
             None => json!(false),
         },
         Order::Progress { subscription, silence } => match stored(Purpose::Read).await? {
-            Some(handle) => json!(progress(service, &handle, subscription, *silence).await?),
+            Some(handle) => json!(progress(node, &handle, subscription, *silence).await?),
             None => json!(Progress::Drained),
         },
         Order::Spent => match stored(Purpose::Tidy).await? {
@@ -184,24 +180,24 @@ async fn seal(handle: &Handle) -> Result<Subscriptions, TopicError> {
 /// Returns the subscription's progress on a sealed segment, optionally waiting for it to drain. Delivery from
 /// the segment's children waits for this, usually for milliseconds.
 async fn progress(
-    service: &BrokerService,
+    node: &Node,
     handle: &Handle,
     subscription: &str,
     silence: Option<Duration>,
 ) -> Result<Progress, TopicError> {
-    let began = service.clock.now();
+    let began = node.clock.now();
     loop {
         if handle.is_drained(subscription).await? {
             return Ok(Progress::Drained);
         }
-        let waited = service.clock.now().saturating_sub(began);
+        let waited = node.clock.now().saturating_sub(began);
         if silence.is_none() || waited >= DRAIN_TIMEOUT {
             return Ok(Progress::Unread);
         }
         if handle.silent_for(subscription).await? >= silence {
             return Ok(Progress::Silent);
         }
-        service.clock.sleep((waited / 10).clamp(DRAIN_POLL_MIN, DRAIN_POLL_MAX)).await;
+        node.clock.sleep((waited / 10).clamp(DRAIN_POLL_MIN, DRAIN_POLL_MAX)).await;
     }
 }
 

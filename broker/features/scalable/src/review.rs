@@ -176,7 +176,7 @@ struct Sizes {
 impl Sizes {
     /// Reads the sizes from the segments' metadata records, without loading any segment.
     async fn read(
-        service: &Arc<BrokerService>,
+        node: &Arc<BrokerService>,
         topic: &TopicName,
         layout: &Layout,
         retention: Retention,
@@ -185,10 +185,10 @@ impl Sizes {
         let mut stored = BTreeMap::new();
         for segment in layout.segments.iter().filter(|_| kept.is_some_and(|kept| kept > 0)) {
             let name = layout.name_of(topic, segment).managed_ledger_name();
-            let record = service.metadata.get(&layout::managed_ledger(&name)).await?;
+            let record = node.metadata.get(&layout::managed_ledger(&name)).await?;
             // A record that cannot be decoded counts as empty, which errs towards retaining more.
             let Some(record) = record else { continue };
-            let ledgers = StoredLedgers::read(&service.metadata, &name, &record.bytes).await.ok();
+            let ledgers = StoredLedgers::read(&node.metadata, &name, &record.bytes).await.ok();
             stored.extend(ledgers.map(|ledgers| (segment.id, ledgers.size_bytes())));
         }
         Ok(Sizes { stored, kept })

@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use magnetar_broker_core::jobs::{Job, Scope};
+use magnetar_broker_cluster::jobs::{Job, Scope};
+use magnetar_broker_cluster::node::Node;
+use magnetar_broker_cluster::node::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_log::failure_log::FailureLog;
 use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_metadata::scalable::Record;
@@ -50,21 +51,28 @@ impl ChangedRecords {
 type Followed = BTreeMap<TopicName, Option<Version>>;
 
 /// Resumes stalled operations.
-#[derive(Default)]
 pub struct ResumeOperations {
+    service: Arc<BrokerService>,
     followed: Followed,
     has_led: bool,
+}
+
+impl ResumeOperations {
+    pub fn new(service: &Arc<BrokerService>) -> Self {
+        ResumeOperations { service: Arc::clone(service), followed: Followed::new(), has_led: false }
+    }
 }
 
 impl Job for ResumeOperations {
     const SCOPE: Scope = Scope::Leader;
     const STARTS_AT_ONCE: bool = true;
 
-    fn interval(&mut self, _: &BrokerService) -> Duration {
+    fn interval(&mut self, _: &Node) -> Duration {
         INTERVAL
     }
 
-    async fn round(&mut self, service: &Arc<BrokerService>) {
+    async fn round(&mut self, _: &Arc<Node>) {
+        let service = &Arc::clone(&self.service);
         let changes = &Scalable::of(service).changed_records;
         let changed = std::mem::take(&mut *changes.topics.lock());
         self.followed.extend(changed.into_iter().map(|topic| (topic, None)));
@@ -82,9 +90,9 @@ impl Job for ResumeOperations {
     }
 
     /// Drops the changes, because a new leader starts with a scan.
-    fn stand_by(&mut self, service: &BrokerService) {
-        Scalable::of(service).changed_records.topics.lock().clear();
-        *self = ResumeOperations::default();
+    fn stand_by(&mut self, _: &Node) {
+        Scalable::of(&self.service).changed_records.topics.lock().clear();
+        *self = ResumeOperations::new(&self.service);
     }
 }
 

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use magnetar_broker_cluster::loading::Loader;
 use magnetar_broker_cluster::lookup::Owner;
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::node::Node;
+use magnetar_broker_core::service::{Assembly, BrokerService};
 use magnetar_broker_log::managed_ledger::test_store::FailingStore;
 use magnetar_broker_metadata::config::BrokerConfig;
 use magnetar_broker_metadata::namespace::{
@@ -35,9 +36,10 @@ fn broker_over(world: &World, metadata: SharedMetadata) -> Arc<BrokerService> {
     let config = BrokerConfig::default();
     let environment = world.env.environment.clone();
     let loader = Arc::new(Loader(world.env.clone()));
-    let mut service = BrokerService::alone(config, metadata, environment, Owner::default(), loader);
-    service.features.controller = Some(&super::Deletions);
-    Arc::new(service)
+    let node = Node::alone(config, metadata, environment, Owner::default(), loader);
+    let mut assembly = Assembly::default();
+    assembly.features.controller = Some(&super::Deletions);
+    BrokerService::new(node, assembly)
 }
 
 fn broker(world: &World) -> Arc<BrokerService> {
@@ -258,7 +260,7 @@ async fn the_original_of_a_migrated_topic_cannot_be_deleted_or_created_separatel
     drop(classic);
     request(&broker, &topic, Request::Migrate { force: false }).await.unwrap();
     let refusals = [
-        broker.delete_topic(&partition, true).await.err(),
+        broker.deletions.delete_topic(&partition, true).await.err(),
         broker.topics.get_or_load(&regular, true).await.err(),
         broker.topics.get_or_load(&regular.with_partition(2), true).await.err(),
         broker.topics.get_or_load(&topic, true).await.err(),
@@ -315,7 +317,7 @@ async fn a_namespace_is_deleted_with_its_scalable_topics_and_their_segments() {
             .send_all(["m"])
             .await;
     }
-    broker.delete(&Target::Namespace(topic.namespace().clone()), true).await.unwrap();
+    broker.deletions.delete(&Target::Namespace(topic.namespace().clone()), true).await.unwrap();
     let records = broker.metadata.scan("/", None, usize::MAX).await.unwrap();
     let left = Vec::from_iter(records.into_iter().map(|(key, _)| key).filter(|key| key.contains("elastic")));
     assert_eq!(left, [""; 0]);

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use magnetar_broker_core::inspection::{Clients, Inspected, Inspection, InspectionError, PropertyDecoder};
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::inspection::{
+    Clients, Inspected, Inspection, InspectionError, PropertyDecoder,
+};
 use magnetar_broker_metadata::access::{Caller, Permission, Scope};
 use magnetar_broker_queue::{Counts, Request};
 use magnetar_broker_topic::Why;

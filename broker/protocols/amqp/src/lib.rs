@@ -31,7 +31,7 @@ use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 
-use magnetar_broker_core::jobs;
+use magnetar_broker_cluster::jobs;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::cache::Cache;
 use magnetar_broker_queue::QueueState;
@@ -58,7 +58,7 @@ struct Amqp {
 #[derive(Default)]
 struct State {
     /// The ports that this broker has bound for AMQP.
-    ports: std::sync::OnceLock<Vec<magnetar_broker_core::protocol::Port>>,
+    ports: std::sync::OnceLock<Vec<magnetar_broker_core::service::protocol::Port>>,
     topology: topology::Topology,
     layer: Arc<QueueState>,
     replies: replies::Replies,

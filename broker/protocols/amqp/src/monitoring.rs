@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
-use magnetar_broker_core::protocol::{Metric, Monitoring};
-use magnetar_broker_core::service::{BrokerService, Census};
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::protocol::{Metric, Monitoring};
+use magnetar_broker_maintenance::inventory::Census;
+use magnetar_broker_queue::Counts;
 use magnetar_broker_topic::Why;
 use magnetar_common::text::count;
 use magnetar_common::topic_name::TopicName;
@@ -17,7 +19,6 @@ use serde_json::json;
 use crate::names::{self, SUBSCRIPTION, virtual_host_of};
 use crate::topology::{Queue, QueueKind, VirtualHost};
 use crate::{Amqp, AmqpProtocol};
-use magnetar_broker_queue::Counts;
 
 /// Time after which a queue is left out of a report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -174,7 +175,8 @@ impl Amqp {
             .take_until(self.service.clock.sleep(ALL_REPORTS_TIMEOUT))
             .collect::<Vec<_>>();
         let topics = HashSet::from_iter(with_backlog.iter().map(|queue| queue.topic.clone()));
-        let (reports, backlogs) = tokio::join!(reports, self.service.backlogs_of(topics, SUBSCRIPTION));
+        let (reports, backlogs) =
+            tokio::join!(reports, self.service.inventory.backlogs_of(topics, SUBSCRIPTION));
         known.extend(reports.into_iter().flatten());
         for queue in with_backlog {
             if let Some(&backlog) = backlogs.get(&queue.topic) {
@@ -188,7 +190,7 @@ impl Amqp {
     async fn queue_metrics(&self, census: &Arc<Census>, most: usize) -> Vec<Metric> {
         let amqp = self.clone();
         let shared = Arc::clone(census);
-        let selecting = self.service.searches.counting.compute(move || amqp.longest_queues(&shared, most));
+        let selecting = self.service.inventory.counting.compute(move || amqp.longest_queues(&shared, most));
         let Some((queues, total)) = selecting.await else { return Vec::new() };
         let mut reports = self.counts_for_metrics(census, queues).await;
         let length = |counts: &Counts| counts.ready + counts.unacknowledged;

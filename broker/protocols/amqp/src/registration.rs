@@ -9,13 +9,14 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{self, BoxFuture};
+use magnetar_broker_cluster::jobs;
 use magnetar_broker_cluster::lookup::Owner;
-use magnetar_broker_core::inspection::Inspection;
-use magnetar_broker_core::jobs;
-use magnetar_broker_core::protocol::{
+use magnetar_broker_cluster::node::Node;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::inspection::Inspection;
+use magnetar_broker_core::service::protocol::{
     ConnectionHandler, Greeting, HttpApi, HttpServices, Monitoring, Port, Protocol, Registration, Transport,
 };
-use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::access::Caller;
 use magnetar_broker_metadata::config::BrokerConfig;
 use magnetar_broker_metadata::namespace::StoreError;
@@ -25,8 +26,7 @@ use magnetar_broker_topic::retention::ReaderChange;
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::{Link, Stream};
 use magnetar_common::shutdown::Signal;
-use magnetar_common::topic_name::NamespaceName;
-use magnetar_common::topic_name::TopicName;
+use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto_amqp::connection::{AMQPMethod, Close};
 use magnetar_proto_amqp::{Method, ShortString, frame};
 
@@ -120,7 +120,7 @@ impl Protocol for AmqpProtocol {
             };
             let maintain = async {
                 amqp.queues().start(stop).await;
-                jobs::spawn(service, stop, SweepBindings(amqp.clone()));
+                jobs::spawn(&service.node, stop, SweepBindings(amqp.clone()));
                 future::pending::<()>().await;
             };
             tokio::select! {
@@ -139,7 +139,7 @@ impl Protocol for AmqpProtocol {
 
     fn declared_readers(
         &self,
-        _: &Arc<BrokerService>,
+        _: &Node,
         namespace: &NamespaceName,
     ) -> Result<Vec<(TopicName, ReaderChange)>, StoreError> {
         let queues =

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use magnetar_broker_core::inspection::InspectionError;
+use magnetar_broker_core::service::inspection::InspectionError;
 use magnetar_broker_message::Expansion;
 use magnetar_broker_queue::{LinkEvent, Links, Outcome, REQUEST_TIMEOUT};
 

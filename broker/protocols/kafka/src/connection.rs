@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures::future::BoxFuture;
-use magnetar_broker_core::service;
+use magnetar_broker_cluster::connections;
 use magnetar_broker_core::session::{Intake, Payer, UNCHARGED_BYTES};
 use magnetar_broker_core::transactions::Origin;
 use magnetar_broker_topic::ConnectionId;
@@ -18,8 +18,7 @@ use magnetar_common::net::{Link, Stream, vectored};
 use magnetar_common::shutdown::Signal;
 use magnetar_proto_kafka::frame::{Header, LENGTH_BYTES, RequestError};
 use magnetar_proto_kafka::messages::api_versions_response;
-use magnetar_proto_kafka::text;
-use magnetar_proto_kafka::{Api, Code, produce};
+use magnetar_proto_kafka::{Api, Code, produce, text};
 use tokio::io::AsyncReadExt;
 
 use super::context::{Context, Operation};
@@ -56,7 +55,7 @@ const TICK_INTERVAL: Duration = Duration::from_secs(5);
 /// The handle through which the rest of the broker closes a Kafka connection.
 struct Closer(Signal);
 
-impl service::Connection for Closer {
+impl connections::Connection for Closer {
     fn close(&self) {
         self.0.trigger();
     }
@@ -79,7 +78,7 @@ pub(crate) async fn serve(handler: Arc<KafkaHandler>, stream: Stream, link: Link
     let closed = Signal::new();
     let id = service.connections.next_id();
     let _registered = service.connections.register(id, Closer(closed.clone()));
-    let listed = service.list_connection(id, crate::KafkaProtocol::NAME, &link);
+    let listed = service.clients.list_connection(id, crate::KafkaProtocol::NAME, &link);
     let evicted = closed.clone();
     let mut connection = Connection {
         producing: ProduceState::new(link.peer.clone()),
@@ -98,7 +97,7 @@ pub(crate) async fn serve(handler: Arc<KafkaHandler>, stream: Stream, link: Link
         unnamed: Some(id),
         quotas: ClientQuotas::default(),
         buffer: BytesMut::new(),
-        intake: Intake::new(&service.request_memory, move || evicted.trigger()),
+        intake: Intake::new(&service.sessions.request_memory, move || evicted.trigger()),
         large_frame_bytes: None,
         out: BytesMut::new(),
     };
@@ -423,7 +422,7 @@ async fn payer(context: &Context, mut head: Bytes) -> Payer {
     if let Some(topic) = name.and_then(|name| context.topic(name.as_str()).ok())
         && context.check_topic(&topic, Operation::Write).await.is_ok()
     {
-        return context.service.payer_of_message(&topic).await;
+        return context.service.sessions.payer_of_message(&topic).await;
     }
     Payer::new(None, context.session.caller())
 }

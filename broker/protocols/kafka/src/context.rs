@@ -283,7 +283,7 @@ impl Context {
     ) -> Result<(Coordinator, GroupName), KafkaError> {
         let group = self.group(name, operation).await?;
         let coordinator = self.handler.kafka.coordinator(group.shard()).await?;
-        let quota = self.service.publish_quota(&self.namespace).await;
+        let quota = self.service.rates.publish_quota(&self.namespace).await;
         let quota = quota.map_err(|error| KafkaError::new(Code::CoordinatorLoadInProgress, error))?;
         Ok((coordinator.charged_to(quota), group))
     }

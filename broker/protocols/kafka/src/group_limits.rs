@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use magnetar_broker_core::service::partitions::consumer_usage;
+use magnetar_broker_cluster::node::partitions::consumer_usage;
 use magnetar_broker_topic::ConsumerUsage;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_kafka::Code;

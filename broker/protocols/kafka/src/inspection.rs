@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use magnetar_broker_core::inspection::{Clients, Inspected, Inspection, InspectionError, Member};
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::inspection::{Clients, Inspected, Inspection, InspectionError, Member};
 use magnetar_broker_metadata::access::rules::Operation;
 use magnetar_broker_metadata::access::{Caller, Object};
 use magnetar_broker_metadata::records::key_of;
@@ -85,17 +86,13 @@ impl Inspection for KafkaProtocol {
 }
 
 /// Returns the settings that are not at their defaults, and always those that decide what is deleted.
-async fn view(
-    service: &BrokerService,
-    caller: &Caller,
-    topic: &TopicName,
-) -> Result<Option<Value>, InspectionError> {
-    let own = service.store.topic_policies(topic).await?.unwrap_or_default();
+async fn view(node: &Node, caller: &Caller, topic: &TopicName) -> Result<Option<Value>, InspectionError> {
+    let own = node.store.topic_policies(topic).await?.unwrap_or_default();
     let describing = Object::Topic(topic.clone()).permission(Operation::DescribeConfigs);
-    if !own.contains_key(OWN_PROPERTY) || !service.access.allows(caller, &describing).await? {
+    if !own.contains_key(OWN_PROPERTY) || !node.access.allows(caller, &describing).await? {
         return Ok(None);
     }
-    let retention = service.policies.with_own(topic, &Map::new()).await?.retention;
+    let retention = node.policies.with_own(topic, &Map::new()).await?.retention;
     let effective = settings::effective_configs(&own, retention);
     let mut configs = effective.inherited;
     configs.extend(effective.own);

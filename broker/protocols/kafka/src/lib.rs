@@ -35,6 +35,7 @@ mod sasl;
 mod settings;
 mod share;
 mod state;
+mod stored_groups;
 mod topic_partitions;
 mod topics;
 mod transactions;

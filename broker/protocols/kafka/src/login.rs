@@ -204,7 +204,7 @@ impl Authentication {
                             "renewed credentials must name the same user".into(),
                         ));
                     }
-                    None => self.start(Session::of_user(None, &service, &known, &self.link)?, None),
+                    None => self.start(Session::of_user(None, &service.sessions, &known, &self.link)?, None),
                 }
                 self.link.admitted.trigger();
                 Ok(reply)
@@ -221,7 +221,7 @@ impl Authentication {
             }
             return Ok(context.session.renew(login).await?);
         }
-        let session = Session::login(&self.handler.service, login, &self.link).await?;
+        let session = Session::login(&self.handler.service.sessions, login, &self.link).await?;
         self.start(session, namespace);
         Ok(())
     }

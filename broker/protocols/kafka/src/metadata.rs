@@ -5,8 +5,8 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
+use magnetar_broker_cluster::node::Node;
+use magnetar_broker_cluster::node::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_core::transactions;
 use magnetar_broker_metadata::access::Object;
 use magnetar_broker_metadata::namespace::topic_list::is_system;
@@ -36,8 +36,8 @@ use super::state::{TopicDescription, shard_topic};
 /// error.
 type TopicLookup = (Option<Text>, u128, Result<TopicDescription, KafkaError>);
 
-pub(crate) fn has_lease(service: &BrokerService) -> bool {
-    service.cluster.as_ref().is_none_or(|cluster| cluster.is_in_session())
+pub(crate) fn has_lease(node: &Node) -> bool {
+    node.cluster.as_ref().is_none_or(|cluster| cluster.is_in_session())
 }
 
 impl Context {

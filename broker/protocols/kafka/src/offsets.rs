@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::stream::{self, StreamExt};
-use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
+use magnetar_broker_cluster::node::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_topic::Isolation;
 use magnetar_proto_kafka::Code;
 use magnetar_proto_kafka::frame::Header;

@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::stream::{self, StreamExt};
+use magnetar_broker_cluster::node::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_core::client::{ClientError, EntrySchema, Producer, ProducerEvent, ProducerOptions};
-use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_message::Format;
-use magnetar_broker_topic::TopicError;
 use magnetar_broker_topic::meters::{Meters, Oversized};
 use magnetar_broker_topic::transactions::{Claim, ProducerEpoch};
-use magnetar_broker_topic::{Bounds, Converter, MESSAGE_SIZE_FLAG};
+use magnetar_broker_topic::{Bounds, Converter, MESSAGE_SIZE_FLAG, TopicError};
 use magnetar_common::collections::{HashMap, HashSet};
 use magnetar_proto_kafka::batch::{self, Sequence};
 use magnetar_proto_kafka::frame::Header;
@@ -205,7 +204,7 @@ impl ProduceState {
             let enter = |opened: OpenPartition| async move {
                 // The schema is checked first, so that a topic that rejects Kafka producers is not indexed
                 // needlessly.
-                context.service.producer_schema(&opened.topic, None).await?;
+                context.service.messaging.producer_schema(&opened.topic, None).await?;
                 let settings = context.produce_settings(&opened.topic).await?;
                 let bounds = opened.handle.index().await?;
                 let converter = opened.handle.converter().await?;
@@ -218,9 +217,14 @@ impl ProduceState {
                     ..ProducerOptions::default()
                 };
                 let topic = opened.handle.clone();
-                let producer =
-                    Producer::attach(&context.service, &opened.topic, topic, &options, sender.clone())
-                        .await?;
+                let producer = Producer::attach(
+                    &context.service.messaging,
+                    &opened.topic,
+                    topic,
+                    &options,
+                    sender.clone(),
+                )
+                .await?;
                 Ok(Session { opened, id, producer, converter, settings, bounds, used_at: now })
             };
             let session = context.open(key.0.as_str(), key.1, Operation::Write, enter).await;

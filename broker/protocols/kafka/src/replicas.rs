@@ -293,7 +293,7 @@ impl Context {
         if wanted.is_empty() {
             return Ok(Vec::new());
         }
-        let census = self.service.census().await.ok_or(Code::RequestTimedOut)?;
+        let census = self.service.inventory.census().await.ok_or(Code::RequestTimedOut)?;
         let sizes = HashMap::<_, _>::from_iter(
             census.topics.iter().map(|(topic, gauges)| (topic, gauges.storage_bytes)),
         );

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use magnetar_broker_core::service::{BrokerService, partitions};
+use magnetar_broker_cluster::node::{Node, partitions};
 use magnetar_broker_metadata::access::{Object, Otherwise, Permission, Scope};
 use magnetar_broker_metadata::namespace::{LoadError, StoreError};
 use magnetar_broker_topic::policies::RequestedReplicas;
@@ -37,7 +37,7 @@ use super::state::TopicDescription;
 /// Creates a topic. It is always partitioned, so that partitions can be added later. `own` is the object of its
 /// [`OWN_PROPERTY`], without the id and the settings. Returns the topic's id, or `None` if it already exists.
 pub(crate) async fn create_topic(
-    service: &BrokerService,
+    node: &Node,
     topic: &TopicName,
     partitions: u32,
     configs: &Configs,
@@ -45,16 +45,11 @@ pub(crate) async fn create_topic(
 ) -> Result<Option<u128>, KafkaError> {
     // The top bits are fixed because Kafka reserves small ids, and its tools mistake an id whose base64
     // form starts with a dash for a flag.
-    let id =
-        u128::from(service.random.next_u64() >> 2 | 1 << 61) << 64 | u128::from(service.random.next_u64());
+    let id = u128::from(node.random.next_u64() >> 2 | 1 << 61) << 64 | u128::from(node.random.next_u64());
     own["id"] = json!(format!("{id:032x}"));
     let mut policies = Map::from_iter([(OWN_PROPERTY.into(), own)]);
-    settings::create(&mut policies, service.policies.of(topic).await?.retention, configs)?;
-    match service
-        .store
-        .create_with_policies(topic, partitions, &policies, service.config.max_partitions)
-        .await
-    {
+    settings::create(&mut policies, node.policies.of(topic).await?.retention, configs)?;
+    match node.store.create_with_policies(topic, partitions, &policies, node.config.max_partitions).await {
         Ok(()) => Ok(Some(id)),
         Err(StoreError::Exists(_)) => Ok(None),
         Err(error) => Err(error.into()),
@@ -229,8 +224,8 @@ impl Context {
                     None => self.deletable(self.by_id(id).await?.name.as_str()).await?,
                 };
                 match topic.partitioned {
-                    0 => self.service.delete_plain(&topic.name).await?,
-                    _ => self.service.delete_partitioned(&topic.name, true).await?,
+                    0 => self.service.deletions.delete_plain(&topic.name).await?,
+                    _ => self.service.deletions.delete_partitioned(&topic.name, true).await?,
                 }
                 Ok(topic)
             };

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_core::jobs::{Job, Scope};
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::jobs::{Job, Scope};
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_metadata::records::{Record, RecordType, Update, key_of};
 use magnetar_broker_topic::accounts::Limit;
 use magnetar_common::shutdown::Signal;
@@ -166,13 +166,13 @@ pub(crate) struct SweepClientIds(pub(crate) OpenWire);
 impl Job for SweepClientIds {
     const SCOPE: Scope = Scope::EveryBroker;
 
-    fn interval(&mut self, _: &BrokerService) -> Duration {
+    fn interval(&mut self, _: &Node) -> Duration {
         SWEEP_INTERVAL
     }
 
-    async fn round(&mut self, service: &Arc<BrokerService>) {
+    async fn round(&mut self, node: &Arc<Node>) {
         let mut own = Vec::from_iter(self.0.clients.records.lock().values().cloned());
-        own.retain(|(_, record)| record.broker == service.advertised.http_url);
+        own.retain(|(_, record)| record.broker == node.advertised.http_url);
         for (namespace, record) in own {
             if !self.0.is_connected(&record) {
                 self.0.remove(&namespace, &record).await;

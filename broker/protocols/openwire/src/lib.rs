@@ -17,7 +17,7 @@ mod window;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_core::jobs;
+use magnetar_broker_cluster::jobs;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_queue::QueueLayer;
 

@@ -7,10 +7,13 @@ use bytes::BytesMut;
 use futures::FutureExt;
 use futures::future::{self, BoxFuture};
 use magnetar_broker_backup::is_restoring;
+use magnetar_broker_cluster::jobs::{self, Job};
 use magnetar_broker_cluster::lookup::Owner;
-use magnetar_broker_core::jobs::{self, Job};
-use magnetar_broker_core::protocol::{ConnectionHandler, Greeting, Port, Protocol, Registration, Transport};
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::protocol::{
+    ConnectionHandler, Greeting, Port, Protocol, Registration, Transport,
+};
 use magnetar_broker_metadata::config::BrokerConfig;
 use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_metadata::records::RecordType;
@@ -98,8 +101,8 @@ impl Protocol for OpenWireProtocol {
     }
 
     fn run<'a>(&'a self, service: &'a Arc<BrokerService>, stop: &'a Signal) -> BoxFuture<'a, ()> {
-        jobs::spawn(service, stop, SweepClientIds(self.on(service)));
-        jobs::spawn(service, stop, WakeSchedules(self.on(service)));
+        jobs::spawn(&service.node, stop, SweepClientIds(self.on(service)));
+        jobs::spawn(&service.node, stop, WakeSchedules(self.on(service)));
         future::ready(()).boxed()
     }
 
@@ -118,15 +121,15 @@ struct WakeSchedules(OpenWire);
 impl Job for WakeSchedules {
     const STARTS_AT_ONCE: bool = true;
 
-    fn interval(&mut self, _: &BrokerService) -> Duration {
+    fn interval(&mut self, _: &Node) -> Duration {
         WAKE_INTERVAL
     }
 
-    async fn round(&mut self, service: &Arc<BrokerService>) {
+    async fn round(&mut self, node: &Arc<Node>) {
         let layer = &self.0.layer;
         for log in layer.sleeping_schedule_logs().await.unwrap_or_default() {
             // A restore must have written the queues before messages are released to them.
-            if is_restoring(service).await.is_ok_and(|is_restoring| !is_restoring)
+            if is_restoring(node).await.is_ok_and(|is_restoring| !is_restoring)
                 && let Err(error) = layer.wake_schedule_log(&log).await
             {
                 tracing::debug!(%log, %error, "could not open a schedule log; retrying");

@@ -7,8 +7,10 @@ use bytes::BytesMut;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use magnetar_broker_cluster::lookup::Owner;
-use magnetar_broker_core::protocol::{ConnectionHandler, Greeting, Port, Protocol, Transport, port_of};
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::protocol::{
+    ConnectionHandler, Greeting, Port, Protocol, Transport, port_of,
+};
 use magnetar_broker_metadata::config::BrokerConfig;
 use magnetar_common::net::{Link, Stream};
 use magnetar_proto_pulsar::{api, frame};

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_message::schemas::Codec;
 use magnetar_broker_metadata::access::rules::Operation;
@@ -31,8 +32,8 @@ pub(crate) struct Registry<'a> {
 }
 
 /// Returns the highest id of a namespace's registry that this broker knows of, or 0.
-pub fn last_id(service: &BrokerService, namespace: &NamespaceName) -> u32 {
-    let root = service.records.get::<Root>(&key_of::<Root>(namespace, ROOT_NAME));
+pub fn last_id(node: &Node, namespace: &NamespaceName) -> u32 {
+    let root = node.records.get::<Root>(&key_of::<Root>(namespace, ROOT_NAME));
     root.ok().flatten().map_or(0, |root| root.last_id)
 }
 

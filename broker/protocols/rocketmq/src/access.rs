@@ -290,7 +290,7 @@ impl Door {
         }
         let (session, namespace, proof) = match (key, owner) {
             (Some(key), _) => (
-                Session::with_secret(earlier, service, &key.role, &self.link, key.removed.clone())?,
+                Session::with_secret(earlier, &service.sessions, &key.role, &self.link, key.removed.clone())?,
                 key.namespace.clone(),
                 Proof::Signature(key),
             ),
@@ -301,7 +301,7 @@ impl Door {
                     tracing::error!(user = user.user.name, access_key, %error, "could not check a client's signature");
                     Kind::Unavailable.because("the broker cannot decrypt the secret of the access key")
                 })?;
-                let session = Session::of_user(earlier, service, &user, &self.link)?;
+                let session = Session::of_user(earlier, &service.sessions, &user, &self.link)?;
                 (session, user.home.clone(), Proof::UserSignature(user, secret))
             }
             (None, None) => {
@@ -319,7 +319,8 @@ impl Door {
                     Credentials::of_method("token", token.as_bytes())
                 };
                 let login = Login { credentials, original: None };
-                let session = Session::login_after(earlier, service, login, None, &self.link).await?;
+                let session =
+                    Session::login_after(earlier, &service.sessions, login, None, &self.link).await?;
                 let namespace = named.or_else(|| home_of(session.caller()).cloned());
                 (
                     session,

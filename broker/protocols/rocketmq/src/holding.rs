@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use magnetar_broker_backup::is_restoring;
+use magnetar_broker_cluster::jobs::Job;
 use magnetar_broker_cluster::loading::Purpose;
 use magnetar_broker_cluster::lookup::Owner;
-use magnetar_broker_core::jobs::Job;
+use magnetar_broker_cluster::node::Node;
+use magnetar_broker_core::client::Messaging;
 use magnetar_broker_core::scheduler::{
     self, CheckBack, Decision, HeldMessage, Host, KnownLogs, Log, Release, Schedule,
 };
-use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_message::Expansion;
 use magnetar_broker_metadata::access::Caller;
 use magnetar_broker_metadata::access::origins::UNDECIDED_TOPIC;
@@ -24,8 +25,8 @@ use magnetar_proto_rocketmq::properties::{FIRST_TOPIC, ID, PRODUCER_GROUP};
 use crate::calls::{Answer, Call, FOLLOW_TIME, Held, Work, has_moved};
 use crate::clients::{ClientCall, group_name};
 use crate::failure::{Failure, Kind, Outcome};
-use crate::names::{Physical, Source};
-use crate::{RocketMqBroker, RocketMqProtocol, entries, names};
+use crate::names::{self, Physical, Source};
+use crate::{RocketMqBroker, RocketMqProtocol, entries};
 
 /// Interval between checks for holding logs that no broker has open.
 const WAKE_INTERVAL: Duration = Duration::from_secs(3);
@@ -41,8 +42,8 @@ pub(crate) fn position_of((ledger, entry): Held) -> Position {
 impl Host for RocketMqBroker {
     type Error = Failure;
 
-    fn service(&self) -> &Arc<BrokerService> {
-        &self.service
+    fn messaging(&self) -> &Arc<Messaging> {
+        &self.service.messaging
     }
 
     fn known_logs(&self) -> &KnownLogs {
@@ -201,11 +202,11 @@ pub(crate) struct OpenLogs(pub(crate) RocketMqBroker);
 impl Job for OpenLogs {
     const STARTS_AT_ONCE: bool = true;
 
-    fn interval(&mut self, _: &BrokerService) -> Duration {
+    fn interval(&mut self, _: &Node) -> Duration {
         WAKE_INTERVAL
     }
 
-    async fn round(&mut self, _: &Arc<BrokerService>) {
+    async fn round(&mut self, _: &Arc<Node>) {
         if let Err(error) = self.0.open_logs().await {
             tracing::debug!(%error, "could not list the holding logs of RocketMQ; retrying");
         }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use futures::FutureExt;
-use magnetar_broker_core::inspection::{Clients, Inspected, Inspection, InspectionError, Member};
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::inspection::{Clients, Inspected, Inspection, InspectionError, Member};
 use magnetar_common::topic_name::TopicName;
 
 use crate::clients::group_name;

@@ -40,7 +40,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use magnetar_broker_cluster::calls::Tunnels;
-use magnetar_broker_core::jobs;
+use magnetar_broker_cluster::jobs;
 use magnetar_broker_core::scheduler::KnownLogs;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_common::net::tls::TlsServer;

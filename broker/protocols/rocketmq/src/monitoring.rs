@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::{self, BoxFuture};
-use magnetar_broker_core::protocol::{Metric, Monitoring};
-use magnetar_broker_core::service::{BrokerService, Census};
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::protocol::{Metric, Monitoring};
+use magnetar_broker_maintenance::inventory::Census;
 use magnetar_broker_topic::Why;
 use magnetar_common::text::count;
 use magnetar_common::topic_name::TopicName;

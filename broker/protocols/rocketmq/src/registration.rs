@@ -10,13 +10,15 @@ use bytes::BytesMut;
 use futures::FutureExt;
 use futures::future::{self, BoxFuture};
 use magnetar_broker_cluster::calls::Contract;
+use magnetar_broker_cluster::connections::Closer;
+use magnetar_broker_cluster::jobs::{self, Job};
 use magnetar_broker_cluster::lookup::Owner;
-use magnetar_broker_core::inspection::Inspection;
-use magnetar_broker_core::jobs::{self, Job};
-use magnetar_broker_core::protocol::{
+use magnetar_broker_cluster::node::Node;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::inspection::Inspection;
+use magnetar_broker_core::service::protocol::{
     ConnectionHandler, Greeting, HttpServices, Monitoring, Port, Protocol, Registration, Transport,
 };
-use magnetar_broker_core::service::{BrokerService, Closer};
 use magnetar_broker_metadata::config::BrokerConfig;
 use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_metadata::records::RecordType;
@@ -141,10 +143,10 @@ impl Protocol for RocketMqProtocol {
     fn run<'a>(&'a self, service: &'a Arc<BrokerService>, stop: &'a Signal) -> BoxFuture<'a, ()> {
         let rocketmq = self.on(service);
         async move {
-            jobs::spawn(service, stop, OpenLogs(rocketmq.clone()));
+            jobs::spawn(&service.node, stop, OpenLogs(rocketmq.clone()));
             if rocketmq.state.settings.keys.has_file() {
                 jobs::spawn(
-                    service,
+                    &service.node,
                     stop,
                     ReloadKeys { keys: rocketmq.state.settings.keys.clone(), logged: None },
                 );
@@ -216,11 +218,11 @@ struct ReloadKeys {
 }
 
 impl Job for ReloadKeys {
-    fn interval(&mut self, _: &BrokerService) -> Duration {
+    fn interval(&mut self, _: &Node) -> Duration {
         KEYS_INTERVAL
     }
 
-    async fn round(&mut self, _: &Arc<BrokerService>) {
+    async fn round(&mut self, _: &Arc<Node>) {
         let keys = self.keys.clone();
         let failure = spawn_blocking(move || keys.reload()).await.ok().and_then(Result::err);
         if let Some(error) = failure.as_ref().filter(|_| failure != self.logged) {
@@ -276,7 +278,7 @@ impl ConnectionHandler for RocketMqBroker {
             let _counted = self.state.connections.enter();
             let id = service.connections.next_id();
             let _registered = service.connections.register(id, closer.clone());
-            let listed = service.list_connection(id, RocketMqProtocol::NAME, &link);
+            let listed = service.clients.list_connection(id, RocketMqProtocol::NAME, &link);
             let stream = listed.metered_stream(stream);
             let door = Arc::new(Door::new(RocketMqBroker::clone(&self), link, id));
             let serve = async {

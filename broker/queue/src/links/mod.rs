@@ -263,7 +263,7 @@ impl<T> Links<T> {
 
     /// Publishes like [`Self::publish`], and may use the reserve of a storage quota.
     pub(crate) fn publish_dead_letter(&mut self, queue: &Arc<Queue>, entry: Bytes, note: T) {
-        let is_dead_letter = !self.layer.service.storage_quotas.limits().borrow().is_empty();
+        let is_dead_letter = !self.layer.service.storage.quotas.limits().borrow().is_empty();
         self.send_publish(queue, Publish { number: 0, entry, claim: None, is_dead_letter }, note);
     }
 

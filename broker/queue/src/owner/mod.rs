@@ -19,8 +19,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use magnetar_broker_core::jobs::Job;
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::jobs::Job;
+use magnetar_broker_cluster::node::Node;
 use magnetar_common::topic_name::NamespaceName;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
@@ -126,19 +126,19 @@ impl QueueLayer {
 pub(crate) struct WakeQueues(pub(crate) QueueLayer);
 
 impl Job for WakeQueues {
-    fn interval(&mut self, _: &BrokerService) -> Duration {
+    fn interval(&mut self, _: &Node) -> Duration {
         WAKE_INTERVAL
     }
 
-    async fn round(&mut self, service: &Arc<BrokerService>) {
+    async fn round(&mut self, node: &Arc<Node>) {
         let state = &self.0.state;
         let is_asleep = |queue: &Queue| {
             queue.is_stored() && queue.settings.needs_attention() && !state.queues.is_running(queue)
         };
         for queue in self.0.handler.queues_where(&is_asleep) {
             // A restore writes a queue's record before its topic, which must not be created in between.
-            if matches!(service.calls.owner_of(&queue.topic).await, Ok(None))
-                && matches!(service.store.topic_exists(&queue.topic).await, Ok(true))
+            if matches!(node.calls.owner_of(&queue.topic).await, Ok(None))
+                && matches!(node.store.topic_exists(&queue.topic).await, Ok(true))
             {
                 self.0.attach_here(&queue, Sink::new(drop), Resumption::default());
             }

@@ -96,8 +96,9 @@ async fn release_when_due(log: &Log) -> Result<Infallible, QueueError> {
         is_durable: true,
         start: None,
     };
-    let mut consumer =
-        Consumer::attach(&service, &log.name, log.topic.clone(), options).await.map_err(unavailable)?;
+    let mut consumer = Consumer::attach(&service.messaging, &log.name, log.topic.clone(), options)
+        .await
+        .map_err(unavailable)?;
     let key = consumer.local_key().expect("an attached consumer is local");
     log.consumer.send_replace(Some(key));
     consumer.grant(BATCH_MAX as u32);

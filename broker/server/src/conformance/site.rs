@@ -264,7 +264,7 @@ impl TestBroker {
 
     /// Returns the number of bytes that are charged to the broker's request memory.
     pub(super) fn charged(&self) -> usize {
-        self.broker.service().request_memory.used()
+        self.broker.service().sessions.request_memory.used()
     }
 
     pub(super) async fn pass_seconds(&self, seconds: u64) {

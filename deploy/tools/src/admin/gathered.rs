@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use magnetar_broker_cluster::calls::Gathered;
-use magnetar_broker_core::service::clients::ConnectionView;
+use magnetar_broker_core::clients::ConnectionView;
 use magnetar_broker_metadata::access::Refusal;
 use magnetar_common::text::{printable, size};
 

@@ -1,17 +1,17 @@
 //! Formats admin API responses as text tables or as JSON.
 
-use crate::output::aligned;
 use magnetar_broker_admin::cluster::members::{BookieList, BrokerList};
 use magnetar_broker_admin::cluster::upgrade::UpgradeStatus;
 use magnetar_broker_admin::readers::{Listing, Reset};
 use magnetar_broker_admin::survey::Summary;
 use magnetar_broker_cluster::calls::Gathered;
-use magnetar_broker_core::losses::{Census, Preview};
+use magnetar_broker_maintenance::losses::{Census, Preview};
 use magnetar_common::text::printable;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::{gathered, members, readers, replicas, summary, upgrade};
+use crate::output::aligned;
 
 /// The output format of `magnetar admin`.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]

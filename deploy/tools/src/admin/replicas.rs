@@ -1,6 +1,6 @@
 //! Formats the state of the ledgers' replicas, and the preview of a loss.
 
-use magnetar_broker_core::losses::{Census, Preview};
+use magnetar_broker_maintenance::losses::{Census, Preview};
 use magnetar_common::text::{age, printable, size};
 
 use crate::output::aligned;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, ensure};
-use magnetar_broker_core::storage_quotas::{QUOTA_FIELD, namespace_quota_key};
+use magnetar_broker_maintenance::storage_quotas::{QUOTA_FIELD, namespace_quota_key};
 use magnetar_broker_metadata::access::users::is_user_key;
 use magnetar_broker_metadata::namespace::{
     BY_CLUSTER, SCHEMAS, topic_list, topic_policies_key, topic_record_key,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use magnetar_broker_admin::cluster::upgrade::UpgradeStatus;
 use magnetar_broker_admin::survey::{Alert, Broker, Overview};
-use magnetar_broker_core::losses::Census;
+use magnetar_broker_maintenance::losses::Census;
 use magnetar_broker_metadata::namespace::UNREAD_TIME;
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_common::{Environment, layout, version};

@@ -1,6 +1,6 @@
 //! Checks that the secrets which a cluster stores are encrypted.
 
-use magnetar_broker_core::secrets::SecretsStatus;
+use magnetar_broker_maintenance::secrets::SecretsStatus;
 
 use super::Finding;
 use crate::admin::{Refused, Rest};

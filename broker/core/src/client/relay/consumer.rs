@@ -9,16 +9,16 @@ use magnetar_broker_topic::{
 };
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::ids::Position;
+use magnetar_proto_pulsar::Command;
+use magnetar_proto_pulsar::api;
 use magnetar_proto_pulsar::api::command_ack::AckType;
 use magnetar_proto_pulsar::api::command_subscribe::{self, SubType};
-use magnetar_proto_pulsar::{Command, api};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::connection::Member;
 use super::{Traffic, connection_to};
-use crate::client::{ClientError, ConsumerOptions};
-use crate::service::BrokerService;
+use crate::client::{ClientError, ConsumerOptions, Messaging};
 
 /// Maximum size of the entries that have arrived but were not yet returned to the caller. Permits keep a
 /// consumer far below this limit unless messages suddenly grow. A consumer that reaches it is detached, and
@@ -57,7 +57,7 @@ impl Inbox {
 
 impl RemoteConsumer {
     pub(in crate::client) async fn subscribe(
-        service: &BrokerService,
+        messaging: &Messaging,
         owner: &Owner,
         topic: &TopicName,
         options: &ConsumerOptions,
@@ -65,7 +65,7 @@ impl RemoteConsumer {
         let (sender, events) = mpsc::unbounded_channel();
         let inbox = Arc::new(Inbox { events: sender, queued_bytes: Mutex::new(Some(0)) });
         let filled = Arc::clone(&inbox);
-        let connection = connection_to(service, owner, topic, Traffic::Consumers)?;
+        let connection = connection_to(messaging, owner, topic, Traffic::Consumers)?;
         let member = connection.join(Attached::Consumer, Arc::new(move |event| filled.push(event)))?;
         let command = |request_id| subscribe_command(topic, options, member.id, request_id);
         match member.connection.request(command).await {

@@ -16,11 +16,10 @@ mod wire;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use magnetar_broker_cluster::calls::http::{PeerClient, TLS_MISMATCH};
 use magnetar_broker_cluster::lookup::Owner;
-use magnetar_broker_topic::{ConnectionId, TopicError};
+use magnetar_broker_topic::TopicError;
 use magnetar_common::topic_name::TopicName;
 use parking_lot::Mutex;
 
@@ -29,7 +28,7 @@ pub(super) use self::consumer::RemoteConsumer;
 pub use self::foreign::{ForeignCluster, ForeignProducer};
 pub(super) use self::producer::RemoteProducer;
 use super::ClientError;
-use crate::service::BrokerService;
+use crate::client::Messaging;
 
 /// Maximum number of per-tenant connections to one broker. Further tenants share a connection.
 const TENANT_CONNECTIONS_MAX: usize = 32;
@@ -39,14 +38,10 @@ const TENANT_CONNECTIONS_MAX: usize = 32;
 /// could accept the other's entries.
 const BUDGET_DIVISOR: usize = 32;
 
-/// The first connection id of clients inside the broker. The ids of network connections count up from 0.
-const FIRST_CLIENT_ID: u64 = 1 << 63;
-
 /// The pool of connections to other brokers.
 #[derive(Default)]
 pub(crate) struct Relay {
     connections: Mutex<HashMap<Lane, Arc<Connection>>>,
-    clients: AtomicU64,
 }
 
 /// The key of a pooled connection. An owner stops reading a connection whose entries it throttles, so
@@ -94,30 +89,22 @@ impl Drop for Relay {
     }
 }
 
-impl BrokerService {
-    /// Returns an id for a producer or consumer inside the broker. The id is unique for the lifetime of the
-    /// process.
-    pub fn new_client_id(&self) -> ConnectionId {
-        ConnectionId(FIRST_CLIENT_ID + self.relay.clients.fetch_add(1, Ordering::Relaxed))
-    }
-}
-
 fn connection_to(
-    service: &BrokerService,
+    messaging: &Messaging,
     owner: &Owner,
     topic: &TopicName,
     traffic: Traffic,
 ) -> Result<Arc<Connection>, ClientError> {
-    let url = if service.calls.peers.uses_tls() {
+    let url = if messaging.node.calls.peers.uses_tls() {
         owner.broker_url_tls.as_ref().ok_or_else(|| TopicError::NotAllowed(TLS_MISMATCH.into()))?
     } else {
         &owner.broker_url
     };
     let address = url.split_once("://").map_or(url.as_str(), |(_, address)| address).to_owned();
     let lane = Lane { address, tenant: Some(topic.namespace().tenant().to_owned()), traffic };
-    Ok(service.relay.connection(
-        &service.calls.peers,
+    Ok(messaging.relay.connection(
+        &messaging.node.calls.peers,
         lane,
-        service.config.publish_buffer_bytes / BUDGET_DIVISOR,
+        messaging.node.config.publish_buffer_bytes / BUDGET_DIVISOR,
     ))
 }

@@ -18,8 +18,7 @@ use magnetar_proto_pulsar::{Command, api};
 use super::connection::{Listener, Member};
 use super::{Traffic, connection_to};
 use crate::client::attachment::Incarnation;
-use crate::client::{ClientError, EntrySchema, METADATA_ALLOWANCE_BYTES, ProducerOptions};
-use crate::service::BrokerService;
+use crate::client::{ClientError, EntrySchema, METADATA_ALLOWANCE_BYTES, Messaging, ProducerOptions};
 
 pub(in crate::client) struct RemoteProducer {
     member: Member,
@@ -33,7 +32,7 @@ pub(in crate::client) struct RemoteProducer {
 impl RemoteProducer {
     /// Opens a producer at the topic's owner. Returns the producer and its name on the topic.
     pub(in crate::client) async fn open(
-        service: &BrokerService,
+        messaging: &Messaging,
         owner: &Owner,
         topic: &TopicName,
         options: &ProducerOptions,
@@ -48,10 +47,10 @@ impl RemoteProducer {
         // The owner applies the namespace's auto-creation policy to the subscription in a PRODUCER command.
         // If that policy forbids it, the subscription is created through the admin API.
         let needs_admin_call =
-            options.subscription.is_some() && !service.may_create_subscription(topic).await?;
-        let schema = declared_schema(service, topic, options.schema).await?;
+            options.subscription.is_some() && !messaging.node.may_create_subscription(topic).await?;
+        let schema = declared_schema(messaging, topic, options.schema).await?;
         let member =
-            connection_to(service, owner, topic, Traffic::Producers)?.join(Attached::Producer, listener)?;
+            connection_to(messaging, owner, topic, Traffic::Producers)?.join(Attached::Producer, listener)?;
         let command = |request_id| {
             Command::from(api::CommandProducer {
                 topic: topic.to_string(),
@@ -80,15 +79,15 @@ impl RemoteProducer {
             Err(error) => return Err(error),
         };
         if let Some(subscription) = options.subscription.as_ref().filter(|_| needs_admin_call) {
-            create_subscription(service, owner, topic, subscription).await?;
+            create_subscription(messaging, owner, topic, subscription).await?;
         }
         let entry_bytes_max = member.connection.message_bytes_max() + METADATA_ALLOWANCE_BYTES;
         let producer = RemoteProducer {
             member,
             entry_bytes_max,
             topic: topic.clone(),
-            meters: Arc::clone(&service.meters),
-            clock: Arc::clone(&service.clock),
+            meters: Arc::clone(&messaging.node.meters),
+            clock: Arc::clone(&messaging.node.clock),
         };
         Ok((producer, name))
     }
@@ -130,25 +129,25 @@ impl RemoteProducer {
 /// one, even if the entries have passed the schema policies on this broker. Declaring a schema that the topic
 /// already has changes nothing at the owner.
 async fn declared_schema(
-    service: &BrokerService,
+    messaging: &Messaging,
     topic: &TopicName,
     entries: EntrySchema,
 ) -> Result<Option<api::Schema>, ClientError> {
-    if entries == EntrySchema::Absent || !service.policies.schema_rule(topic).await?.enforced {
+    if entries == EntrySchema::Absent || !messaging.node.policies.schema_rule(topic).await?.enforced {
         return Ok(None);
     }
-    Ok(service.schemas.latest(topic).await?.map(|(_, latest)| latest.schema))
+    Ok(messaging.node.schemas.latest(topic).await?.map(|(_, latest)| latest.schema))
 }
 
 async fn create_subscription(
-    service: &BrokerService,
+    messaging: &Messaging,
     owner: &Owner,
     topic: &TopicName,
     subscription: &str,
 ) -> Result<(), ClientError> {
     let call = routes::create_subscription(topic, subscription, &BTreeMap::<String, String>::new());
     let reason = |error| format!("could not create subscription {subscription}: {error}");
-    match service.calls.call(owner, &call).await {
+    match messaging.node.calls.call(owner, &call).await {
         Answer::Present(()) => Ok(()),
         Answer::Absent(error) | Answer::Refused(error) => Err(TopicError::NotAllowed(reason(error)).into()),
         Answer::Unknown(error) => Err(TopicError::NotReady(reason(error)).into()),

@@ -2,6 +2,7 @@ use std::sync::atomic::Ordering;
 
 use magnetar_broker_cluster::loading::Loader;
 use magnetar_broker_cluster::lookup::Owner;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_metadata::config::BrokerConfig;
 use magnetar_broker_metadata::namespace::{ClusterData, NamespaceStore, Policies, bootstrap};
 use magnetar_broker_metadata::outages::unreadable::Unreadable;
@@ -14,14 +15,14 @@ use magnetar_common::shutdown::Signal;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::service::BrokerService;
+use crate::session::Sessions;
 
-async fn grant(service: &BrokerService, roles: Value) {
+async fn grant(node: &Node, roles: Value) {
     let change = |policies: &mut Policies| {
         policies.others.insert(GRANTS.to_owned(), json!({ "namespace_auth": roles }));
         Ok(())
     };
-    service.store.update_namespace(&NamespaceName::default_namespace(), change).await.unwrap();
+    node.store.update_namespace(&NamespaceName::default_namespace(), change).await.unwrap();
 }
 
 #[tokio::test]
@@ -35,7 +36,7 @@ async fn a_revocation_that_the_broker_has_read_ends_a_permit_during_an_outage() 
     let authenticator = Authenticator::load(AuthConfig::default(), environment.clock.clone()).unwrap();
     let policies = Arc::new(PolicyCache::new(NamespaceStore::new(metadata.clone())));
     let loader = Arc::new(Loader(world.env.clone()));
-    let service = Arc::new(BrokerService::new(
+    let node = Arc::new(Node::new(
         config,
         metadata.clone(),
         policies,
@@ -51,12 +52,18 @@ async fn a_revocation_that_the_broker_has_read_ends_a_permit_during_an_outage() 
         Scope::Topic("persistent://public/default/t".parse().unwrap()),
         Subscriptions::None,
     );
-    let login = |role| Session::with_secret(None, &service, role, &Link::default(), Signal::new()).unwrap();
-    grant(
-        &service,
-        json!({ "kept": ["produce"], "revoked": ["produce"], "reduced": ["produce", "consume"] }),
-    )
-    .await;
+    let login = |role| {
+        Session::with_secret(
+            None,
+            &Arc::new(Sessions::new(&node, None)),
+            role,
+            &Link::default(),
+            Signal::new(),
+        )
+        .unwrap()
+    };
+    grant(&node, json!({ "kept": ["produce"], "revoked": ["produce"], "reduced": ["produce", "consume"] }))
+        .await;
     let [kept, revoked, reduced] = ["kept", "revoked", "reduced"].map(login);
     let _permits = [
         kept.permit(vec![producing.clone()]).await.unwrap(),
@@ -64,9 +71,9 @@ async fn a_revocation_that_the_broker_has_read_ends_a_permit_during_an_outage() 
         reduced.permit(vec![producing, consuming]).await.unwrap(),
     ];
 
-    grant(&service, json!({ "kept": ["produce"], "reduced": ["produce"] })).await;
+    grant(&node, json!({ "kept": ["produce"], "reduced": ["produce"] })).await;
     kept.check_permits().await.unwrap();
-    service.policies.changes().note();
+    node.policies.changes().note();
     metadata.is_down.store(true, Ordering::Relaxed);
 
     assert!(matches!(kept.check_permits().await, Err(Denied::Unknown(_))));

@@ -6,12 +6,13 @@
 
 mod queue;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use magnetar_broker_log::managed_ledger::{LogChanges, MlError, Owner};
 use magnetar_common::clock::SharedClock;
-use magnetar_common::metadata::MetadataError;
+use magnetar_common::metadata::{MetadataError, SilenceWatch};
 use tokio::sync::oneshot;
 
 pub(crate) use self::queue::{OPERATION_TIMEOUT, Operations, Requester, Subject};
@@ -23,11 +24,7 @@ use crate::handle::Handle;
 use crate::mailbox::Message;
 use crate::state::TopicState;
 
-/// A check of the owner that fails after at least this time marks the metadata store as silent.
-const SILENCE_MIN: Duration = Duration::from_secs(2);
-/// Time for which that mark lasts, unless another check ends sooner.
-const SILENCE_DURATION: Duration = Duration::from_secs(30);
-/// Timeout of each further check during that silence. The operations that need no metadata wait behind these checks.
+/// Timeout of a check of the owner while the metadata store is silent. The operations that need no metadata wait behind these checks.
 const SILENT_CHECK_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The access to its topic that a running operation has.
@@ -86,33 +83,27 @@ impl Operation {
     /// so that it fails without effect during an outage of the metadata store.
     #[magnetar_common::boxed]
     pub(crate) async fn check_owner(&self) -> Result<(), TopicError> {
-        let begin = self
-            .step(|topic| Ok((topic.state.owner()?, topic.state.now() < topic.state.metadata_silent_until)));
-        let (mut owner, was_silent) = begin.await?;
-        let events = self.events.clone();
-        let clock = self.clock.clone();
-        let check = async move {
-            let began_at = clock.now();
-            let outcome = owner.check().await;
-            let is_silent = outcome.is_err() && clock.now() >= began_at + SILENCE_MIN;
-            if is_silent || was_silent {
-                let until = if is_silent { clock.now() + SILENCE_DURATION } else { Duration::ZERO };
-                events.send(Event::Step(Box::new(move |topic| topic.state.metadata_silent_until = until)));
-            }
-            outcome
-        };
-        let outcome = if was_silent {
-            // The check goes on after the timeout, so that a slow answer ends the silence too.
+        let begin = self.step(|topic| {
+            let owner = topic.state.owner()?;
+            let env = &topic.state.env;
+            Ok((owner, env.metadata_silence.clone(), Arc::clone(&env.managed_ledgers.metadata)))
+        });
+        let (mut owner, silence, metadata) = begin.await?;
+        let began_at = self.clock.now();
+        let outcome = if silence.is_silent() {
             tokio::select! {
                 biased;
-                Ok(outcome) = tokio::spawn(check) => outcome,
+                outcome = owner.check() => outcome,
                 () = self.clock.sleep(SILENT_CHECK_TIMEOUT) => {
                     Err(MetadataError::Unavailable("it has stopped responding".into()).into())
                 }
             }
         } else {
-            check.await
+            owner.check().await
         };
+        if outcome.is_err() && self.clock.now() >= began_at + SilenceWatch::TIMEOUT {
+            silence.note_timeout(&metadata, &self.clock);
+        }
         let Err(error) = outcome else { return Ok(()) };
         self.step(move |topic| Err(topic.state.on_owner_error(&error))).await
     }

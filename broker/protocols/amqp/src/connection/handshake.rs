@@ -153,12 +153,13 @@ async fn log_in(amqp: &Amqp, output: &mut Output, link: &Link) -> Handled<(Sessi
     };
     let (user, login) = read_login(&start)
         .ok_or_else(|| Code::AccessRefused.because("the login must use PLAIN, AMQPLAIN or EXTERNAL"))?;
-    let session = Session::login(&amqp.service, login, link).await.map_err(|rejected| match rejected {
-        Rejected::Unavailable(_) => Code::InternalError.because(rejected),
-        Rejected::Missing(_) | Rejected::Invalid(_) => {
-            Code::AccessRefused.because(format_args!("Login was refused: {rejected}"))
-        }
-    })?;
+    let session =
+        Session::login(&amqp.service.sessions, login, link).await.map_err(|rejected| match rejected {
+            Rejected::Unavailable(_) => Code::InternalError.because(rejected),
+            Rejected::Missing(_) | Rejected::Invalid(_) => {
+                Code::AccessRefused.because(format_args!("Login was refused: {rejected}"))
+            }
+        })?;
     Ok((session, (user, start)))
 }
 

@@ -22,8 +22,10 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use magnetar_broker_core::service::Closer;
+use magnetar_broker_cluster::connections::Closer;
 use magnetar_broker_core::session::{Renewal, Session, Socket, Unsent};
+use magnetar_broker_queue as layer;
+use magnetar_broker_queue::{LinkEvent, LinkId, Links, REQUEST_TIMEOUT, Reply, Request};
 use magnetar_broker_topic::Timer;
 use magnetar_common::net::{Link, Stream};
 use magnetar_proto_amqp::frame::{self, Frame, FrameError, MethodId};
@@ -41,8 +43,6 @@ use crate::exception::{Code, Exception};
 use crate::host::Host;
 use crate::replies::{DirectReply, Mailbox};
 use crate::topology::Queue;
-use magnetar_broker_queue::{self as layer, LinkId, Reply, Request};
-use magnetar_broker_queue::{LinkEvent, Links, REQUEST_TIMEOUT};
 
 /// Interval of the connection's timer if the client has turned heartbeats off.
 const IDLE_TICK: Duration = Duration::from_secs(30);
@@ -111,7 +111,7 @@ pub(crate) async fn serve(amqp: Amqp, stream: Stream, link: Link, login_deadline
     let _awaited = amqp.state.layer.clients.enter();
     let id = amqp.service.connections.next_id();
     let _registered = amqp.service.connections.register(id, closer.clone());
-    let listed = amqp.service.list_connection(id, crate::AmqpProtocol::NAME, &link);
+    let listed = amqp.service.clients.list_connection(id, crate::AmqpProtocol::NAME, &link);
     let mut output = Output::new(Socket::new(listed.metered_stream(stream)));
     let mut cause = MethodId::default();
     let opening = tokio::select! {

@@ -226,8 +226,13 @@ impl Connection {
         if self.publishing.charge.is_none() {
             let payer = self.payer(number).await;
             let aborted = self.closer.aborted.clone();
-            let charge =
-                self.host.amqp.service.request_memory.charge(payer, Arc::new(move || aborted.trigger()));
+            let charge = self
+                .host
+                .amqp
+                .service
+                .sessions
+                .request_memory
+                .charge(payer, Arc::new(move || aborted.trigger()));
             self.publishing.charge = Some(Arc::new(charge));
         }
         let charge = self.publishing.charge.clone().expect("the charge was created above");
@@ -251,7 +256,7 @@ impl Connection {
             && let Some(queue) = route.queues.last()
             && self.permit(queue, publisher).await.is_ok()
         {
-            return host.amqp.service.payer_of_message(&queue.topic).await;
+            return host.amqp.service.sessions.payer_of_message(&queue.topic).await;
         }
         Payer::new(None, &host.caller)
     }

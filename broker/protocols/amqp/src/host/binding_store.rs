@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use magnetar_broker_core::jobs::Job;
-use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_cluster::jobs::Job;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_metadata::records::Stored;
 use magnetar_common::topic_name::NamespaceName;
 
@@ -175,11 +175,11 @@ impl Amqp {
 pub(crate) struct SweepBindings(pub(crate) Amqp);
 
 impl Job for SweepBindings {
-    fn interval(&mut self, _: &BrokerService) -> Duration {
+    fn interval(&mut self, _: &Node) -> Duration {
         SWEEP_INTERVAL
     }
 
-    async fn round(&mut self, _: &Arc<BrokerService>) {
+    async fn round(&mut self, _: &Arc<Node>) {
         for namespace in self.0.state.topology.namespaces() {
             if let Err(error) = self.0.sweep(&namespace).await {
                 tracing::warn!(%namespace, error = error.reason, "could not remove the AMQP bindings that have ended; retrying later");

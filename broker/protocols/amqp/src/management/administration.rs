@@ -82,7 +82,7 @@ impl Call {
             }
             ("DELETE", ["users", name]) => {
                 self.check_administrator().await?;
-                self.amqp.service.delete_user(&self.caller, name).await?;
+                self.amqp.service.deletions.delete_user(&self.caller, name).await?;
                 Ok(Answer::Done { is_created: false })
             }
             ("PUT", ["permissions", host, user]) => {
@@ -151,7 +151,7 @@ impl Call {
         let host = self.administered(name).await?;
         service.access.check_has_no_users(&host.namespace).await?;
         host.check_has_only_queues().await?;
-        match service.delete(&Target::Namespace(host.namespace), true).await {
+        match service.deletions.delete(&Target::Namespace(host.namespace), true).await {
             Ok(()) => Ok(Answer::Done { is_created: false }),
             Err(error) if error.is_not_found() => Err(missing("vhost", name)),
             Err(error) => Err(Code::InternalError.because(error)),

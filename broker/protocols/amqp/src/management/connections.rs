@@ -1,6 +1,6 @@
 //! Lists and closes the connections of AMQP's clients on all brokers.
 
-use magnetar_broker_core::service::clients::ConnectionView;
+use magnetar_broker_core::clients::ConnectionView;
 use magnetar_common::topic_name::NamespaceName;
 use serde_json::{Value, json};
 
@@ -12,7 +12,7 @@ use crate::{AmqpProtocol, names};
 impl Call {
     /// Returns the open connections that the caller may see, each with its virtual host.
     async fn connections(&self) -> Result<Vec<(ConnectionView, NamespaceName)>, Exception> {
-        let all = self.amqp.service.connections_for(&self.caller).await?;
+        let all = self.amqp.service.clients.connections_for(&self.caller).await?;
         // RabbitMQ's answer has no way to say that it is incomplete.
         if let Some(broker) = all.unreachable.first() {
             return Err(Code::InternalError
@@ -63,7 +63,7 @@ impl Call {
     }
 
     pub(super) async fn close_connection(&self, name: &str) -> Answered {
-        self.amqp.service.close_connection(&self.caller, name).await?;
+        self.amqp.service.clients.close_connection(&self.caller, name).await?;
         Ok(Answer::Done { is_created: false })
     }
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use magnetar_broker_core::fitness::Stance;
-use magnetar_broker_core::protocol::{Port, Transport};
+use magnetar_broker_cluster::fitness::Stance;
+use magnetar_broker_core::service::protocol::{Port, Transport};
 use magnetar_common::bookies::Bookies;
 use serde_json::json;
 

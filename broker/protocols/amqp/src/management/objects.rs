@@ -154,7 +154,7 @@ impl Call {
             ..Policies::default()
         };
         let create = async {
-            service.remove_leftovers(&host.namespace).await?;
+            service.deletions.remove_leftovers(&host.namespace).await?;
             service.store.create_namespace(&host.namespace, &policies).await
         };
         match create.await {

@@ -195,7 +195,7 @@ impl Context {
         apply(&mut secrets);
         // As in Kafka, a user ends with its last credential.
         if secrets == Secrets::default() && known.is_some_and(|known| known.user.tags.is_empty()) {
-            return Ok(self.service.delete_user(caller, name).await?);
+            return Ok(self.service.deletions.delete_user(caller, name).await?);
         }
         let edit = |user: &mut User, _| {
             apply(&mut user.credentials);

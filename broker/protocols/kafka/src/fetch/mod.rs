@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{OptionFuture, select_all};
 use futures::stream::{self, StreamExt};
-use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
+use magnetar_broker_cluster::node::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_topic::accounts::{Charge, Purpose};
 use magnetar_broker_topic::{BackgroundReads, Isolation};
 use magnetar_proto_kafka::Code;

@@ -4,17 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::coordinator::{self, Unavailable};
-use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_topic::GroupOffset;
-use magnetar_broker_topic::RateQuota;
 use magnetar_broker_topic::transactions::{Decision, TransactionId};
+use magnetar_broker_topic::{GroupOffset, RateQuota};
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_kafka::Code;
 use tokio::sync::OwnedMutexGuard;
 
-use super::JoinedTransaction;
 use super::assignors::SubscribedTopic;
 use super::classic::{Join, JoinResponse, SyncRequest, SyncResponse};
 use super::consumer::{ConsumerHeartbeat, ConsumerHeartbeatResponse, JOIN_EPOCH, Member, Subscription};
@@ -25,7 +23,7 @@ use super::purge::{LastPurge, Purge};
 use super::sharing::ShareHeartbeat;
 use super::table::Table;
 use super::usage::UsageByTopic;
-use super::{GroupName, STATE_TOPIC, migration};
+use super::{GroupName, JoinedTransaction, STATE_TOPIC, migration};
 
 /// The group state that a handler needs to resolve topic names before it submits a ConsumerGroupHeartbeat.
 #[derive(Default)]
@@ -67,8 +65,8 @@ impl Default for Coordinators {
 
 impl Coordinators {
     /// Returns the coordinator of a shard that this broker serves.
-    pub(crate) async fn get(&self, service: &Arc<BrokerService>, shard: u32) -> Result<Coordinator, Code> {
-        self.0.get(service, shard).await.map(Coordinator::new).map_err(code)
+    pub(crate) async fn get(&self, node: &Arc<Node>, shard: u32) -> Result<Coordinator, Code> {
+        self.0.get(node, shard).await.map(Coordinator::new).map_err(code)
     }
 
     pub(crate) fn running(&self) -> Vec<Coordinator> {
@@ -77,8 +75,8 @@ impl Coordinators {
 
     /// Starts each coordinator when this broker acquires its bundle, so that sessions and offsets expire even
     /// if no request arrives.
-    pub(crate) async fn keep_running(&self, service: &Arc<BrokerService>, stop: &Signal) {
-        self.0.keep_running(service, stop).await;
+    pub(crate) async fn keep_running(&self, node: &Arc<Node>, stop: &Signal) {
+        self.0.keep_running(node, stop).await;
     }
 }
 

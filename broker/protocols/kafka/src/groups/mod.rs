@@ -29,7 +29,7 @@ mod usage;
 
 use std::fmt;
 
-use magnetar_broker_core::coordinator::StateTopic;
+use magnetar_broker_core::state_topic::StateTopic;
 use magnetar_broker_topic::transactions::Participant;
 use magnetar_common::topic_name::NamespaceName;
 

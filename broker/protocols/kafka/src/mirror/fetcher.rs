@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
+use magnetar_broker_cluster::node::partitions::TOPICS_AT_A_TIME;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_kafka::client::PartitionData;
 use magnetar_proto_kafka::messages::fetch_request::{FetchPartition, FetchRequestData, FetchTopic};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use magnetar_broker_core::service::partitions;
+use magnetar_broker_cluster::node::partitions;
 use magnetar_broker_metadata::namespace::LoadError;
 use magnetar_broker_topic::policies::cleanup::{
     CLEANUP, MIRROR_OF, OWN_PROPERTY, RETENTION_BYTES, RETENTION_MS,

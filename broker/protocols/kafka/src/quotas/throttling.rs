@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use magnetar_broker_core::jobs::within;
+use magnetar_broker_cluster::jobs::within;
 use magnetar_broker_metadata::access::{subject_of, user_of};
 use magnetar_common::rate_limiter::RateLimiter;
 use magnetar_common::topic_name::NamespaceName;

@@ -7,13 +7,14 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures::future::{join_all, select_all};
 use futures::stream::{self, StreamExt};
-use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
+use magnetar_broker_cluster::node::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_topic::accounts::Purpose;
 use magnetar_common::clock::SharedClock;
 use magnetar_proto_kafka::frame::{Header, RequestError};
 use magnetar_proto_kafka::messages::share_acknowledge_request::ShareAcknowledgeRequestData;
+use magnetar_proto_kafka::messages::share_acknowledge_response as acknowledged;
 use magnetar_proto_kafka::messages::share_acknowledge_response::{
-    self as acknowledged, ShareAcknowledgeResponseData, ShareAcknowledgeTopicResponse,
+    ShareAcknowledgeResponseData, ShareAcknowledgeTopicResponse,
 };
 use magnetar_proto_kafka::messages::share_fetch_request::ShareFetchRequestData;
 use magnetar_proto_kafka::messages::share_fetch_response::{

@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use magnetar_broker_cluster::calls::{Endpoint, Route};
-use magnetar_broker_core::service::partitions::TOPICS_AT_A_TIME;
+use magnetar_broker_cluster::node::partitions::TOPICS_AT_A_TIME;
 use magnetar_broker_metadata::access::{Caller, Permission};
 use magnetar_broker_topic::TopicError;
 use magnetar_common::topic_name::TopicName;

@@ -73,7 +73,7 @@ async fn create_subscription(
         );
         return Err(KafkaError::new(Code::TopicAuthorizationFailed, reason));
     }
-    service.count_outside_consumers(&opened.topic, &opened.handle).await;
+    service.messaging.count_outside_consumers(&opened.topic, &opened.handle).await;
     let end = reader.bounds().map_or(0, |bounds| bounds.stable);
     // A wrong start would skip records for good, so a copy that may lag behind is not enough.
     let start = match context.current_share_group(name).await?.start() {

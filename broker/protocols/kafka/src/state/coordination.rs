@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use magnetar_broker_cluster::lookup::Owner;
-use magnetar_broker_core::coordinator::StateTopic;
+use magnetar_broker_core::state_topic::StateTopic;
 use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 use magnetar_proto_kafka::Code;
@@ -35,7 +35,7 @@ impl Kafka {
 
     /// Returns the coordinator of a shard. Fails unless this broker serves the shard.
     pub(crate) async fn coordinator(&self, shard: u32) -> Result<Coordinator, Code> {
-        self.state.coordinators.get(&self.service, shard).await
+        self.state.coordinators.get(&self.service.node, shard).await
     }
 
     /// Durably deletes every group of the namespace, with or without members, and the offsets that other groups have on its topics.

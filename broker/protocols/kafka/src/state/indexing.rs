@@ -7,17 +7,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use magnetar_broker_core::jobs::within;
-use magnetar_broker_core::readers::groups;
-use magnetar_broker_core::service::indexing::index_at_owner;
+use magnetar_broker_cluster::jobs::within;
+use magnetar_broker_cluster::node::indexing::index_at_owner;
+use magnetar_broker_maintenance::readers::groups;
 use magnetar_broker_topic::retention::groups_hold;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_kafka::Code;
 
 use super::Kafka;
 use crate::context::DESCRIPTION_AGE_MAX;
-use crate::groups::GroupName;
-use crate::groups::Partition;
+use crate::groups::{GroupName, Partition};
 use crate::offsets_view::is_view;
 
 /// Maximum time for which a commit waits. Indexing that has begun continues while the client retries.
@@ -46,8 +45,10 @@ impl Kafka {
         let service = &self.service;
         let topics = &BTreeSet::from_iter(topics.iter().filter(|topic| !is_view(topic)).cloned());
         let register = |topic: TopicName| async move {
-            let outcome =
-                service.reads.unless_silent(groups::register(service, &topic, group.to_string())).await;
+            let outcome = service
+                .reads
+                .unless_silent(groups::register(&service.readers, &topic, group.to_string()))
+                .await;
             if let Err(error) | Ok(Err(error)) = outcome {
                 tracing::warn!(%topic, %group, %error, "could not register a Kafka group; its topic does so before it deletes a message");
             }

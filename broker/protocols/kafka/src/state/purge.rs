@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::TryFutureExt;
 use futures::future::try_join_all;
 use magnetar_broker_cluster::calls::CallError;
-use magnetar_broker_core::protocol::PURGE_GROUPS;
+use magnetar_broker_cluster::groups::PURGE_GROUPS;
 use magnetar_broker_metadata::namespace::{LoadError, StoreError};
 use magnetar_common::topic_name::{InvalidName, NamespaceName};
 use parking_lot::{Mutex, MutexGuard};

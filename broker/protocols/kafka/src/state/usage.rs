@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::try_join_all;
+use magnetar_broker_cluster::groups::{GROUP_USAGE, GroupsError};
 use magnetar_broker_cluster::lookup::Owner;
-use magnetar_broker_core::protocol::GROUP_USAGE;
-use magnetar_broker_core::protocol::GroupsError;
 use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_topic::ConsumerUsage;
 use magnetar_common::topic_name::TopicName;

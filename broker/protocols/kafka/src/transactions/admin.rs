@@ -117,7 +117,7 @@ impl Context {
             if self.service.calls.serving(&topic).await.ok_or(Code::CoordinatorNotAvailable)?
                 == self.service.advertised
             {
-                let coordinator = Local::get(&self.service, shard.into()).await?;
+                let coordinator = Local::get(&self.service.transactions, shard.into()).await?;
                 for producer in coordinator.list_producers(self.namespace.to_string()).await? {
                     let id = producer.name[self.namespace.as_str().len() + 1..].to_owned();
                     if self
@@ -286,6 +286,8 @@ impl Context {
         if producer.epoch != marker.producer_epoch {
             return Err(Code::InvalidProducerEpoch.into());
         }
-        Ok(transactions::call(&self.service, id.coordinator, Request::Abort(id.number)).await.map(drop)?)
+        Ok(transactions::call(&self.service.transactions, id.coordinator, Request::Abort(id.number))
+            .await
+            .map(drop)?)
     }
 }

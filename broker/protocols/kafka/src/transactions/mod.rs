@@ -81,13 +81,13 @@ impl Context {
         operation: Operation,
     ) -> Result<(Local, String), KafkaError> {
         let name = self.transactional_name(id, operation).await?;
-        Ok((Local::get(&self.service, STATE_TOPIC.shard_of(&name).into()).await?, name))
+        Ok((Local::get(&self.service.transactions, STATE_TOPIC.shard_of(&name).into()).await?, name))
     }
 
     /// Works like [`Self::transaction_coordinator`], and charges the writes to the tenant's publish rate limit.
     async fn charged_coordinator(&self, id: &str) -> Result<(Local, String), KafkaError> {
         let (coordinator, name) = self.transaction_coordinator(id, Operation::Write).await?;
-        Ok((coordinator.charged_to(self.service.publish_quota(&self.namespace).await?).await?, name))
+        Ok((coordinator.charged_to(self.service.rates.publish_quota(&self.namespace).await?).await?, name))
     }
 
     pub(crate) fn role(&self) -> Option<String> {

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use magnetar_broker_core::service::Closer;
+use magnetar_broker_cluster::connections::Closer;
 use magnetar_broker_core::session::{Permit, Session};
 use magnetar_broker_metadata::access::{Login, Permission, home_of};
 use magnetar_common::identity::{Credentials, Rejected};
@@ -140,12 +140,13 @@ async fn log_in(
 ) -> Result<(Client, Registered), Exception> {
     let (credentials, named) = read_login(&info, link);
     let login = Login { credentials, original: None };
-    let session = Session::login(&broker.service, login, link).await.map_err(|rejected| match rejected {
-        Rejected::Unavailable(_) => Code::Unavailable.because(rejected),
-        Rejected::Missing(_) | Rejected::Invalid(_) => {
-            Code::Unauthenticated.because(format_args!("the login was refused: {rejected}"))
-        }
-    })?;
+    let session =
+        Session::login(&broker.service.sessions, login, link).await.map_err(|rejected| match rejected {
+            Rejected::Unavailable(_) => Code::Unavailable.because(rejected),
+            Rejected::Missing(_) | Rejected::Invalid(_) => {
+                Code::Unauthenticated.because(format_args!("the login was refused: {rejected}"))
+            }
+        })?;
     let namespace =
         named.or_else(|| home_of(session.caller()).cloned()).unwrap_or_else(NamespaceName::default_namespace);
     let permit = session.permit(vec![Permission::Enter(namespace.clone())]).await?;

@@ -26,7 +26,7 @@ use std::time::Duration;
 use futures::future::OptionFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use magnetar_broker_core::service::Closer;
+use magnetar_broker_cluster::connections::Closer;
 use magnetar_broker_core::session::{Intake, Received, Renewal, Socket, UNCHARGED_BYTES, Unsent};
 use magnetar_broker_metadata::namespace::TopicFeed;
 use magnetar_broker_queue::neutral::Form;
@@ -141,7 +141,7 @@ pub(crate) async fn serve(broker: OpenWire, stream: Stream, link: Link, login_de
     let _awaited = broker.layer.clients().enter();
     let id = service.connections.next_id();
     let _registered = service.connections.register(id, closer.clone());
-    let listed = service.list_connection(id, OpenWireProtocol::NAME, &link);
+    let listed = service.clients.list_connection(id, OpenWireProtocol::NAME, &link);
     let mut transport =
         Transport::new(Socket::new(listed.metered_stream(stream)), Arc::clone(&service.clock));
     let converse = async {
@@ -204,7 +204,7 @@ impl<'a> Connection<'a> {
             broker: broker.clone(),
             transport,
             closer: closer.clone(),
-            intake: Intake::new(&service.request_memory, abort()),
+            intake: Intake::new(&service.sessions.request_memory, abort()),
             unsent: client.session.unsent(abort()),
             unread_answers: 0,
             links: Links::with_form(&broker.layer, Form::Neutral),
@@ -322,8 +322,10 @@ impl<'a> Connection<'a> {
         };
         // The earlier sends may hold the memory, so their outcomes must be handled meanwhile.
         let mut input = std::mem::take(input);
-        let mut intake =
-            std::mem::replace(&mut self.intake, Intake::new(&self.broker.service.request_memory, || ()));
+        let mut intake = std::mem::replace(
+            &mut self.intake,
+            Intake::new(&self.broker.service.sessions.request_memory, || ()),
+        );
         let made = self.while_serving(intake.make_room(&mut input, size)).await;
         self.intake = intake;
         self.transport.socket.input = input;

@@ -310,7 +310,7 @@ impl Connection<'_> {
         if let Some(Destination { name, .. }) = frame::destination_of_first(head, self.transport.version)
             && let Ok(topic) = self.target(&name).await.map(|target| target.topic.clone())
         {
-            return self.broker.service.payer_of_message(&topic).await;
+            return self.broker.service.sessions.payer_of_message(&topic).await;
         }
         Payer::new(None, self.client.session.caller())
     }

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
-use magnetar_broker_core::service;
+use magnetar_broker_cluster::connections;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::session::{Evicted, Intake, Received, Session};
 use magnetar_broker_topic::{Handle, PUBLISH_COST_BYTES};
@@ -92,7 +92,7 @@ impl From<Evicted> for CloseReason {
     }
 }
 
-impl service::Connection for Outbound {
+impl connections::Connection for Outbound {
     fn close(&self) {
         (**self).close();
     }
@@ -111,7 +111,7 @@ impl service::Connection for Outbound {
 /// the broker's clock.
 pub(crate) async fn serve(service: Arc<BrokerService>, stream: Stream, link: Link, deadline: Duration) {
     let connection = service.connections.next_id();
-    let listed = service.list_connection(connection, "pulsar", &link);
+    let listed = service.clients.list_connection(connection, "pulsar", &link);
     let stream = listed.metered_stream(stream);
     let outbound = Outbound::new(connection, stream.peer.clone());
     let context = Context::new(Arc::clone(&service), outbound.clone());
@@ -210,7 +210,7 @@ impl Reader {
         tokio::pin!(closed);
         let mut tick = clock.sleep(interval);
         let evicted = outbound.clone();
-        let mut intake = Intake::new(&self.context.service.request_memory, move || evicted.close());
+        let mut intake = Intake::new(&self.context.service.sessions.request_memory, move || evicted.close());
         let mut buffer = BytesMut::new();
         if self.context.service.access.is_on() {
             tokio::select! {
@@ -386,8 +386,9 @@ impl Reader {
         let response = handshake::connected(&client, message_bytes_max);
         service.clients.set_client(outbound.id(), &client.version);
         outbound.set_client(client);
-        let session =
-            Session::login(service, handshake::login(connect), &self.link).await.map_err(|rejected| {
+        let session = Session::login(&service.sessions, handshake::login(connect), &self.link)
+            .await
+            .map_err(|rejected| {
                 if self.defers_login_error(&rejected) {
                     self.context.send(response.clone());
                 } else {
@@ -447,11 +448,11 @@ impl Reader {
         let bytes = message_bytes + PUBLISH_COST_BYTES;
         let following = unread_bytes / message_bytes.max(1);
         if !topic.is_limited()
-            && let Some(ticket) = self.prepayment.take(&service.publish_budget, bytes, following)
+            && let Some(ticket) = self.prepayment.take(&service.messaging.publish_budget, bytes, following)
         {
             return Ok(ticket);
         }
-        let budget = service.budget_for(topic);
+        let budget = service.messaging.budget_for(topic);
         match budget.try_acquire(bytes) {
             Some(ticket) => Ok(ticket),
             None => self.pause(budget.acquire(bytes)).await,

@@ -43,7 +43,7 @@ impl Context {
         if create_missing && command.durable() {
             self.subscribe_to_all_segments(&name, &topic, command).await?;
         }
-        self.service.count_outside_consumers(&name, &topic).await;
+        self.service.messaging.count_outside_consumers(&name, &topic).await;
         self.outbound.forget_chunks(command.consumer_id);
         if !command.durable() {
             self.outbound.note_reader(command.consumer_id);

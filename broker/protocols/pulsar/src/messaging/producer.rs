@@ -48,7 +48,8 @@ impl Context {
     ) -> Result<(), PulsarError> {
         let name: TopicName = command.topic.parse()?;
         let subscription = command.initial_subscription_name.as_deref().filter(|name| !name.is_empty());
-        let admitted = self.service.admit_producer(&name, command.schema.as_ref(), subscription).await;
+        let admitted =
+            self.service.messaging.admit_producer(&name, command.schema.as_ref(), subscription).await;
         let Admitted { topic, schema_version } = match admitted {
             Ok(admitted) => admitted,
             Err(ClientError::Load(error)) => return Err(self.producer_load_error(&name, error).await),

@@ -77,7 +77,7 @@ impl Context {
         if command.schema.r#type() == api::schema::Type::None {
             return Ok(Bytes::new());
         }
-        Ok(version_bytes(self.service.register_schema(&topic, &command.schema).await?))
+        Ok(version_bytes(self.service.messaging.register_schema(&topic, &command.schema).await?))
     }
 }
 

@@ -8,6 +8,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use magnetar_broker_cluster::loading::{LoadTopic, Purpose};
 use magnetar_broker_cluster::lookup::Owner;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::config::BrokerConfig;
 use magnetar_broker_metadata::namespace::{ClusterData, bootstrap};
@@ -57,8 +58,10 @@ impl TestService {
             ..Owner::default()
         };
         let config = BrokerConfig::default();
-        let service =
-            Arc::new(BrokerService::alone(config, metadata, environment, advertised, Arc::new(NoTopics)));
+        let service = BrokerService::new(
+            Node::alone(config, metadata, environment, advertised, Arc::new(NoTopics)),
+            Default::default(),
+        );
         tokio::spawn(controller::follow_records(Arc::clone(&service), Signal::new()));
         TestService { service, clock }
     }

@@ -109,7 +109,7 @@ impl Context {
         request: &TransactionRequest,
     ) -> Result<TransactionId, TransactionError> {
         let id = request.id();
-        let coordinator = Local::get(&self.service, id.coordinator).await?;
+        let coordinator = Local::get(&self.service.transactions, id.coordinator).await?;
         match request {
             TransactionRequest::Connect(_) => {}
             TransactionRequest::Begin(command) => {

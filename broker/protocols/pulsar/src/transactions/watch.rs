@@ -51,7 +51,7 @@ impl Context {
         let mut known: Vec<Option<Owner>> = vec![None; COORDINATORS as usize];
         loop {
             // An error would fail the client's start, so the lookup is repeated instead.
-            let found = assignments(&self.service).await.unwrap_or_default();
+            let found = assignments(&self.service.transactions).await.unwrap_or_default();
             let before = known.clone();
             for (known, found) in known.iter_mut().zip(found.iter()).filter(|(_, found)| found.is_some()) {
                 known.clone_from(found);

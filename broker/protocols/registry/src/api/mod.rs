@@ -11,7 +11,7 @@ use axum::http::request::Parts;
 use axum::http::{Request, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use magnetar_broker_core::jobs::within;
+use magnetar_broker_cluster::jobs::within;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::access::{Caller, Permission, audit};
 use magnetar_broker_metadata::namespace::recording;

@@ -68,7 +68,7 @@ impl Call {
         let service = &self.rocketmq().service;
         let bytes_max = service.config.max_message_bytes + REQUEST_BYTES_MAX;
         let aborted = self.shared.aborted.clone();
-        let mut intake = Intake::new(&service.request_memory, move || aborted.trigger());
+        let mut intake = Intake::new(&service.sessions.request_memory, move || aborted.trigger());
         let mut buffer = BytesMut::new();
         loop {
             if let Some(&[is_compressed, a, b, c, d]) = buffer.first_chunk() {
@@ -113,7 +113,7 @@ impl Call {
         };
         let topic = self.topic(Some(&topic))?;
         self.client.check_producer(&topic).await?;
-        Ok(self.rocketmq().service.payer_of_message(&topic).await)
+        Ok(self.rocketmq().service.sessions.payer_of_message(&topic).await)
     }
 
     async fn send_one(&self, given: api::Message) -> Outcome<api::SendResult> {

@@ -295,7 +295,7 @@ impl Group {
             if !is_own_retries && !rocketmq.service.may_create_subscription(&partition.name).await? {
                 return Err(Kind::NoGroup.because(format_args!("{} has no subscription {:?}, and its namespace does not allow subscription auto-creation", partition.name, self.name)));
             }
-            rocketmq.service.count_outside_consumers(&partition.name, &partition.topic).await;
+            rocketmq.service.messaging.count_outside_consumers(&partition.name, &partition.topic).await;
         }
         let mut reader = partition.take_reader(u64::MAX).await?;
         if is_commit {

@@ -65,7 +65,7 @@ impl Partition {
             match rocketmq
                 .service
                 .reads
-                .unless_silent(rocketmq.service.producer_schema(&self.name, None))
+                .unless_silent(rocketmq.service.messaging.producer_schema(&self.name, None))
                 .await
             {
                 Ok(Err(error @ ClientError::SchemaRequired)) => return Err(error.into()),
@@ -78,7 +78,8 @@ impl Partition {
         let options =
             ProducerOptions { client_version: "RocketMQ clients".into(), ..ProducerOptions::default() };
         let producer =
-            Producer::attach(&rocketmq.service, &self.name, self.topic.clone(), &options, events).await?;
+            Producer::attach(&rocketmq.service.messaging, &self.name, self.topic.clone(), &options, events)
+                .await?;
         let open = Open {
             producer,
             pending: Pending::default(),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use magnetar_broker_core::service::partitions::{self, TOPICS_AT_A_TIME};
+use magnetar_broker_cluster::node::partitions::{self, TOPICS_AT_A_TIME};
 use magnetar_broker_topic::is_internal_cursor;
 use magnetar_common::topic_name::{Domain, Form, TopicName};
 use magnetar_proto_rocketmq::frame::Command;
@@ -101,9 +101,9 @@ impl Request<'_> {
         let topic = self.topic()?;
         self.client.check_administrator().await?;
         if service.store.partitions(&topic).await?.is_some() {
-            service.delete_partitioned(&topic, true).await?;
+            service.deletions.delete_partitioned(&topic, true).await?;
         } else if service.store.topic_exists(&topic).await? {
-            service.delete_plain(&topic).await?;
+            service.deletions.delete_plain(&topic).await?;
         }
         drop(self.rocketmq.describe_within(&topic, Duration::ZERO).await);
         Ok(success())

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::{FuturesUnordered, StreamExt};
-use magnetar_broker_core::service::Closer;
+use magnetar_broker_cluster::connections::Closer;
 use magnetar_broker_core::session::{Intake, Payer, Socket, UNCHARGED_BYTES, Unsent};
 use magnetar_broker_topic::accounts::{Charge, Purpose};
 use magnetar_common::net::Stream;
@@ -103,7 +103,7 @@ pub(crate) async fn serve(door: &Arc<Door>, stream: Stream, closer: &Closer) {
             producing: Default::default(),
         }),
         socket: Socket::new(stream),
-        intake: Intake::new(&rocketmq.service.request_memory, move || aborted.trigger()),
+        intake: Intake::new(&rocketmq.service.sessions.request_memory, move || aborted.trigger()),
         large: Large::None,
         running: FuturesUnordered::new(),
         running_bytes: 0,
@@ -131,7 +131,7 @@ pub(crate) async fn serve(door: &Arc<Door>, stream: Stream, closer: &Closer) {
     };
     rocketmq.within(DRAIN_TIMEOUT, drain).await;
     connection.running.clear();
-    connection.intake = Intake::new(&rocketmq.service.request_memory, || ());
+    connection.intake = Intake::new(&rocketmq.service.sessions.request_memory, || ());
     connection.socket.input = Default::default();
     rocketmq.within(DRAIN_TIMEOUT, connection.socket.close()).await;
 }

@@ -153,7 +153,7 @@ pub(super) async fn payer(door: Arc<Door>, head: Option<Command>) -> Result<Paye
     let is_proven = door.link.admitted.is_triggered();
     Ok(match head.field("topic").or(head.field("b")).and_then(|name| client.topic(name).ok()) {
         Some(topic) if is_proven && client.check_producer(&topic).await.is_ok() => {
-            door.rocketmq.service.payer_of_message(&topic).await
+            door.rocketmq.service.sessions.payer_of_message(&topic).await
         }
         _ => Payer::new(None, &client.caller),
     })

@@ -6,8 +6,8 @@ mod writers;
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::client::ClientError;
-use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_message::Expansion;
 use magnetar_broker_metadata::namespace::{LoadError, StoreError};
 use magnetar_broker_topic::policies::LENT_RETENTION;
@@ -153,7 +153,7 @@ impl Log {
         }
         let is_shared = self.topic.subscriptions().await?.iter().any(|name| name != SUBSCRIPTION);
         if queue.home == Home::Topic && !is_shared && !self.is_needed_by_groups(layer, queue).await? {
-            return Ok(layer.service.delete_topic(&queue.topic, true).await?);
+            return Ok(layer.service.deletions.delete_topic(&queue.topic, true).await?);
         }
         if queue.home == Home::AdoptedTopic && queue.settings.kind == QueueKind::Stream {
             take_retention_back(layer, &queue.topic).await?;
@@ -210,13 +210,13 @@ fn retention_of(stream: &Queue) -> Value {
 }
 
 /// Gives a topic that is older than its stream the stream's retention, for as long as the stream exists.
-pub async fn lend_retention(service: &BrokerService, stream: &Queue) -> Result<(), StoreError> {
+pub async fn lend_retention(node: &Node, stream: &Queue) -> Result<(), StoreError> {
     let retention = retention_of(stream);
     let set = |policies: &mut Map<_, _>| {
         policies.insert(RETENTION.into(), retention.clone());
         policies.insert(LENT_RETENTION.into(), retention.clone());
     };
-    service.store.update_topic_policies(&stream.topic, set).await
+    node.store.update_topic_policies(&stream.topic, set).await
 }
 
 /// Undoes [`lend_retention`]. A retention that an administrator has set meanwhile stays.

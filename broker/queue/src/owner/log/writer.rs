@@ -201,7 +201,7 @@ impl Writer {
                 ..ProducerOptions::default()
             };
             let (sender, events) = mpsc::unbounded_channel();
-            Ok((Producer::attach(&service, &queue.topic, topic, &options, sender).await?, events))
+            Ok((Producer::attach(&service.messaging, &queue.topic, topic, &options, sender).await?, events))
         };
         self.state = State::Attaching(attach.boxed());
     }

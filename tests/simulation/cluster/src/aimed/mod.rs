@@ -109,7 +109,7 @@ pub(crate) fn guards() -> Vec<Guard> {
         magnetar_bookie::guards::ALL,
         magnetar_broker_log::guards::ALL,
         magnetar_broker_topic::guards::ALL,
-        magnetar_broker_core::guards::ALL,
+        magnetar_broker_cluster::guards::ALL,
         magnetar_broker_queue::guards::ALL,
         magnetar_broker_backup::guards::ALL,
     ]

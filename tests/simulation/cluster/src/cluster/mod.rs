@@ -10,7 +10,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use magnetar_broker_core::fitness::Stance;
+use magnetar_broker_cluster::fitness::Stance;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_topic::accounts::Purpose;
 use magnetar_common::local_damage::LocalDamage;

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use magnetar_broker_core::losses::{self, Scope};
+use magnetar_broker_maintenance::losses::{self, Scope};
 use magnetar_ledger::Client;
 use magnetar_ledger::replication::drain::{self, ForgetError};
 use magnetar_proto_bookkeeper::BookieId;

@@ -1,0 +1,87 @@
+//! Runs the leader's load balancing task, which evaluates the load reports every few seconds and asks owners
+//! to move or split bundles.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::try_join;
+
+use crate::balance::{Action, Balancer, Limits, View};
+use crate::calls::routes;
+use crate::jobs::{Job, Scope};
+use crate::node::Node;
+use crate::ownership::Cluster;
+
+/// Interval between balancing rounds. It is longer than the interval between load reports.
+const BALANCE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Balances the bundles of a cluster. A failed action is not retried, but a later round may decide on it again.
+pub struct BalanceBundles {
+    cluster: Arc<Cluster>,
+    balancer: Balancer,
+}
+
+impl BalanceBundles {
+    pub fn of(cluster: Arc<Cluster>) -> Self {
+        BalanceBundles { cluster, balancer: Balancer::new(Limits::default()) }
+    }
+}
+
+impl Job for BalanceBundles {
+    const SCOPE: Scope = Scope::Leader;
+
+    fn interval(&mut self, _: &Node) -> Duration {
+        BALANCE_INTERVAL
+    }
+
+    async fn round(&mut self, node: &Arc<Node>) {
+        let cluster = &self.cluster;
+        let brokers = cluster.directory().now();
+        let ranking = cluster.ranking();
+        let fittest = ranking.fittest();
+        let view = View::of(brokers.values().filter(|broker| fittest.contains(broker.broker_id.as_str())));
+        let bundles = view.brokers.values().flat_map(|bundles| bundles.keys());
+        let (isolation, apart) = match try_join(cluster.isolation(), cluster.kept_apart(bundles)).await {
+            Ok(read) => read,
+            // The round is skipped, because moves cannot be validated without the placement rules.
+            Err(error) => {
+                tracing::debug!(%error, "could not read the isolation policies and anti-affinity groups; skipping this \
+                     balancing round");
+                return;
+            }
+        };
+        let may = |bundle: &str, broker: &str| {
+            let namespace = bundle.rsplit_once('/').map_or(bundle, |(namespace, _)| namespace);
+            let stays = apart.iter().any(|kept| kept.as_str() == namespace);
+            !stays && isolation.may(namespace, broker, brokers.keys().map(String::as_str))
+        };
+        for action in self.balancer.decide(node.clock.now(), &view, may) {
+            perform(node, cluster, &action).await;
+        }
+    }
+
+    fn stand_by(&mut self, _: &Node) {
+        self.balancer = Balancer::new(Limits::default());
+    }
+}
+
+async fn perform(node: &Node, cluster: &Cluster, action: &Action) {
+    let (owner, call) = match action {
+        Action::Move { bundle, from, to } => {
+            cluster.intend(bundle, to);
+            (from, routes::move_bundle(bundle, to))
+        }
+        Action::Split { bundle, owner } => (owner, routes::split_bundle(bundle)),
+    };
+    let brokers = cluster.directory().now();
+    let Some(record) = brokers.get(owner) else { return };
+    match node.calls.call(&record.addresses(), &call).await.required() {
+        Ok(()) => tracing::info!(?action, "completed a balancing action"),
+        Err(error) if error.status().is_some() => {
+            tracing::info!(?action, %error, "the bundle's owner rejected the balancing action; a later round may repeat it");
+        }
+        Err(error) => {
+            tracing::warn!(?action, %error, "could not send the balancing action to the bundle's owner; a later round may repeat it")
+        }
+    }
+}

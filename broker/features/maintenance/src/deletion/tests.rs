@@ -1,0 +1,502 @@
+//! Tests deletion with real topics and in-process bookies, and with a broker that stalls at each of its
+//! metadata writes in turn.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use futures::future::BoxFuture;
+use magnetar_broker_cluster::calls::CallError;
+use magnetar_broker_cluster::loading::Loader;
+use magnetar_broker_cluster::lookup::Owner;
+use magnetar_broker_cluster::node::Node;
+use magnetar_broker_message::schemas::Strategy;
+use magnetar_broker_metadata::config::BrokerConfig;
+use magnetar_broker_metadata::namespace::{
+    AutoTopicCreation, ClusterData, LoadError, Mode, PartitionedTopicMetadata, Policies, StoreError, Target,
+    TenantInfo, bootstrap,
+};
+use magnetar_broker_topic::policies::GRANTS;
+use magnetar_broker_topic::testing::{Peer, World};
+use magnetar_broker_topic::{CompactionState, StartPosition, TopicError};
+use magnetar_common::layout;
+use magnetar_common::metadata::intercepting::{Interceptor, StoreFuture};
+use magnetar_common::metadata::{MetadataStore, Op, SharedMetadata, Version};
+use magnetar_common::shutdown::Signal;
+use magnetar_common::topic_name::{NamespaceName, TopicName};
+use magnetar_proto_pulsar::api;
+use serde_json::json;
+
+use super::resume::{SeenMarks, round};
+use super::{Deletions, Dependents};
+
+/// A store that lets some transactions pass and blocks all later ones until `resume` is signalled. To other
+/// brokers this looks like a crash, and afterwards like a process that wakes up from a long pause.
+struct StallingStore {
+    store: SharedMetadata,
+    passing: AtomicUsize,
+    stalled: Signal,
+    resume: Signal,
+}
+
+impl Interceptor for StallingStore {
+    fn inner(&self) -> &dyn MetadataStore {
+        &*self.store
+    }
+
+    fn on_transact(&self, ops: Vec<Op>) -> StoreFuture<'_, Vec<Option<Version>>> {
+        Box::pin(async move {
+            if self
+                .passing
+                .fetch_update(Ordering::AcqRel, Ordering::Acquire, |left| left.checked_sub(1))
+                .is_err()
+            {
+                self.stalled.trigger();
+                self.resume.triggered().await;
+            }
+            self.store.transact(ops).await
+        })
+    }
+}
+
+struct NoDependents;
+
+impl Dependents for NoDependents {
+    fn delete_scalable<'a>(&'a self, topic: &'a TopicName) -> BoxFuture<'a, Result<(), CallError>> {
+        panic!("{topic} is not a scalable topic")
+    }
+
+    fn forget_transactions<'a>(&'a self, _: &'a NamespaceName) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async { Ok(()) })
+    }
+}
+
+async fn world() -> World {
+    let world = World::start().await;
+    bootstrap(&world.env.managed_ledgers.metadata, "standalone", &ClusterData::default(), 4).await.unwrap();
+    world
+}
+
+fn broker_over(world: &World, metadata: SharedMetadata) -> Arc<Deletions> {
+    let mut env = world.env.clone();
+    env.managed_ledgers.metadata = Arc::clone(&metadata);
+    let environment = env.environment.clone();
+    let loader = Arc::new(Loader(env));
+    let node = Node::alone(BrokerConfig::default(), metadata, environment, Owner::default(), loader);
+    Arc::new(Deletions::new(&node, Default::default(), NoDependents))
+}
+
+fn broker(world: &World) -> Arc<Deletions> {
+    broker_over(world, Arc::clone(&world.env.managed_ledgers.metadata))
+}
+
+fn stalling_broker(world: &World, passing: usize) -> (Arc<Deletions>, Arc<StallingStore>) {
+    let store = Arc::clone(&world.env.managed_ledgers.metadata);
+    let stalling = Arc::new(StallingStore {
+        store,
+        passing: passing.into(),
+        stalled: Signal::new(),
+        resume: Signal::new(),
+    });
+    (broker_over(world, Arc::clone(&stalling) as SharedMetadata), stalling)
+}
+
+fn name(text: &str) -> TopicName {
+    text.parse().unwrap()
+}
+
+async fn keys(broker: &Deletions) -> BTreeSet<String> {
+    let all = broker.node.metadata.scan("/", None, 100_000).await.unwrap();
+    all.into_iter()
+        .map(|(key, _)| key)
+        .filter(|key| !key.starts_with("/counters") && !key.contains("idgen"))
+        .collect()
+}
+
+async fn create_namespace(broker: &Deletions, namespace: &NamespaceName) {
+    match broker.node.store.create_tenant(namespace.tenant(), &TenantInfo::default()).await {
+        Ok(()) | Err(StoreError::Exists(_)) => {}
+        Err(error) => panic!("{error}"),
+    }
+    broker.remove_leftovers(namespace).await.unwrap();
+    broker.node.store.create_namespace(namespace, &Policies::default()).await.unwrap();
+}
+
+async fn create_partitioned(
+    broker: &Deletions,
+    topic: &TopicName,
+    partitions: u32,
+) -> Result<(), StoreError> {
+    let record = PartitionedTopicMetadata { partitions, ..Default::default() };
+    broker.node.store.create_partitioned(topic, &record, partitions).await
+}
+
+async fn set_policy_and_schema(broker: &Deletions, topic: &TopicName) {
+    let set = |own: &mut serde_json::Map<_, _>| drop(own.insert("max_producers_per_topic".into(), json!(5)));
+    broker.node.store.update_topic_policies(topic, set).await.unwrap();
+    let schema = api::Schema { r#type: api::schema::Type::String as i32, ..Default::default() };
+    broker.node.schemas.add(topic, &schema, Strategy::default()).await.unwrap();
+}
+
+async fn has_policy_and_schema(broker: &Deletions, topic: &TopicName) -> [bool; 2] {
+    let policies = broker.node.store.topic_policies(topic).await.unwrap();
+    [policies.is_some(), broker.node.schemas.latest(topic).await.unwrap().is_some()]
+}
+
+/// Creates a topic with a policy and a schema. Each of its logs is compacted and has one message that a subscription waits for.
+async fn fill(broker: &Deletions, topic: &TopicName, partitions: u32) {
+    if partitions > 0 {
+        create_partitioned(broker, topic, partitions).await.unwrap();
+    }
+    set_policy_and_schema(broker, topic).await;
+    for log in logs(topic, partitions) {
+        let handle = broker.node.topics.get_or_load(&log, true).await.unwrap();
+        handle.create_subscription("s", StartPosition::Latest, Default::default()).await.unwrap();
+        Peer::producing(&handle).await.send_all(["m"]).await;
+        handle.compact().await.unwrap();
+        while handle.compaction_status().await.unwrap().status == CompactionState::Running {
+            tokio::task::yield_now().await;
+        }
+        broker.node.topics.unload(&log).await.unwrap();
+    }
+}
+
+fn logs(topic: &TopicName, partitions: u32) -> Vec<TopicName> {
+    match partitions {
+        0 => vec![topic.clone()],
+        _ => (0..partitions).map(|number| topic.with_partition(number)).collect(),
+    }
+}
+
+async fn assert_whole(broker: &Deletions, topic: &TopicName, partitions: u32, case: &str) {
+    assert_eq!(has_policy_and_schema(broker, topic).await, [true, true], "{case}");
+    for log in logs(topic, partitions) {
+        let handle = broker
+            .node
+            .topics
+            .get_or_load(&log, false)
+            .await
+            .unwrap_or_else(|error| panic!("{case}: {error}"));
+        assert_eq!(handle.stats().await.unwrap().subscriptions["s"].msg_backlog, 1, "{case}");
+    }
+}
+
+async fn resume(broker: &Deletions) {
+    round(broker, &round(broker, &SeenMarks::new()).await).await;
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Kind {
+    Plain,
+    Partitioned,
+    Namespace,
+    Tenant,
+}
+
+async fn delete(broker: Arc<Deletions>, kind: Kind, topic: TopicName) -> Result<(), CallError> {
+    match kind {
+        Kind::Plain => Ok(broker.delete_topic(&topic, false).await?),
+        Kind::Partitioned => broker.delete_partitioned(&topic, false).await,
+        Kind::Namespace => broker.delete(&Target::Namespace(topic.namespace().clone()), true).await,
+        Kind::Tenant => broker.delete(&Target::Tenant(topic.namespace().tenant().into()), true).await,
+    }
+}
+
+/// Stalls a deletion at each of its writes in turn. Another broker must either find the topic whole, or refuse its use and
+/// then leave no key behind. A topic of the same name is created next, and the stalled broker must not harm it when it wakes up.
+async fn interrupt_at_every_write(kind: Kind) {
+    let world = world().await;
+    let partitions = if kind == Kind::Plain { 0 } else { 2 };
+    let removes_namespace = matches!(kind, Kind::Namespace | Kind::Tenant);
+    let mut resumed = 0;
+    for passing in 0.. {
+        let case = format!("{kind:?}, stalled after {passing} writes");
+        let topic = name(&format!("t{passing}/n/orders"));
+        let other = broker(&world);
+        let mut before = keys(&other).await;
+        create_namespace(&other, topic.namespace()).await;
+        match kind {
+            Kind::Plain | Kind::Partitioned => before = keys(&other).await,
+            Kind::Namespace => drop(before.insert(layout::tenant(topic.namespace().tenant()))),
+            Kind::Tenant => {}
+        }
+        fill(&other, &topic, partitions).await;
+
+        let (stalling, store) = stalling_broker(&world, passing);
+        let mut deletion = tokio::spawn(delete(stalling, kind, topic.clone()));
+        tokio::select! {
+            () = store.stalled.triggered() => {}
+            outcome = &mut deletion => {
+                outcome.unwrap().unwrap();
+                assert_eq!(keys(&other).await, before, "{case}");
+                break;
+            }
+        }
+        if other.node.store.marked().await.unwrap().is_empty() {
+            deletion.abort();
+            assert_whole(&other, &topic, partitions, &case).await;
+            continue;
+        }
+        // The topics of a marked tenant are in service until their namespace is marked.
+        if kind != Kind::Tenant {
+            assert!(
+                other.node.topics.get_or_load(&logs(&topic, partitions)[0], true).await.is_err(),
+                "{case}"
+            );
+        }
+        resume(&other).await;
+        resumed += 1;
+        assert_eq!(keys(&other).await, before, "{case}");
+
+        if removes_namespace {
+            create_namespace(&other, topic.namespace()).await;
+        }
+        fill(&other, &topic, partitions).await;
+        store.resume.trigger();
+        let _ = deletion.await.unwrap();
+        assert_whole(&other, &topic, partitions, &case).await;
+    }
+    assert!(resumed >= 4, "only {resumed} deletions were interrupted after their mark");
+}
+
+#[tokio::test]
+async fn an_interrupted_deletion_of_a_topic_is_finished_and_spares_its_successor() {
+    interrupt_at_every_write(Kind::Plain).await;
+}
+
+#[tokio::test]
+async fn an_interrupted_deletion_of_a_partitioned_topic_is_finished_and_spares_its_successor() {
+    interrupt_at_every_write(Kind::Partitioned).await;
+}
+
+#[tokio::test]
+async fn an_interrupted_deletion_of_a_namespace_is_finished_and_spares_its_successor() {
+    interrupt_at_every_write(Kind::Namespace).await;
+}
+
+#[tokio::test]
+async fn an_interrupted_deletion_of_a_tenant_is_finished_and_spares_its_successor() {
+    interrupt_at_every_write(Kind::Tenant).await;
+}
+
+#[tokio::test]
+async fn a_first_use_that_began_before_a_deletion_creates_nothing_after_it() {
+    let world = world().await;
+    let deleter = broker(&world);
+    let cases = [
+        ("a/n/plain", Kind::Namespace),
+        ("non-persistent://b/n/plain", Kind::Namespace),
+        ("c/n/p-partition-1", Kind::Partitioned),
+        ("non-persistent://d/n/p-partition-1", Kind::Partitioned),
+    ];
+    for (topic, kind) in cases.map(|(topic, kind)| (name(topic), kind)) {
+        create_namespace(&deleter, topic.namespace()).await;
+        if kind == Kind::Partitioned {
+            create_partitioned(&deleter, &topic.whole(), 2).await.unwrap();
+        }
+        let (slow, store) = stalling_broker(&world, 0);
+        let delete_meanwhile = async {
+            store.stalled.triggered().await;
+            delete(Arc::clone(&deleter), kind, topic.whole()).await.unwrap();
+            let left = keys(&deleter).await;
+            store.resume.trigger();
+            left
+        };
+        let (loaded, left) = tokio::join!(slow.node.topics.get_or_load(&topic, true), delete_meanwhile);
+        assert!(matches!(loaded, Err(LoadError::NotFound(_) | LoadError::UnknownNamespace(_))), "{topic}");
+        assert_eq!(keys(&deleter).await, left, "{topic}");
+    }
+}
+
+#[tokio::test]
+async fn a_former_owner_cannot_mark_a_topic_that_another_broker_has_taken_over() {
+    let world = world().await;
+    let topic = name("t");
+    let next_owner = broker(&world);
+    fill(&next_owner, &topic, 0).await;
+    let (former_owner, store) = stalling_broker(&world, usize::MAX);
+    former_owner.node.topics.get_or_load(&topic, false).await.unwrap();
+    store.passing.store(0, Ordering::Release);
+    let take_over = async {
+        store.stalled.triggered().await;
+        next_owner.node.topics.get_or_load(&topic, false).await.unwrap();
+        store.resume.trigger();
+    };
+    let (deleted, ()) = tokio::join!(former_owner.delete_topic(&topic, false), take_over);
+    assert!(deleted.is_err());
+    resume(&next_owner).await;
+    assert_whole(&next_owner, &topic, 0, "after the refused deletion").await;
+}
+
+#[tokio::test]
+async fn a_partitioned_topic_with_one_client_is_not_partly_deleted() {
+    let world = world().await;
+    let topic = name("t");
+    let broker = broker(&world);
+    fill(&broker, &topic, 3).await;
+    let _producer =
+        Peer::producing(&broker.node.topics.get_or_load(&topic.with_partition(2), false).await.unwrap())
+            .await;
+    let refused = broker.delete_partitioned(&topic, false).await;
+    assert!(matches!(refused, Err(CallError::Here(LoadError::Topic(TopicError::InUse(_))))), "{refused:?}");
+    assert_whole(&broker, &topic, 3, "after the refused deletion").await;
+}
+
+#[tokio::test]
+async fn stored_partitions_that_no_record_counts_block_a_smaller_topic_and_are_deleted_with_their_topic() {
+    let world = world().await;
+    let topic = name("t");
+    let broker = broker(&world);
+    broker.node.topics.create(&name("t-partition-04")).await.unwrap();
+    let before = keys(&broker).await;
+    broker.node.topics.create(&topic.with_partition(2)).await.unwrap();
+    assert!(matches!(create_partitioned(&broker, &topic, 2).await, Err(StoreError::Invalid(_))));
+    create_partitioned(&broker, &topic, 3).await.unwrap();
+    // An interrupted attempt to add partitions leaves this one.
+    broker.node.topics.create(&topic.with_partition(3)).await.unwrap();
+    broker.delete_partitioned(&topic, false).await.unwrap();
+    assert_eq!(keys(&broker).await, before);
+}
+
+#[tokio::test]
+async fn a_tenant_is_deleted_with_every_kind_of_topic_and_record() {
+    let world = world().await;
+    let broker = broker(&world);
+    // This tenant's name starts with the name of the tenant that is deleted.
+    create_namespace(&broker, &"acme2/shop".parse().unwrap()).await;
+    fill(&broker, &name("acme2/shop/orders"), 0).await;
+    let before = keys(&broker).await;
+
+    let namespace: NamespaceName = "acme/shop".parse().unwrap();
+    create_namespace(&broker, &namespace).await;
+    fill(&broker, &name("acme/shop/plain"), 0).await;
+    fill(&broker, &name("acme/shop/with/slashes"), 2).await;
+    set_policy_and_schema(&broker, &name("acme/shop/never-created")).await;
+    set_policy_and_schema(&broker, &name("acme/deleted-by-an-older-release/t")).await;
+    create_partitioned(&broker, &name("non-persistent://acme/shop/parts"), 2).await.unwrap();
+    let volatile = broker.node.topics.get_or_load(&name("non-persistent://acme/shop/v"), true).await.unwrap();
+    let quota = layout::resource_quota(Some((&namespace, "0x00000000_0xffffffff".parse().unwrap())));
+    let of_protocols = magnetar_broker_metadata::records::Area::ALL
+        .map(|area| format!("{}/{namespace}/kind/name", area.root()));
+    let others = [quota, layout::resource_group("tenant:acme"), layout::local_policies(&namespace)];
+    for key in others.into_iter().chain(of_protocols) {
+        broker
+            .node
+            .store
+            .change_setting(&key, "a record", |_: &mut serde_json::Map<_, _>| Ok(()))
+            .await
+            .unwrap();
+    }
+
+    broker.delete(&Target::Tenant("acme".into()), true).await.unwrap();
+    assert_eq!(keys(&broker).await, before);
+    volatile.closed().await;
+}
+
+#[tokio::test]
+async fn grants_on_a_topic_and_on_its_partitions_are_revoked_with_it() {
+    let world = world().await;
+    let topic = name("t");
+    let broker = broker(&world);
+    fill(&broker, &topic, 1).await;
+    let grants = |topics: &[&str]| {
+        let each = topics.iter().map(|local| (name(local).to_string(), json!({"eve": ["consume"]})));
+        json!({ "destination_auth": serde_json::Map::from_iter(each) })
+    };
+    let grant = |policies: &mut Policies| {
+        policies.others.insert(GRANTS.into(), grants(&["t", "t-partition-0", "t-partition-9", "t2"]));
+        Ok(())
+    };
+    broker.node.store.update_namespace(topic.namespace(), grant).await.unwrap();
+    broker.delete_partitioned(&topic, false).await.unwrap();
+    assert_eq!(
+        broker.node.store.namespace(topic.namespace()).await.unwrap().unwrap().others[GRANTS],
+        grants(&["t2"])
+    );
+}
+
+#[tokio::test]
+async fn a_topic_with_more_ledgers_than_one_transaction_holds_leaves_none() {
+    let world = world().await;
+    let topic = name("t");
+    let broker = broker(&world);
+    let before = keys(&broker).await;
+    fill(&broker, &topic, 0).await;
+    for _ in 0..130 {
+        Peer::producing(&broker.node.topics.get_or_load(&topic, false).await.unwrap())
+            .await
+            .send_all(["m"])
+            .await;
+        broker.node.topics.unload(&topic).await.unwrap();
+    }
+    assert!(keys(&broker).await.len() > before.len() + 130);
+    broker.delete_topic(&topic, false).await.unwrap();
+    assert_eq!(keys(&broker).await, before);
+}
+
+#[tokio::test]
+async fn a_new_namespace_inherits_nothing_that_an_older_release_left() {
+    let world = world().await;
+    let topic = name("acme/shop/later");
+    let broker = broker(&world);
+    set_policy_and_schema(&broker, &topic).await;
+    create_namespace(&broker, topic.namespace()).await;
+    assert_eq!(has_policy_and_schema(&broker, &topic).await, [false, false]);
+    set_policy_and_schema(&broker, &topic).await;
+    assert!(matches!(broker.remove_leftovers(topic.namespace()).await, Err(StoreError::Exists(_))));
+    assert_eq!(has_policy_and_schema(&broker, &topic).await, [true, true]);
+}
+
+#[tokio::test]
+async fn an_unforced_deletion_is_withdrawn_if_a_topic_was_created_just_before_its_mark() {
+    let world = world().await;
+    let topic = name("t");
+    let broker = broker(&world);
+    fill(&broker, &topic, 0).await;
+    for target in [Target::Namespace(topic.namespace().clone()), Target::Tenant("public".into())] {
+        broker.node.store.mark(&target, Mode::IfEmpty, None).await.unwrap();
+        resume(&broker).await;
+        assert_eq!(broker.node.store.marked().await.unwrap(), []);
+        assert_whole(&broker, &topic, 0, &target.to_string()).await;
+    }
+}
+
+#[tokio::test]
+async fn a_recreated_topic_has_a_new_incarnation_and_keeps_it_over_reloads() {
+    let world = world().await;
+    let broker = broker(&world);
+    let id = async |topic: &TopicName| broker.node.store.incarnation(topic).await.unwrap().unwrap();
+    for (topic, partitions, kind) in [(name("plain"), 0, Kind::Plain), (name("parts"), 2, Kind::Partitioned)]
+    {
+        fill(&broker, &topic, partitions).await;
+        let first = id(&topic).await;
+        assert_whole(&broker, &topic, partitions, "the first topic").await;
+        assert_eq!(id(&topic).await, first);
+        delete(Arc::clone(&broker), kind, topic.clone()).await.unwrap();
+        fill(&broker, &topic, partitions).await;
+        assert_ne!(id(&topic).await, first, "{topic}");
+    }
+}
+
+#[tokio::test]
+async fn dead_letter_and_retry_topics_are_auto_created_without_partitions() {
+    let world = world().await;
+    let broker = broker(&world);
+    let partitioned = |policies: &mut Policies| {
+        policies.auto_topic_creation = Some(AutoTopicCreation {
+            allow_auto_topic_creation: true,
+            topic_type: Some("partitioned".into()),
+            default_num_partitions: Some(3),
+            ..Default::default()
+        });
+        Ok(())
+    };
+    broker.node.store.update_namespace(&NamespaceName::default_namespace(), partitioned).await.unwrap();
+    for (topic, partitions) in [("t", 3), ("t-s-DLQ", 0), ("t-s-RETRY", 0), ("t-DLQ-copy", 3)] {
+        assert_eq!(
+            broker.node.topics.partitions_for_use(&name(topic), true).await.unwrap(),
+            partitions,
+            "{topic}"
+        );
+    }
+}

@@ -1,0 +1,139 @@
+//! Reads the sizes of the topics under a quota from their records, on the leader.
+//!
+//! The first reading covers the topics that no broker has loaded. Later ones correct what a lost report has left.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use magnetar_broker_cluster::jobs::Job;
+use magnetar_broker_cluster::node::Node;
+use magnetar_broker_log::failure_log::FailureLog;
+use magnetar_broker_metadata::namespace::StoreError;
+use magnetar_broker_topic::storage_quota::StorageLimits;
+use magnetar_common::topic_name::NamespaceName;
+
+use super::Storage;
+use super::book::{Book, StoredSize};
+use crate::unloaded::stored_bytes;
+
+const ROUND_INTERVAL: Duration = Duration::from_millis(250);
+/// Minimum interval between two readings of an account, and the same while the account is at its quota.
+const READ_INTERVAL: Duration = Duration::from_secs(5 * 60);
+const READ_INTERVAL_WHEN_FULL: Duration = Duration::from_secs(10);
+/// The pause after a reading as a multiple of its duration.
+const PAUSE_FACTOR: u32 = 20;
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+static FAILURES: FailureLog = FailureLog::new("measure the storage under a quota");
+
+pub struct MeasureStorage {
+    storage: Arc<Storage>,
+    /// The tenants, with the count of policy changes at which they were listed.
+    tenants: Option<(u64, Vec<String>)>,
+    has_failed: bool,
+}
+
+impl Job for MeasureStorage {
+    const STARTS_AT_ONCE: bool = true;
+
+    fn interval(&mut self, _: &Node) -> Duration {
+        if self.has_failed { RETRY_DELAY } else { ROUND_INTERVAL }
+    }
+
+    async fn round(&mut self, _: &Arc<Node>) {
+        let storage = &Arc::clone(&self.storage);
+        let mut changes = storage.quotas.limits();
+        if changes.borrow().is_empty() {
+            *storage.book.lock() = None;
+        }
+        let Ok(limits) = changes.wait_for(|limits| !limits.is_empty()).await.map(|limits| limits.clone())
+        else {
+            return;
+        };
+        self.has_failed = false;
+        if storage.with_book(|_| ()).is_none() {
+            return;
+        }
+        let accounts = match self.accounts(storage, &limits).await {
+            Ok(accounts) => accounts,
+            Err(error) => return self.fail(storage, "all tenants", &error),
+        };
+        storage.with_book(|book| book.keep_only(&accounts, &limits));
+        for account in &accounts {
+            let is_due = |book: &mut Book| {
+                is_due(book, account, &limits, storage.node.clock.now()).then(|| book.term())
+            };
+            if let Some(Some(term)) = storage.with_book(is_due)
+                && let Err(error) = Box::pin(measure(storage, account, term)).await
+            {
+                self.fail(storage, account, &error);
+            }
+        }
+    }
+}
+
+impl MeasureStorage {
+    pub fn new(storage: &Arc<Storage>) -> Self {
+        MeasureStorage { storage: Arc::clone(storage), tenants: None, has_failed: false }
+    }
+
+    fn fail(&mut self, storage: &Storage, account: &str, error: &StoreError) {
+        FAILURES.failed(storage.node.clock.now(), account, error);
+        self.has_failed = true;
+    }
+
+    async fn accounts(
+        &mut self,
+        storage: &Storage,
+        limits: &StorageLimits,
+    ) -> Result<Vec<String>, StoreError> {
+        let mut accounts = Vec::from_iter(limits.named_accounts().cloned());
+        if limits.per_tenant.is_some() {
+            let changes = storage.node.policies.changes().count();
+            if self.tenants.as_ref().is_none_or(|(listed_at, _)| *listed_at != changes) {
+                self.tenants = Some((changes, storage.node.store.tenants().await?));
+            }
+            accounts.extend(self.tenants.iter().flat_map(|(_, tenants)| tenants.clone()));
+        }
+        accounts.retain(|account| limits.of(account).is_some());
+        accounts.sort_unstable();
+        accounts.dedup();
+        Ok(accounts)
+    }
+}
+
+fn is_due(book: &Book, account: &str, limits: &StorageLimits, now: Duration) -> bool {
+    let Some((at, duration)) = book.last_measured(account) else { return true };
+    let is_full = limits.of(account).is_some_and(|quota| book.used_bytes(account) >= quota);
+    let interval = if is_full { READ_INTERVAL_WHEN_FULL } else { READ_INTERVAL };
+    now >= at + interval.max(duration * PAUSE_FACTOR)
+}
+
+async fn measure(storage: &Storage, account: &str, term: u64) -> Result<(), StoreError> {
+    let began = storage.node.clock.now();
+    let namespaces = match account.parse::<NamespaceName>() {
+        Ok(namespace) => vec![namespace],
+        Err(_) => match storage.node.store.namespaces(account).await {
+            Err(StoreError::NotFound(_)) => Vec::new(),
+            namespaces => namespaces?,
+        },
+    };
+    let mut read = Vec::new();
+    for namespace in &namespaces {
+        let mut sizes = Vec::new();
+        stored_bytes(&storage.node, namespace, |topic, bytes, is_exact| {
+            sizes.push(StoredSize { topic, bytes, is_exact })
+        })
+        .await?;
+        read.push((namespace, sizes));
+    }
+    storage.with_book(|book| {
+        if book.term() == term {
+            for (namespace, sizes) in read {
+                book.set_stored(namespace, sizes, began);
+            }
+            book.set_measured(account, &namespaces, began, storage.node.clock.now());
+        }
+    });
+    Ok(())
+}

@@ -1,0 +1,351 @@
+//! Maintains the topics that this broker owns but has not loaded, so that expiry, retention, compaction and
+//! quotas apply to them and their backlogs appear in the metrics.
+//!
+//! An unloaded topic changes only through time and policies. Its records are therefore inspected only when
+//! this broker acquires its bundle, when it is unloaded, and when policies change. An inspection costs a
+//! fraction of a metadata request, and yields the topic's statistics and the time at which maintenance is
+//! due. At that time the topic is visited: it is loaded, performs the maintenance, and is unloaded again
+//! unless a client has connected. All of this work alternates with pauses, so it uses only a fraction of one
+//! CPU however many topics there are.
+
+mod claims;
+mod figures;
+mod namespaces;
+mod records;
+mod stored_topic;
+#[cfg(test)]
+mod tests;
+mod visit;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use claims::Claims;
+use figures::Due;
+use magnetar_broker_cluster::node::Node;
+use magnetar_broker_topic::replication::Replicators;
+
+use crate::deletion::Deletions;
+pub use figures::{Figures, Unloaded};
+use magnetar_broker_cluster::jobs::Job;
+use magnetar_broker_log::failure_log::FailureLog;
+use magnetar_broker_log::managed_ledger::MlError;
+use magnetar_broker_metadata::namespace::{StoreError, topic_record_key};
+use magnetar_broker_topic::policies::TopicPolicies;
+use magnetar_broker_topic::retention::TopicRecord;
+use magnetar_broker_topic::{AtRest, READER_GRACE_PERIOD};
+use magnetar_common::layout;
+use magnetar_common::topic_name::{NamespaceName, TopicName};
+use namespaces::Namespaces;
+use records::Pages;
+pub use records::TopicRecords;
+use serde_json::{Map, Value};
+use stored_topic::{RecordError, StoredTopic};
+
+/// Interval between maintenance rounds.
+const ROUND_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Interval between scans for topics whose task has failed. Usually their clients have reloaded them long
+/// before.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
+/// The length of a pause as a multiple of the preceding work, so that maintenance uses a fifth of one
+/// thread's time.
+const PAUSE_FACTOR: u32 = 4;
+
+/// Minimum interval between maintenance visits to a topic. A tenth of the topic's message TTL is used instead
+/// if that is longer.
+const REVISIT_INTERVAL_MIN: Duration = Duration::from_secs(60);
+
+/// Interval between maintenance visits if the last visit had no effect, or if a cursor's state is too large
+/// for its record, so that the due time is unknown.
+const REVISIT_INTERVAL_LONG: Duration = Duration::from_secs(60 * 60);
+
+/// Delay before a failed inspection or maintenance visit is retried.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// Delay before a topic is loaded again for an offload that has failed.
+const OFFLOAD_RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
+
+static INSPECTION_FAILURES: FailureLog = FailureLog::new("inspect unloaded topics");
+
+/// The state of a topic at the end of a maintenance visit.
+struct VisitResult {
+    /// The start of the visit, in ms since the Unix epoch.
+    began_ms: u64,
+    figures: Figures,
+    at_rest: AtRest,
+    dirty_since_ms: Option<u64>,
+}
+
+/// The parts of a broker that the maintenance of its unloaded topics uses.
+pub struct Upkeep {
+    pub node: Arc<Node>,
+    pub unloaded: Arc<Unloaded>,
+    pub deletions: Arc<Deletions>,
+    pub replicators: Arc<dyn Replicators>,
+}
+
+/// Maintains this broker's unloaded topics.
+pub struct Maintenance {
+    upkeep: Arc<Upkeep>,
+    claims: Claims,
+    namespaces: Namespaces,
+    swept_at: Duration,
+}
+
+impl Job for Maintenance {
+    const STARTS_AT_ONCE: bool = true;
+
+    fn interval(&mut self, _: &Node) -> Duration {
+        ROUND_INTERVAL
+    }
+
+    async fn round(&mut self, _: &Arc<Node>) {
+        let upkeep = &Arc::clone(&self.upkeep);
+        if let Err(error) = self.claims.follow(&upkeep.node).await {
+            INSPECTION_FAILURES.failed(upkeep.node.clock.now(), "bundles without an owner", &error);
+        }
+        if let Err(error) = self.namespaces.follow(&upkeep.node, &upkeep.unloaded).await {
+            INSPECTION_FAILURES.failed(upkeep.node.clock.now(), "the list of namespaces", &error);
+        }
+        self.inspect_departed(upkeep).await;
+        // Each round scans only one namespace, so that newly unloaded topics and due maintenance do not wait
+        // for a full scan.
+        if let Some(namespace) = self.namespaces.next() {
+            let began = upkeep.node.clock.now();
+            match inspect_namespace(upkeep, &namespace).await {
+                Ok(()) => INSPECTION_FAILURES.succeeded(),
+                Err(error) => {
+                    INSPECTION_FAILURES.failed(upkeep.node.clock.now(), namespace.as_str(), &error);
+                    self.namespaces.enqueue(namespace, began + RETRY_DELAY);
+                }
+            }
+        }
+        visit::visit_due(upkeep).await;
+    }
+}
+
+impl Maintenance {
+    pub fn new(upkeep: Upkeep) -> Self {
+        Maintenance {
+            upkeep: Arc::new(upkeep),
+            claims: Claims::default(),
+            namespaces: Namespaces::default(),
+            swept_at: Duration::ZERO,
+        }
+    }
+
+    /// Inspects the topics that were unloaded or deleted since the last round.
+    async fn inspect_departed(&mut self, upkeep: &Upkeep) {
+        let now = upkeep.node.clock.now();
+        if now >= self.swept_at + SWEEP_INTERVAL {
+            self.swept_at = now;
+            upkeep.node.topics.sweep();
+        }
+        for topic in &upkeep.node.topics.take_departed() {
+            // The task yields because a standalone broker's store never blocks, and thousands of topics may
+            // have been unloaded together.
+            tokio::task::yield_now().await;
+            // The old entry is dropped, because the topic may have been in use until it was unloaded.
+            upkeep.unloaded.forget(topic);
+            inspect_topic(upkeep, topic, None).await;
+        }
+    }
+}
+
+/// Inspects every topic of a namespace that this broker owns and has not loaded.
+async fn inspect_namespace(upkeep: &Upkeep, namespace: &NamespaceName) -> Result<(), StoreError> {
+    let Some(shared) = upkeep.node.store.policies_in_force(namespace).await? else { return Ok(()) };
+    let Ok(Value::Object(shared)) = serde_json::to_value(shared) else { return Ok(()) };
+    let own = namespaces::own_policies(&upkeep.node, namespace).await?;
+    let topic_records = namespaces::topic_records(&upkeep.node, namespace).await?;
+    let no_record = TopicRecord::default();
+    let default = TopicPolicies::new(&shared, &Map::new());
+    for scheme in layout::STORED_SCHEMES {
+        let mut pages = Pages::new(Arc::clone(&upkeep.node.metadata), namespace.clone(), scheme);
+        loop {
+            let began = upkeep.node.clock.now();
+            let Some(topics) = pages.next().await? else { break };
+            for (topic, records) in topics {
+                if is_owned_and_unloaded(upkeep, &topic) {
+                    let own = own.get(&topic.whole()).map(|own| TopicPolicies::new(&shared, own));
+                    let policies = own.unwrap_or_else(|| default.clone()).of(&topic);
+                    let record = topic_records.get(&topic_record_key(&topic)).unwrap_or(&no_record);
+                    note(upkeep, &topic, &records, (&policies, record), None).await;
+                }
+            }
+            pause_after_work(upkeep, began).await;
+        }
+    }
+    Ok(())
+}
+
+/// Passes each stored topic of a namespace to `visit`, with the bytes that its record shows on the bookies, and whether
+/// those are all of its bytes.
+pub(crate) async fn stored_bytes(
+    node: &Node,
+    namespace: &NamespaceName,
+    mut visit: impl FnMut(TopicName, u64, bool),
+) -> Result<(), StoreError> {
+    let default_copies = node.config.managed_ledgers().quorums.write;
+    for scheme in layout::STORED_SCHEMES {
+        let mut pages = Pages::new(Arc::clone(&node.metadata), namespace.clone(), scheme);
+        while let Some(topics) = pages.next().await? {
+            for (topic, records) in topics {
+                let Some(record) = &records.ledgers else { continue };
+                let name = topic.managed_ledger_name();
+                let quorums = match node.policies.of(&topic).await {
+                    Ok(policies) => policies.quorums,
+                    Err(StoreError::Corrupt { .. }) => None,
+                    Err(error) => return Err(error),
+                };
+                let copies = quorums.map_or(default_copies, |quorums| quorums.write);
+                let (bytes, is_exact) =
+                    match StoredTopic::read(&node.metadata, &name, record, &records.cursors).await {
+                        Ok(stored) => stored.bytes_on_bookies(copies.into()),
+                        Err(error @ RecordError::Ledgers(MlError::Metadata(_))) => {
+                            return Err(StoreError::Metadata(error.to_string()));
+                        }
+                        Err(_) => (0, false),
+                    };
+                visit(topic, bytes, is_exact);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether this broker owns the topic and has not loaded it.
+fn is_owned_and_unloaded(upkeep: &Upkeep, topic: &TopicName) -> bool {
+    upkeep.node.ownership.is_held(topic) && upkeep.node.topics.get(topic).is_none()
+}
+
+/// Inspects one topic's records. `visited` is the topic's state at the end of a maintenance visit, if one has
+/// just ended.
+async fn inspect_topic(upkeep: &Upkeep, topic: &TopicName, visited: Option<VisitResult>) {
+    if topic.domain() != magnetar_common::topic_name::Domain::Persistent
+        || !is_owned_and_unloaded(upkeep, topic)
+    {
+        return upkeep.unloaded.forget(topic);
+    }
+    let records = TopicRecords::read(&upkeep.node.metadata, topic).await.map_err(StoreError::from);
+    match (records, upkeep.node.policies.of(topic).await, upkeep.node.store.topic_record(topic).await) {
+        (Ok(records), Ok(policies), Ok(record)) => {
+            note(upkeep, topic, &records, (&policies, &record), visited).await
+        }
+        (Err(error), ..) | (_, Err(error), _) | (.., Err(error)) => {
+            let now = upkeep.node.clock.now();
+            let now_ms = upkeep.node.clock.unix_ms();
+            INSPECTION_FAILURES.failed(now, topic.as_str(), &error);
+            let figures = visited.map(|visited| visited.figures);
+            upkeep.unloaded.note(topic.clone(), figures, Due::At(later(now_ms, RETRY_DELAY)), now_ms);
+        }
+    }
+}
+
+/// Records the topic's statistics and the time at which its next maintenance is due.
+async fn note(
+    upkeep: &Upkeep,
+    topic: &TopicName,
+    records: &TopicRecords,
+    (policies, readers): (&TopicPolicies, &TopicRecord),
+    visited: Option<VisitResult>,
+) {
+    let now = upkeep.node.clock.now();
+    let now_ms = upkeep.node.clock.unix_ms();
+    let Some(record) = &records.ledgers else { return upkeep.unloaded.forget(topic) };
+    let stored = match StoredTopic::read(
+        &upkeep.node.metadata,
+        &topic.managed_ledger_name(),
+        record,
+        &records.cursors,
+    )
+    .await
+    {
+        Err(error @ RecordError::Ledgers(MlError::Metadata(_))) => {
+            INSPECTION_FAILURES.failed(now, topic.as_str(), &error);
+            return upkeep.unloaded.note(topic.clone(), None, Due::At(later(now_ms, RETRY_DELAY)), now_ms);
+        }
+        Ok(stored) => stored,
+        Err(error) => {
+            INSPECTION_FAILURES.failed(now, topic.as_str(), &error);
+            let due_ms = later(now_ms, REVISIT_INTERVAL_LONG);
+            return upkeep.unloaded.note_damaged(topic.clone(), due_ms, now_ms);
+        }
+    };
+    if stored.needs_replicators(policies, &upkeep.node.config.cluster) {
+        upkeep.replicators.wake(topic.as_str(), true);
+    }
+    let oldest_ms = visited.as_ref().and_then(|visited| visited.at_rest.oldest_ms);
+    let unused_ms = upkeep.unloaded.unused_ms(topic).unwrap_or(now_ms);
+    let compaction_ms =
+        stored.compaction_ms(policies, visited.as_ref().and_then(|visited| visited.dirty_since_ms));
+    // A visit skips a compaction whose entries have not reached the minimum lag yet, so another visit may be
+    // useful soon.
+    let compaction_ms = compaction_ms.map(|at| at.max(now_ms + 1));
+    // An offload that is still due after a visit has failed, and is retried by another visit.
+    let retry_ms = visited.as_ref().map_or(0, |_| later(now_ms, OFFLOAD_RETRY_DELAY));
+    let offload_ms = upkeep
+        .node
+        .tier
+        .as_ref()
+        .and_then(|_| stored.offload_ms(policies))
+        .map(|at| if at <= now_ms { at.max(retry_ms) } else { at });
+    let due_as_of = |as_of_ms| {
+        stored
+            .due(policies, readers, oldest_ms, unused_ms, as_of_ms)
+            .earlier(compaction_ms)
+            .earlier(offload_ms)
+    };
+    let due = next_visit(due_as_of, policies, visited.as_ref().map(|visited| visited.began_ms), now_ms);
+    // If a client has loaded the topic in the meantime, the metrics use its live statistics instead.
+    upkeep.unloaded.note(
+        topic.clone(),
+        stored.figures().or(visited.map(|visited| visited.figures)),
+        due,
+        now_ms,
+    );
+}
+
+/// Returns the time of a topic's next visit. `due_as_of` tells when work is due as seen at a given time, and reports overdue
+/// work at that time or earlier. `visit_began_ms` is the start of the visit that has just ended, if there was one.
+fn next_visit(
+    due_as_of: impl Fn(u64) -> Due,
+    policies: &TopicPolicies,
+    visit_began_ms: Option<u64>,
+    now_ms: u64,
+) -> Due {
+    let Some(began_ms) = visit_began_ms else {
+        // The first visit is delayed, because clients that lost their broker may be reconnecting, and the topic
+        // is better loaded on their behalf.
+        let back = later(now_ms, READER_GRACE_PERIOD);
+        return match due_as_of(now_ms) {
+            Due::Never => Due::Never,
+            Due::Unknown => Due::At(back),
+            Due::At(at) => Due::At(at.max(back)),
+        };
+    };
+    match due_as_of(began_ms) {
+        Due::Never => Due::Never,
+        Due::Unknown => Due::At(later(now_ms, REVISIT_INTERVAL_LONG)),
+        // The visit has left work that was due at its start, so another visit soon would not help. That does not follow for
+        // work which became due during the visit.
+        Due::At(at) if at <= began_ms => Due::At(later(now_ms, REVISIT_INTERVAL_LONG)),
+        Due::At(at) => {
+            let pause =
+                policies.expiry().map_or(REVISIT_INTERVAL_MIN, |age| REVISIT_INTERVAL_MIN.max(age / 10));
+            Due::At(at.max(later(now_ms, pause)))
+        }
+    }
+}
+
+fn later(now_ms: u64, by: Duration) -> u64 {
+    now_ms.saturating_add(u64::try_from(by.as_millis()).unwrap_or(u64::MAX))
+}
+
+/// Sleeps in proportion to the work done since `began`, to limit the load on the CPU, the metadata store and
+/// the bookies.
+async fn pause_after_work(upkeep: &Upkeep, began: Duration) {
+    let elapsed = upkeep.node.clock.now().saturating_sub(began);
+    upkeep.node.clock.sleep(elapsed * PAUSE_FACTOR).await;
+}
