@@ -300,6 +300,9 @@ pub enum Reply {
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Counts {
     pub ready: u64,
+    /// The size of the ready messages, which only a queue with a limit in bytes counts. The previous release omits it.
+    #[serde(default)]
+    pub ready_bytes: Option<u64>,
     pub unacknowledged: u64,
     pub consumers: u64,
     /// Number of messages that clients have published since the queue was loaded.

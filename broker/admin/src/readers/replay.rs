@@ -10,9 +10,10 @@ use axum::{Extension, Json};
 use bytes::Bytes;
 use magnetar_broker_cluster::calls::routes;
 use magnetar_broker_core::client::{BatchWriter, EntrySchema, ProducerOptions};
+use magnetar_broker_maintenance::readers;
 use magnetar_broker_message::Expansion;
 use magnetar_broker_metadata::access::{Denied, Permission, Scope};
-use magnetar_broker_topic::{Acked, Handle, History, Returned, returned_within};
+use magnetar_broker_topic::{Acked, Handle, History, LetterSource, Returned, returned_within};
 use magnetar_common::topic_name::{Domain, TopicName};
 use magnetar_proto_base::ids::Position;
 use parking_lot::Mutex;
@@ -70,9 +71,11 @@ struct ReplayRequest {
 struct ReplayResult {
     /// Number of entries, or selected messages, that were replayed to their original topics.
     entries: u64,
-    /// Number of entries that stay in the backlog, because they name no original topic that exists and that the
-    /// caller may produce to.
+    /// Number of entries that stay in the backlog, because they cannot be returned to their readers.
     left: u64,
+    /// The reason why the first of those stays.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    reason: Option<String>,
 }
 
 async fn replay(
@@ -117,7 +120,9 @@ async fn replay(
             }
             Err(error) => return Err(error),
         };
-        all = ReplayResult { entries: all.entries + done.entries, left: all.left + done.left };
+        all.entries += done.entries;
+        all.left += done.left;
+        all.reason = all.reason.or(done.reason);
     }
     Ok(Json(all))
 }
@@ -237,30 +242,16 @@ impl<'a> Replay<'a> {
     }
 
     async fn send(&mut self, letters: Option<Returned>, acked: Acked) -> AdminResult<()> {
-        let Browser { service, caller, .. } = self.browser;
-        let mut is_allowed = true;
-        // The caller's permission must be checked, because any producer can forge a dead letter that names
-        // any topic.
-        for (topic, _) in letters.iter().flatten() {
-            // A superuser may produce anywhere, so only a topic's own policy shows that it uses another tenant's topic.
-            if topic.namespace().tenant() != self.topic.namespace().tenant() {
-                let policies = service.policies.of(topic).await?;
-                is_allowed &= policies.dead_letters.names(self.topic);
-            }
-            match service.access.check(caller, &Permission::Produce(Scope::Topic(topic.clone()))).await {
-                Err(Denied::Forbidden { .. }) => is_allowed = false,
-                checked => checked?,
-            }
-            // A replay would create a deleted topic or queue again, without the readers that it had.
-            if is_allowed && topic.domain() == Domain::Persistent {
-                is_allowed = service.store.topic_exists(topic).await?
-                    || service.store.partitions(&topic.without_partition()).await?.is_some();
-            }
-        }
-        let Some(letters) = letters.filter(|_| is_allowed) else {
-            self.done.left += 1;
+        let Some(letters) = letters else {
+            self.leave(format!("entry {} names no original topic", acked.position));
             return Ok(());
         };
+        for (source, _) in &letters {
+            if let Some(reason) = self.obstacle(source).await? {
+                self.leave(reason);
+                return Ok(());
+            }
+        }
         let letters = self.send_to_queues(letters).await?;
         let topics: Vec<_> = letters.iter().map(|(topic, _)| topic.clone()).collect();
         for (topic, outcome) in topics.iter().zip(self.writer.write_to_any_partition(letters).await) {
@@ -274,11 +265,48 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
+    fn leave(&mut self, reason: String) {
+        self.done.left += 1;
+        self.done.reason.get_or_insert(reason);
+    }
+
+    /// Returns the reason if a letter may not be sent to its source, or if the reader that gave it up would not get it.
+    async fn obstacle(&self, source: &LetterSource) -> AdminResult<Option<String>> {
+        let Browser { service, caller, .. } = self.browser;
+        let LetterSource { topic, subscription } = source;
+        // Any producer can forge a dead letter that names any topic.
+        match service.access.check(caller, &Permission::Produce(Scope::Topic(topic.clone()))).await {
+            Err(Denied::Forbidden { .. }) => return Ok(Some(format!("you may not produce to {topic}"))),
+            checked => checked?,
+        }
+        // A superuser may produce anywhere, so only a topic's own policy shows that it uses another tenant's topic.
+        if topic.namespace().tenant() != self.topic.namespace().tenant()
+            && !service.policies.of(topic).await?.dead_letters.names(self.topic)
+        {
+            return Ok(Some(format!(
+                "{topic} belongs to another tenant, and its dead-letter policy does not name this topic"
+            )));
+        }
+        if topic.domain() != Domain::Persistent {
+            return Ok(None);
+        }
+        let store = &service.store;
+        let partitions = store.partitions(&topic.without_partition()).await?;
+        if partitions.is_none() && !store.topic_exists(topic).await? {
+            return Ok(Some(format!("{topic} was deleted; create it and its reader again")));
+        }
+        let Some(name) = subscription else { return Ok(None) };
+        let is_read = store.has_subscription(topic, name).await?
+            || readers::has_subscription_in_any_partition(service, topic, name).await?;
+        Ok((!is_read)
+            .then(|| format!("the queue or subscription '{name}' of {topic} was deleted; create it again")))
+    }
+
     /// Publishes the letters whose topics belong to queues, and returns the others.
-    async fn send_to_queues(&self, letters: Returned) -> AdminResult<Returned> {
+    async fn send_to_queues(&self, letters: Returned) -> AdminResult<Vec<(TopicName, Bytes)>> {
         let service = &self.browser.service;
-        let mut others = Returned::new();
-        for (topic, entry) in letters {
+        let mut others = Vec::new();
+        for (LetterSource { topic, .. }, entry) in letters {
             let mut is_sent = false;
             for protocol in &service.protocols {
                 if let Some(inspection) = protocol.inspection().filter(|_| !is_sent) {

@@ -100,9 +100,9 @@ pub use stats::{
 };
 pub use subscription::{
     AckWaiter, ConsumerUsage, DeadLetterError, DeadLetterTarget, DeadLetterWriter, Depth, Exit, GroupsOf,
-    LengthLimit, NO_HOLDER, PullTerms, Pulled, PulledMessage, QueueBrowser, QueueCommand, QueueOpened,
-    QueueOptions, QueueStatus, ResetEpoch, RetryDelay, RetryGrowth, Returned, Settlement, Traits,
-    check_subscription_name, dead_letter_notes, returned, returned_within, saved_origin,
+    LengthLimit, LetterSource, NO_HOLDER, PullTerms, Pulled, PulledMessage, QueueBrowser, QueueCommand,
+    QueueOpened, QueueOptions, QueueStatus, ResetEpoch, RetryDelay, RetryGrowth, Returned, Settlement,
+    Traits, check_subscription_name, dead_letter_notes, returned, returned_within, saved_origin,
 };
 pub use timeline::Timeline;
 pub use timer::Timer;

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use magnetar_broker_core::service::inspection::InspectionError;
 use magnetar_broker_message::Expansion;
-use magnetar_broker_queue::{LinkEvent, Links, Outcome, REQUEST_TIMEOUT};
+use magnetar_broker_queue::{Counts, LinkEvent, Links, Outcome, REQUEST_TIMEOUT};
+use magnetar_proto_pulsar::entry;
 
 use crate::topology::{Overflow, Queue};
 use crate::{Amqp, death_headers, message};
@@ -17,14 +18,14 @@ impl Amqp {
         let settings = &queue.settings;
         if settings.has_length_limit() && settings.overflow != Overflow::Reject {
             // The queue would confirm the message, and then drop or dead-letter another one.
-            let ready = self.count(queue).await?.ready;
+            let Counts { ready, ready_bytes, .. } = self.count(queue).await?;
             if settings.length_max.is_some_and(|length_max| ready >= length_max) {
                 return Err(refused("has reached its maximum length; replay the rest when it has room"));
             }
-            if settings.bytes_max.is_some() && ready > 0 {
-                return Err(refused(
-                    "has a size limit and would drop messages; replay the rest when it is empty",
-                ));
+            let bytes = entry::split(&entry).map_or(entry.len(), |parts| parts.payload.len()) as u64;
+            let fits = |bytes_max| ready_bytes.map_or(ready == 0, |used| used + bytes <= bytes_max);
+            if !settings.bytes_max.is_none_or(fits) {
+                return Err(refused("would exceed its maximum size; replay the rest when it has room"));
             }
         }
         let mut links = Links::new(&self.queues());

@@ -229,6 +229,7 @@ impl Task {
         let length_max = settings.length_max.filter(|_| settings.overflow == Overflow::DropHead);
         Counts {
             ready: status.ready.messages.min(length_max.unwrap_or(u64::MAX)),
+            ready_bytes: settings.bytes_max.map(|_| status.ready.bytes),
             unacknowledged: status.unacknowledged,
             consumers: self.consumers(),
             published: self.rate.total,

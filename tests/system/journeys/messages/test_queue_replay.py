@@ -32,11 +32,19 @@ class QueueReplay(unittest.TestCase):
         wait_for(lambda: self.ready(f"{queue}-dead") == len(bodies))
 
     def test_letters_stay_if_their_queue_was_deleted(self):
-        self.reject("gone", "abc")
-        self.channel.queue_delete("gone")
-        self.assertEqual(self.on.admin("topics replay-dead-letters gone-dead -s amqp"), {"entries": 0, "left": 3})
-        self.assertEqual(self.ready("gone-dead"), 3)
+        self.on.admin("topics create-subscription read -s audit")
+        for queue in ("gone", "read"):
+            self.reject(queue, "abc")
+            self.channel.queue_delete(queue)
+            outcome = self.on.admin(f"topics replay-dead-letters {queue}-dead -s amqp")
+            self.assertRegex(outcome.pop("reason"), f"{queue} was deleted")
+            self.assertEqual((outcome, self.ready(f"{queue}-dead")), ({"entries": 0, "left": 3}, 3))
         self.assertNotIn("persistent://public/default/gone", self.on.admin("topics list public/default"))
+
+    def test_a_replay_fills_a_queue_up_to_its_limit_in_bytes(self):
+        self.reject("small", ["aaaa", "bbbb", "cccc"], **{"x-max-length-bytes": 9})
+        self.assertIn("maximum size", self.on.attempt("admin topics replay-dead-letters small-dead -s amqp").stderr)
+        self.assertEqual((self.ready("small"), self.ready("small-dead")), (2, 1))
 
     def test_a_replay_keeps_to_the_length_limit_and_restores_the_exchange(self):
         self.reject("short", "abc", **{"x-max-length": 2})

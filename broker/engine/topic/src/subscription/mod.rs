@@ -40,7 +40,8 @@ use magnetar_proto_base::ids::Position;
 
 pub(super) use dead_letter::DeadLetterDone;
 pub use dead_letter::{
-    DeadLetterError, DeadLetterWriter, Returned, notes as dead_letter_notes, returned, returned_within,
+    DeadLetterError, DeadLetterWriter, LetterSource, Returned, notes as dead_letter_notes, returned,
+    returned_within,
 };
 pub use durability::AckWaiter;
 pub(super) use durability::{CursorWriteReady, Durability, PendingWrite, RecordChange};

@@ -248,5 +248,5 @@ async fn only_the_unacknowledged_messages_of_a_batch_are_dead_lettered() {
         .expect("the entry should be valid")
         .expect("the dead letter should name its origin");
     let texts: Vec<Bytes> = back.iter().map(|(_, entry)| entry::split(entry).unwrap().payload).collect();
-    assert_eq!((back[0].0.as_str(), &texts[..]), (TOPIC, &[Bytes::from_static(b"b")][..]));
+    assert_eq!((back[0].0.topic.as_str(), &texts[..]), (TOPIC, &[Bytes::from_static(b"b")][..]));
 }

@@ -40,7 +40,7 @@ pub async fn change(
     if let [ReaderChange::RemoveDeleted(name)] = changes {
         let record = readers.node.store.topic_record(topic).await?;
         if !record.subscriptions.contains_key(name)
-            || has_subscription_in_any_partition(readers, topic, name).await?
+            || has_subscription_in_any_partition(&readers.node, topic, name).await?
         {
             return Ok(record);
         }
@@ -48,16 +48,17 @@ pub async fn change(
     readers.node.store.change_topic_record(topic, changes, readers.node.clock.unix_ms()).await
 }
 
-async fn has_subscription_in_any_partition(
-    readers: &Readers,
+/// Returns whether a partition of the same partitioned topic has this durable subscription.
+pub async fn has_subscription_in_any_partition(
+    node: &Node,
     topic: &TopicName,
     name: &str,
 ) -> Result<bool, StoreError> {
     let whole = topic.whole();
-    let partitions = readers.node.store.partitions(&whole).await?.map_or(0, |record| record.partitions);
+    let partitions = node.store.partitions(&whole).await?.map_or(0, |record| record.partitions);
     // A subscription is usually deleted from the first partition on, so the last one answers at once.
     for number in (0..partitions).rev() {
-        if readers.node.store.has_subscription(&whole.with_partition(number), name).await? {
+        if node.store.has_subscription(&whole.with_partition(number), name).await? {
             return Ok(true);
         }
     }

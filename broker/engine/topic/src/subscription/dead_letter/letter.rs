@@ -93,8 +93,15 @@ pub(super) fn letter(
     Ok(entry::build(&metadata, &payload))
 }
 
-/// The restored messages of a dead letter, each with the topic to which it is republished.
-pub type Returned = Vec<(TopicName, Bytes)>;
+/// The restored messages of a dead letter.
+pub type Returned = Vec<(LetterSource, Bytes)>;
+
+/// The topic to which a dead letter is republished, and the subscription that gave it up.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LetterSource {
+    pub topic: TopicName,
+    pub subscription: Option<String>,
+}
 
 /// Restores the original messages from a dead letter that the broker or a client wrote, as one entry per
 /// message. Returns `None` if a message does not name its original topic.
@@ -111,8 +118,8 @@ pub fn returned_within(
     let (mut metadata, payload) = open(stored, expansion)?;
     fresh(&mut metadata, now_ms);
     let Some(messages) = messages_within(&metadata, &payload, expansion) else {
-        let topic = take_origin(&mut metadata);
-        return Ok(topic.map(|topic| vec![(topic, entry::build(&metadata, &payload))]));
+        let source = take_origin(&mut metadata);
+        return Ok(source.map(|source| vec![(source, entry::build(&metadata, &payload))]));
     };
     check_repeated(metadata.encoded_len(), messages.len())?;
     Ok(messages
@@ -160,15 +167,16 @@ fn note(properties: &mut Vec<KeyValue>, notes: &[(&str, &str)]) {
     }
 }
 
-/// Removes the dead-letter properties, restores the schema version and returns the original topic.
-fn take_origin(metadata: &mut MessageMetadata) -> Option<TopicName> {
+/// Removes the dead-letter properties, restores the schema version and returns where the message came from.
+fn take_origin(metadata: &mut MessageMetadata) -> Option<LetterSource> {
     let noted =
         |key| metadata.properties.iter().find(|property| property.key == key).map(|found| &found.value);
     let topic = noted(REAL_TOPIC)?.parse().ok()?;
+    let subscription = noted(REAL_SUBSCRIPTION).cloned();
     let version = noted(SCHEMA_VERSION).and_then(|version| version.parse::<u64>().ok());
     metadata.schema_version = version.map(|version| version.to_be_bytes().to_vec().into());
     metadata.properties.retain(|property| !notes::ALL.contains(&property.key.as_str()));
-    Some(topic)
+    Some(LetterSource { topic, subscription })
 }
 
 #[cfg(test)]
@@ -246,9 +254,9 @@ mod tests {
         let back = returned(&dead, 88)
             .expect("the entry should be valid")
             .expect("the dead letter should name its origin");
-        let [(topic, entry)] = &back[..] else { panic!("expected one message, got {back:?}") };
+        let [(source, entry)] = &back[..] else { panic!("expected one message, got {back:?}") };
         let (metadata, _) = open(entry).expect("the entry should be valid");
-        assert_eq!(topic.as_str(), TOPIC);
+        assert_eq!((source.topic.as_str(), source.subscription.as_deref()), (TOPIC, Some("s")));
         assert_eq!(metadata, MessageMetadata { publish_time: 88, ..before });
         assert_eq!(returned(entry, 99), Ok(None), "a restored message should have no origin properties");
     }

@@ -18,7 +18,7 @@ use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::ids::Position;
 
 pub(super) use drafting::Draft;
-pub use letter::{DeadLetterError, Returned, returned, returned_within};
+pub use letter::{DeadLetterError, LetterSource, Returned, returned, returned_within};
 use queue::DeadLetter;
 pub(super) use queue::{DeadLetterQueue, Target};
 
