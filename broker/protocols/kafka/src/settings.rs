@@ -376,6 +376,15 @@ mod tests {
     }
 
     #[test]
+    fn a_size_alone_does_not_let_the_default_time_remove_what_a_group_needs() {
+        for (bytes, limits) in [("-1", None), ("9", Some(retention(None, Some(9))))] {
+            let mut own = Map::new();
+            store(&mut own, &configs(&[("retention.bytes", bytes)]), true);
+            assert_eq!(TopicPolicies::new(&Map::new(), &own).retention_limits(), limits);
+        }
+    }
+
+    #[test]
     fn a_later_pulsar_retention_overrides_the_setting_until_that_is_set_again() {
         let mut own = Map::new();
         set(&mut own, Retention::NONE, &[("retention.ms", "5")]);

@@ -39,7 +39,7 @@ pub enum Retention {
     /// The message is kept for this long, and possibly longer.
     AtLeast(Duration),
     /// The message is kept until it and the newer ones have this size, or for at least this time.
-    Bytes(u64, Duration),
+    Bytes(u64, Option<Duration>),
     /// The message is kept for this long unless a subscription has consumed it. It is kept even then for a Kafka group.
     UntilConsumed(Duration),
 }

@@ -185,7 +185,8 @@ pub(super) fn is_default_retention(own: &Map<String, Value>, retention: Retentio
     let configs = stored(own);
     own.get(OWN_PROPERTY).is_some_and(|kafka| kafka.get("configs").is_some() && kafka[WAS_COMPACTED] != true)
         && !is_compacted(&configs)
-        && [RETENTION_MS, RETENTION_BYTES].iter().all(|limit| !configs.contains_key(limit.name))
+        && !configs.contains_key(RETENTION_MS.name)
+        && RETENTION_BYTES.number(&configs) < 0
         && in_units(retention) == [rounded_up(RETENTION_MS.number(&configs), MINUTE_MS), -1]
 }
 
@@ -209,6 +210,7 @@ pub(super) fn exact_retention(
     let [minutes, megabytes] = in_units(rounded);
     let has_time = minutes == rounded_up(ms, MINUTE_MS);
     let has_size = megabytes == rounded_up(bytes, MB);
+    let is_time_set = configs.contains_key(RETENTION_MS.name) || inherited != Retention::NONE;
     match (is_compacted(&configs), deletes(&configs)) {
         (true, true) if of_topic.is_some_and(|retention| overrides_compacted(retention, &configs)) => rounded,
         (true, true) if inherited == Retention::NONE || bytes == 0 => exact,
@@ -222,6 +224,10 @@ pub(super) fn exact_retention(
         },
         (true, false) => rounded,
         (false, false) if has_time && has_size => Retention { time: None, size_bytes: None },
+        // The size bounds the topic, so the default time would only cost a slow group its backlog.
+        (false, true) if has_time && has_size && bytes > 0 && !is_time_set => {
+            Retention { time: None, ..exact }
+        }
         (false, _) => Retention {
             time: if has_time && (has_size || bytes != 0) { exact.time } else { rounded.time },
             size_bytes: if has_size { exact.size_bytes } else { rounded.size_bytes },

@@ -15,7 +15,7 @@ use super::{
 /// The time for which a new cluster keeps the messages that nobody has consumed.
 const UNREAD_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// The default of Kafka's `retention.ms`, which also applies beside a `retention.bytes`.
+/// The default of Kafka's `retention.ms`, which applies beside a `retention.bytes` in a compacted topic.
 const KAFKA_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 impl Plan {
@@ -127,7 +127,10 @@ fn topic(plan: &TopicPlan) -> Topic {
         RetentionPlan::Unlimited => Retention::Unlimited,
         RetentionPlan::None if matches!(compaction, Compaction::ReplacesLog { .. }) => Retention::Unlimited,
         RetentionPlan::None => Retention::UntilConsumed(UNREAD_RETENTION),
-        RetentionPlan::KafkaBytes(bytes) => Retention::Bytes(bytes, KAFKA_RETENTION),
+        RetentionPlan::KafkaBytes(bytes) => {
+            let is_compacted = matches!(plan.compaction, CompactionPlan::Kafka { .. });
+            Retention::Bytes(bytes, is_compacted.then_some(KAFKA_RETENTION))
+        }
         RetentionPlan::OneMinute => finite(Duration::from_secs(60)),
         RetentionPlan::KafkaTime(time) => finite(time),
     };

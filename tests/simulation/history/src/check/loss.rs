@@ -162,7 +162,7 @@ pub(super) fn may_be_removed(
         (_, Retention::Bytes(limit, _)) if bytes_max(model, reader.topic, sent, time) >= limit => {
             return true;
         }
-        (_, Retention::Bytes(_, time)) => Some(time),
+        (_, Retention::Bytes(_, time)) => time,
         (_, Retention::Unlimited) => None,
     };
     let evicts = |change: &Change| match *change {

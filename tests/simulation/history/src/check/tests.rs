@@ -193,7 +193,7 @@ fn a_limit_on_the_size_excuses_a_loss_only_if_enough_was_stored() {
     let story = story().with(|story| story.producer.duplicates = Duplicates::Never);
     for (limit, violated) in [(2_000, None), (2_001, Some(Rule::NothingLost))] {
         let retained = story.clone().with(|story| {
-            story.topic.retention = Retention::Bytes(limit, seconds(1_000));
+            story.topic.retention = Retention::Bytes(limit, None);
             story.reader.source = Source::Log;
         });
         let evicted = story.clone().request(Change::Evict { topic: 0, limit: Limit::Bytes(limit) }, None);
