@@ -68,6 +68,10 @@ pub(super) enum IdReuse {
 /// Maximum number of checksums in [`Latest`]. A further entry with that publish time counts as new if it is resent.
 const CHECKSUMS_MAX: usize = 256;
 
+/// Number of a producer's first entries whose checksums are all kept. Ids are reused only for as many messages as were
+/// pending before the first receipt, which are at most 1,000 by default.
+const FIRST_ENTRIES_MAX: usize = 2_048;
+
 /// The highest publish time of a sender, and the checksums of its entries with that time.
 #[derive(Clone, PartialEq, Message)]
 struct Latest {
@@ -75,6 +79,9 @@ struct Latest {
     publish_ms: u64,
     #[prost(fixed32, repeated, tag = "2")]
     checksums: Vec<u32>,
+    /// The checksums of all the sender's entries, or none if they are too many or not all known.
+    #[prost(fixed32, repeated, tag = "3")]
+    all: Vec<u32>,
 }
 
 impl Latest {
@@ -83,7 +90,18 @@ impl Latest {
             && entry.checksum.is_some_and(|checksum| self.checksums.contains(&checksum))
     }
 
-    fn record(&mut self, entry: &Identity) {
+    /// Returns whether an entry may have been stored before the latest ones.
+    fn may_follow(&self, entry: &Identity) -> bool {
+        entry.publish_ms < self.publish_ms
+            && (self.all.is_empty() || entry.checksum.is_some_and(|checksum| self.all.contains(&checksum)))
+    }
+
+    fn record(&mut self, entry: &Identity, is_first: bool) {
+        if self.all.len() == FIRST_ENTRIES_MAX {
+            self.all = Vec::new();
+        } else if is_first || !self.all.is_empty() {
+            self.all.extend(entry.checksum);
+        }
         if entry.publish_ms > self.publish_ms {
             self.publish_ms = entry.publish_ms;
             self.checksums.clear();
@@ -138,11 +156,9 @@ impl Progress {
     ) -> bool {
         let reuses_ids = guards::REUSED_ID_IS_NO_DUPLICATE.stops(client.id_reuse != IdReuse::Never);
         match if reuses_ids { client.id_reuse } else { IdReuse::Never } {
-            // A new entry with a reused id is not older than the latest ones.
             IdReuse::AfterReconnect if client.is_reconnected => self.latest.as_ref().is_some_and(|latest| {
                 latest.contains(entry)
-                    || (entry.publish_ms < latest.publish_ms
-                        && self.contains_id(entry, client, highest_in_batch))
+                    || (latest.may_follow(entry) && self.contains_id(entry, client, highest_in_batch))
             }),
             IdReuse::Never | IdReuse::AfterReconnect => self.contains_id(entry, client, highest_in_batch),
             IdReuse::ByEachProducer => false,
@@ -224,7 +240,8 @@ impl Progress {
         let publish_ms = entry.publish_ms;
         self.track_overtaking(entry);
         if !matches!(entry.place, Place::Replicated { .. }) {
-            self.latest.get_or_insert_default().record(entry);
+            let is_first = self.highest.is_none() && self.latest.is_none();
+            self.latest.get_or_insert_default().record(entry, is_first);
         }
         match entry.place {
             Place::Message { sequence_id } => {

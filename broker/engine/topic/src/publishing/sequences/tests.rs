@@ -274,12 +274,15 @@ proptest! {
         stored in 0..6_u64,
         pending in 1..6_u64,
         messages_per_ms in 1..20_u64,
+        // The clock may step back, and a delayed message overtakes an older batch.
+        setbacks in prop_oneof![Just(vec![0; 20]), prop::collection::vec(0..50_u64, 20)],
         is_batched: bool,
     ) {
         let ids = (0..stored + pending).chain(stored..stored + pending + 2);
         let sends = Vec::from_iter(ids.zip(0_u64..).map(|(id, number)| {
             let num_messages_in_batch = is_batched.then_some(1);
-            let metadata = MessageMetadata { num_messages_in_batch, ..metadata("p", id, number / messages_per_ms) };
+            let time = 50 + number / messages_per_ms - setbacks[number as usize];
+            let metadata = MessageMetadata { num_messages_in_batch, ..metadata("p", id, time) };
             sent(metadata, &number.to_be_bytes())
         }));
         let mut topic = Topic::default();
@@ -292,7 +295,10 @@ proptest! {
             }
             topic.crash();
             topic.client.is_reconnected = true;
-            prop_assert!(sends[..=number].iter().all(|again| !topic.store(again)), "resent up to {number}");
+            // In doubt, a batch is stored again.
+            if !is_batched || setbacks.iter().all(|ms| *ms == 0) {
+                prop_assert!(sends[..=number].iter().all(|again| !topic.store(again)), "resent up to {number}");
+            }
         }
     }
 
