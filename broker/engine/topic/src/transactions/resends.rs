@@ -25,6 +25,10 @@ impl Fingerprint {
         let checksum = entry::split(&with_checksum(sent.clone())).ok()?.checksum?;
         Some(Fingerprint((summary.sequence_id << u32::BITS) | u64::from(checksum)))
     }
+
+    fn sequence_id(self) -> u64 {
+        self.0 >> u32::BITS
+    }
 }
 
 /// The latest entries of a transaction in the order of the log, including those that are not durable yet.
@@ -34,6 +38,10 @@ pub(super) struct RecentEntries(VecDeque<(Position, Fingerprint)>);
 impl RecentEntries {
     pub(super) fn push(&mut self, position: Position, fingerprint: Fingerprint) {
         if self.0.len() == ENTRIES_MAX {
+            // The copy of a forgotten entry must not displace those that its client resends next.
+            if self.0.front().is_some_and(|(_, oldest)| fingerprint.sequence_id() < oldest.sequence_id()) {
+                return;
+            }
             self.0.pop_front();
         }
         self.0.push_back((position, fingerprint));
@@ -54,6 +62,20 @@ mod tests {
     use magnetar_proto_base::ids::{EntryId, LedgerId};
 
     use super::*;
+
+    #[test]
+    fn a_resend_of_more_than_the_limit_repeats_only_the_forgotten_entries() {
+        let sent = || (0..ENTRIES_MAX as u64 + 9).map(|id| Fingerprint(id << u32::BITS));
+        let mut recent = RecentEntries::default();
+        let mut stored = 0;
+        for fingerprint in sent().chain(sent()) {
+            if !recent.contains(fingerprint) {
+                recent.push(Position::new(LedgerId(1), EntryId(stored)), fingerprint);
+                stored += 1;
+            }
+        }
+        assert_eq!(stored, ENTRIES_MAX as u64 + 18);
+    }
 
     #[test]
     fn a_snapshot_gets_only_the_latest_entries_that_it_covers() {
