@@ -500,14 +500,15 @@ impl Subscription {
             return Some(Target::Protocol(exit));
         }
         let of_policy = cx.topic.policies.dead_letters.of(&cx.topic.name, &self.name);
+        let default =
+            || default_dead_letter_topic(&cx.topic.name, &self.name).filter(|_| options.keeps_exhausted);
         match (exit, of_policy) {
             (Exit::Expired | Exit::Dropped, _) => None,
+            (_, Some((_, topic))) if default().as_ref() == Some(&topic) => Some(Target::DefaultTopic(topic)),
             (_, Some((_, topic))) => Some(Target::Topic(topic)),
             (Exit::Poisoned, None) => options.poisoned_letters.as_ref().map(|_| Target::Protocol(exit)),
-            (Exit::Exhausted, None) if options.keeps_exhausted => {
-                default_dead_letter_topic(&cx.topic.name, &self.name).map(Target::DefaultTopic)
-            }
-            (Exit::Exhausted | Exit::Rejected, None) => None,
+            (Exit::Exhausted, None) => default().map(Target::DefaultTopic),
+            (Exit::Rejected, None) => None,
         }
     }
 
