@@ -1,10 +1,11 @@
 //! Encodes and decodes Pulsar's binary protocol and storage formats: frames, commands, entries, message
 //! metadata and batches.
 //!
-//! The broker, Magnetar's client and readers of stored entries use this crate. It must never track session
-//! state: the caller decides which commands are allowed and what ids refer to.
+//! The broker, Magnetar's client and readers of stored entries use this crate. It must never do IO. The
+//! codecs track no session state; only [`client`] knows what the ids on a connection refer to.
 
 pub mod batch;
+pub mod client;
 pub mod command;
 pub mod entry;
 pub mod frame;

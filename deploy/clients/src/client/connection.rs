@@ -3,30 +3,25 @@
 //!
 //! Lookups, producers and consumers share connections. This module does not parse message contents.
 
-use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_common::identity::CredentialsFrom;
 use magnetar_common::net::{ReadHalf, Stream, WriteHalf};
-use magnetar_proto_pulsar::Command;
-use magnetar_proto_pulsar::api::{
-    AuthData, CommandAuthResponse, CommandConnect, CommandConnected, CommandMessage, CommandPing, CommandPong,
-};
+use magnetar_proto_pulsar::client::{self, Recipient, Session};
 use magnetar_proto_pulsar::frame::{self, Decoder, Frame, MAX_FRAME_SIZE, MAX_MESSAGE_SIZE};
-use parking_lot::{Mutex, MutexGuard};
+use magnetar_proto_pulsar::{Command, api};
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Notify, mpsc, oneshot};
-use tokio::task::AbortHandle;
+use tokio::task::JoinSet;
 
 use super::ClientError;
 use super::transport::Transport;
 
-/// The newest Pulsar protocol version. The broker replies with the lower of this and its own version.
-const PROTOCOL_VERSION: i32 = 21;
+const CLIENT_VERSION: &str = concat!("magnetar-", env!("CARGO_PKG_VERSION"));
 /// Timeout for connecting and for each request, equal to the default of the official clients.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval of the keepalive timer. The client sends a ping after one silent interval, and gives up after the next.
@@ -44,7 +39,7 @@ pub(super) enum ProducerEvent {
 /// A MESSAGE frame that the broker sent to a consumer.
 #[derive(Debug)]
 pub(super) struct Delivery {
-    pub(super) command: CommandMessage,
+    pub(super) command: api::CommandMessage,
     pub(super) entry: Bytes,
 }
 
@@ -77,21 +72,20 @@ impl Response {
     }
 }
 
-/// A shared connection; it closes when the last clone is dropped.
-#[derive(Clone)]
-pub(super) struct Connection(Arc<Guard>);
-
-struct Guard {
-    shared: Arc<Shared>,
-    reader: AbortHandle,
-    writer: AbortHandle,
+/// The channel to a producer or consumer, which closes when the broker closes that member. The protocol bounds it:
+/// the broker sends one receipt per in-flight message and one message per permit.
+pub(super) enum Member {
+    Producer(mpsc::UnboundedSender<ProducerEvent>),
+    Consumer(mpsc::UnboundedSender<Delivery>),
 }
 
-impl Drop for Guard {
-    fn drop(&mut self) {
-        self.reader.abort();
-        self.writer.abort();
-    }
+type Reply = oneshot::Sender<Result<Command, ClientError>>;
+
+/// A shared connection; it closes when the last clone is dropped, which aborts its tasks.
+#[derive(Clone)]
+pub(super) struct Connection {
+    shared: Arc<Shared>,
+    _tasks: Arc<JoinSet<()>>,
 }
 
 struct Shared {
@@ -99,21 +93,9 @@ struct Shared {
     /// in-flight messages, and all other frames are small requests or replies.
     outbox: Mutex<BytesMut>,
     wake_writer: Notify,
-    routes: Mutex<Routes>,
-    next_id: AtomicU64,
+    session: Mutex<Session<Reply, Member, ClientError>>,
     max_message_bytes: usize,
     credentials: CredentialsFrom,
-}
-
-/// The receivers of incoming frames, by request, producer and consumer id. The channels are bounded by the
-/// protocol: the broker sends one receipt per in-flight message and one message per permit.
-#[derive(Default)]
-struct Routes {
-    requests: HashMap<u64, oneshot::Sender<Result<Command, ClientError>>>,
-    producers: HashMap<u64, mpsc::UnboundedSender<ProducerEvent>>,
-    consumers: HashMap<u64, mpsc::UnboundedSender<Delivery>>,
-    /// The reason why the connection closed. Set once; no request is registered afterwards.
-    closed: Option<ClientError>,
 }
 
 impl Connection {
@@ -147,44 +129,33 @@ impl Connection {
             credentials: credentials.clone(),
             outbox: Mutex::default(),
             wake_writer: Notify::new(),
-            routes: Mutex::default(),
-            next_id: AtomicU64::new(1),
+            session: Mutex::default(),
             max_message_bytes: announced.filter(|size| *size > 0).unwrap_or(MAX_MESSAGE_SIZE),
         });
-        let reading = tokio::spawn(read_all(shared.clone(), reader, buffer));
-        let writing = tokio::spawn(write_all(shared.clone(), writer));
-        let guard = Guard { shared, reader: reading.abort_handle(), writer: writing.abort_handle() };
-        Ok(Self(Arc::new(guard)))
-    }
-
-    /// Returns whether the connection is still open.
-    pub(super) fn is_open(&self) -> bool {
-        self.0.shared.routes().closed.is_none()
+        let mut tasks = JoinSet::new();
+        tasks.spawn(read_all(shared.clone(), reader, buffer));
+        tasks.spawn(write_all(shared.clone(), writer));
+        Ok(Self { shared, _tasks: Arc::new(tasks) })
     }
 
     /// Returns the reason why the connection closed, or `None` if it is open.
     pub(super) fn closed(&self) -> Option<ClientError> {
-        self.0.shared.routes().closed.clone()
+        self.shared.session.lock().check_open().err()
     }
 
     /// Returns the broker's size limit for a message's metadata and payload, in bytes.
     pub(super) fn max_message_bytes(&self) -> usize {
-        self.0.shared.max_message_bytes
-    }
-
-    /// Returns a request, producer or consumer id that is unique on this connection.
-    pub(super) fn next_id(&self) -> u64 {
-        self.0.shared.next_id.fetch_add(1, Ordering::Relaxed)
+        self.shared.max_message_bytes
     }
 
     /// Queues a command without waiting.
     pub(super) fn send(&self, command: Command) {
-        self.0.shared.queue(|out| frame::encode(command, out));
+        self.shared.send(command);
     }
 
     /// Queues a command followed by a message payload, without waiting.
     pub(super) fn send_with_payload(&self, command: Command, payload: &[u8]) {
-        self.0.shared.queue(|out| {
+        self.shared.queue(|out| {
             frame::encode_with_payload(command, payload.len(), out);
             out.extend_from_slice(payload);
         });
@@ -195,46 +166,31 @@ impl Connection {
     pub(super) async fn request(&self, build: impl FnOnce(u64) -> Command) -> Result<Command, ClientError> {
         let result = self.begin_request(build).wait().await;
         if matches!(result, Err(ClientError::Timeout(_))) {
-            self.0.shared.routes().requests.retain(|_, answer| !answer.is_closed());
+            self.shared.session.lock().remove_cancelled(Reply::is_closed);
         }
         result
     }
 
     /// Sends a request like [`Connection::request`], without waiting for its response.
     pub(super) fn begin_request(&self, build: impl FnOnce(u64) -> Command) -> Response {
-        let request_id = self.next_id();
-        let (answer, receiver) = oneshot::channel();
-        {
-            let mut routes = self.0.shared.routes();
-            if let Some(reason) = &routes.closed {
-                return Response { receiver, result: Some(Err(reason.clone())) };
-            }
-            routes.requests.insert(request_id, answer);
+        let (reply, receiver) = oneshot::channel();
+        let request_id = self.shared.session.lock().begin_request(reply);
+        match request_id {
+            Ok(request_id) => self.send(build(request_id)),
+            Err(reason) => return Response { receiver, result: Some(Err(reason)) },
         }
-        self.send(build(request_id));
         Response { receiver, result: None }
     }
 
-    /// Returns a channel for the receipts and errors of producer `id`. The channel closes when the broker
-    /// closes the producer.
-    pub(super) fn register_producer(&self, id: u64) -> mpsc::UnboundedReceiver<ProducerEvent> {
-        let (events, receiver) = mpsc::unbounded_channel();
-        self.0.shared.routes().producers.insert(id, events);
-        receiver
-    }
-
-    /// Returns a channel for the messages of consumer `id`. The channel closes when the broker closes the
-    /// consumer.
-    pub(super) fn register_consumer(&self, id: u64) -> mpsc::UnboundedReceiver<Delivery> {
-        let (deliveries, receiver) = mpsc::unbounded_channel();
-        self.0.shared.routes().consumers.insert(id, deliveries);
-        receiver
+    /// Adds a producer or consumer, and returns its id.
+    pub(super) fn join(&self, member: Member) -> Result<u64, ClientError> {
+        self.shared.session.lock().join(member)
     }
 }
 
 impl Shared {
-    fn routes(&self) -> MutexGuard<'_, Routes> {
-        self.routes.lock()
+    fn send(&self, command: Command) {
+        self.queue(|out| frame::encode(command, out));
     }
 
     fn queue(&self, append: impl FnOnce(&mut BytesMut)) {
@@ -245,100 +201,71 @@ impl Shared {
     /// Marks the connection as closed, fails all pending requests, and closes all producer and consumer
     /// channels.
     fn close(&self, reason: ClientError) {
-        let mut routes = self.routes();
-        routes.closed.get_or_insert(reason.clone());
-        for (_, answer) in routes.requests.drain() {
-            let _ = answer.send(Err(reason.clone()));
+        let (requests, members) = self.session.lock().close(reason.clone());
+        drop(members);
+        for reply in requests.into_values() {
+            let _ = reply.send(Err(reason.clone()));
         }
-        routes.producers.clear();
-        routes.consumers.clear();
     }
 
     fn handle(&self, Frame { command, payload }: Frame) -> Result<(), ClientError> {
-        let mut routes = self.routes();
         match command {
-            Command::SendReceipt(receipt) => {
-                routes.notify_producer(
-                    receipt.producer_id,
-                    ProducerEvent::Stored { sequence_id: receipt.sequence_id },
-                );
-            }
-            Command::SendError(refused) => {
-                let error = ClientError::refused(refused.error, refused.message);
-                routes.notify_producer(refused.producer_id, ProducerEvent::Failed(error));
-            }
-            Command::Message(message) => {
-                let entry =
-                    payload.ok_or_else(|| ClientError::Protocol("a MESSAGE frame has no payload".into()))?;
-                if let Some(consumer) = routes.consumers.get(&message.consumer_id) {
-                    let _ = consumer.send(Delivery { command: message, entry });
-                }
-            }
-            Command::Ping(_) => {
-                drop(routes);
-                self.queue(|out| frame::encode(Command::Pong(CommandPong {}), out));
-            }
+            Command::Ping(_) => self.send(api::CommandPong {}.into()),
             Command::AuthChallenge(_) => {
-                drop(routes);
-                let answer = CommandAuthResponse {
-                    response: Some(auth_data(&self.credentials)?),
-                    ..Default::default()
-                };
-                self.queue(|out| frame::encode(answer.into(), out));
+                let response = Some(auth_data(&self.credentials)?);
+                self.send(api::CommandAuthResponse { response, ..Default::default() }.into());
             }
-            Command::CloseProducer(close) => drop(routes.producers.remove(&close.producer_id)),
-            Command::CloseConsumer(close) => drop(routes.consumers.remove(&close.consumer_id)),
-            Command::Error(refused) => {
-                let error = ClientError::refused(refused.error, refused.message);
-                routes.answer(refused.request_id, Err(error));
+            Command::CloseProducer(close) => drop(self.session.lock().leave(close.producer_id)),
+            Command::CloseConsumer(close) => drop(self.session.lock().leave(close.consumer_id)),
+            Command::Message(_) if payload.is_none() => {
+                return Err(ClientError::Protocol("a MESSAGE frame has no payload".into()));
             }
-            Command::AckResponse(response) => {
-                let request_id = response.request_id();
-                let answer = match response.error {
-                    Some(code) => Err(ClientError::refused(code, response.message().to_owned())),
-                    None => Ok(Command::AckResponse(response)),
-                };
-                routes.answer(request_id, answer);
-            }
-            other => {
-                if let Some(request_id) = answered_request(&other) {
-                    routes.answer(request_id, Ok(other));
+            // This client sends a confirmed acknowledgement as a request.
+            Command::AckResponse(ref response) => {
+                if let Some(reply) = self.session.lock().end_request(response.request_id()) {
+                    respond(reply, command);
                 }
             }
+            _ => match self.session.lock().route(&command) {
+                Some(Recipient::Request(reply)) => respond(reply, command),
+                Some(Recipient::Member(member)) => notify(member, command, payload),
+                None => {}
+            },
         }
         Ok(())
     }
 }
 
-impl Routes {
-    fn notify_producer(&self, id: u64, event: ProducerEvent) {
-        if let Some(producer) = self.producers.get(&id) {
-            let _ = producer.send(event);
+/// Passes a response to its request, which may have been cancelled.
+fn respond(reply: Reply, response: Command) {
+    let _ = reply.send(match response {
+        Command::Error(refused) => Err(ClientError::refused(refused.error, refused.message)),
+        Command::AckResponse(api::CommandAckResponse { error: Some(code), message, .. }) => {
+            Err(ClientError::refused(code, message.unwrap_or_default()))
         }
-    }
+        response => Ok(response),
+    });
+}
 
-    fn answer(&mut self, request_id: u64, answer: Result<Command, ClientError>) {
-        if let Some(request) = self.requests.remove(&request_id) {
-            let _ = request.send(answer);
+/// Passes a command to its producer or consumer, which may have been dropped.
+fn notify(member: &Member, command: Command, payload: Option<Bytes>) {
+    match (member, command, payload) {
+        (Member::Producer(events), Command::SendReceipt(receipt), _) => {
+            let _ = events.send(ProducerEvent::Stored { sequence_id: receipt.sequence_id });
         }
+        (Member::Producer(events), Command::SendError(refused), _) => {
+            let _ = events.send(ProducerEvent::Failed(ClientError::refused(refused.error, refused.message)));
+        }
+        (Member::Consumer(deliveries), Command::Message(command), Some(entry)) => {
+            let _ = deliveries.send(Delivery { command, entry });
+        }
+        _ => {}
     }
 }
 
-/// Returns the request id of a response, for the request types that this client sends.
-fn answered_request(command: &Command) -> Option<u64> {
-    match command {
-        Command::Success(answer) => Some(answer.request_id),
-        Command::ProducerSuccess(answer) => Some(answer.request_id),
-        Command::PartitionMetadataResponse(answer) => Some(answer.request_id),
-        Command::LookupTopicResponse(answer) => Some(answer.request_id),
-        _ => None,
-    }
-}
-
-fn auth_data(credentials: &CredentialsFrom) -> Result<AuthData, ClientError> {
+fn auth_data(credentials: &CredentialsFrom) -> Result<api::AuthData, ClientError> {
     let credentials = credentials.read().map_err(|error| ClientError::Credentials(error.to_string()))?;
-    let (method, data) = credentials.method();
-    Ok(AuthData { auth_method_name: Some(method.into()), auth_data: Some(Bytes::copy_from_slice(data)) })
+    Ok(client::auth_data(credentials.method()))
 }
 
 async fn write(writer: &mut WriteHalf, bytes: &[u8]) -> std::io::Result<()> {
@@ -351,20 +278,14 @@ async fn handshake(
     reader: &mut ReadHalf,
     writer: &mut WriteHalf,
     buffer: &mut BytesMut,
-    auth: AuthData,
+    auth: api::AuthData,
     proxied_broker: Option<&str>,
-) -> Result<CommandConnected, ClientError> {
+) -> Result<api::CommandConnected, ClientError> {
     let lost = |error: std::io::Error| ClientError::Lost(error.to_string());
     let mut out = BytesMut::new();
-    let connect = CommandConnect {
-        client_version: concat!("magnetar-", env!("CARGO_PKG_VERSION")).to_owned(),
-        protocol_version: Some(PROTOCOL_VERSION),
-        auth_method_name: auth.auth_method_name,
-        auth_data: auth.auth_data,
-        proxy_to_broker_url: proxied_broker.map(str::to_owned),
-        ..Default::default()
-    };
-    frame::encode(Command::Connect(Box::new(connect)), &mut out);
+    let mut connect = client::connect(CLIENT_VERSION, auth);
+    connect.proxy_to_broker_url = proxied_broker.map(str::to_owned);
+    frame::encode(connect.into(), &mut out);
     write(writer, &out).await.map_err(lost)?;
     let mut decoder = Decoder::new(MAX_FRAME_SIZE);
     loop {
@@ -411,7 +332,7 @@ async fn read_all(shared: Arc<Shared>, mut reader: ReadHalf, mut buffer: BytesMu
                 expiries += 1;
                 match expiries {
                     1 => {}
-                    2 => shared.queue(|out| frame::encode(Command::Ping(CommandPing {}), out)),
+                    2 => shared.send(api::CommandPing {}.into()),
                     _ => break ClientError::Lost("the broker did not respond to a ping".into()),
                 }
             }

@@ -9,13 +9,12 @@ use magnetar_proto_pulsar::Command;
 use magnetar_proto_pulsar::api::command_ack::AckType;
 use magnetar_proto_pulsar::api::command_subscribe::InitialPosition;
 pub use magnetar_proto_pulsar::api::command_subscribe::SubType;
-use magnetar_proto_pulsar::api::{
-    CommandAck, CommandCloseConsumer, CommandFlow, CommandSubscribe, MessageIdData,
-};
+use magnetar_proto_pulsar::api::{CommandFlow, CommandSubscribe, MessageIdData};
+use magnetar_proto_pulsar::client::{ack, close_consumer};
 use tokio::sync::mpsc;
 
 use super::chunks::Chunks;
-use super::connection::{Connection, Delivery, Response};
+use super::connection::{Connection, Delivery, Member, Response};
 use super::entry::{Ack, Decoded, Entry};
 use super::{Client, ClientError};
 
@@ -70,7 +69,7 @@ impl Consumer {
     pub async fn resubscribe(&mut self, client: &Client) -> Result<(), ClientError> {
         let old = &self.attachment;
         if !old.deliveries.is_closed() {
-            old.connection.send(old.close_command(old.connection.next_id()));
+            old.connection.begin_request(|request_id| close_consumer(old.id, request_id));
         }
         let connection = client.connection_to(&self.wanted.topic).await?;
         // A stored topic that is missing now was deleted. A non-persistent one exists only while it is in use.
@@ -133,7 +132,7 @@ impl Consumer {
         if self.wanted.confirms_acks {
             self.unconfirmed.push_back((self.attachment.send_confirmed_ack(ids.clone()), ids));
         } else {
-            self.attachment.connection.send(self.attachment.ack_command(ids, None));
+            self.attachment.connection.send(ack(self.attachment.id, AckType::Individual, ids, None));
         }
     }
 
@@ -147,7 +146,7 @@ impl Consumer {
     pub async fn close(mut self) -> Result<(), ClientError> {
         self.flush_acks();
         let attachment = &self.attachment;
-        attachment.connection.request(|request_id| attachment.close_command(request_id)).await.map(drop)
+        attachment.connection.request(|request_id| close_consumer(attachment.id, request_id)).await.map(drop)
     }
 
     async fn wait_for_confirmations(&mut self, left_max: usize) -> Result<(), ClientError> {
@@ -161,8 +160,8 @@ impl Consumer {
 
 impl Attachment {
     async fn open(connection: Connection, wanted: &Subscribe, may_create: bool) -> Result<Self, ClientError> {
-        let id = connection.next_id();
-        let deliveries = connection.register_consumer(id);
+        let (sender, deliveries) = mpsc::unbounded_channel();
+        let id = connection.join(Member::Consumer(sender))?;
         let position = if wanted.from_earliest { InitialPosition::Earliest } else { InitialPosition::Latest };
         let ask = |request_id| {
             Command::Subscribe(Box::new(CommandSubscribe {
@@ -185,25 +184,6 @@ impl Attachment {
     }
 
     fn send_confirmed_ack(&self, ids: Vec<MessageIdData>) -> Response {
-        self.connection.begin_request(|request_id| self.ack_command(ids, Some(request_id)))
-    }
-
-    fn ack_command(&self, message_id: Vec<MessageIdData>, request_id: Option<u64>) -> Command {
-        let ack_type = AckType::Individual as i32;
-        Command::Ack(CommandAck {
-            consumer_id: self.id,
-            ack_type,
-            message_id,
-            request_id,
-            ..Default::default()
-        })
-    }
-
-    fn close_command(&self, request_id: u64) -> Command {
-        Command::CloseConsumer(CommandCloseConsumer {
-            consumer_id: self.id,
-            request_id,
-            ..Default::default()
-        })
+        self.connection.begin_request(|request_id| ack(self.id, AckType::Individual, ids, Some(request_id)))
     }
 }

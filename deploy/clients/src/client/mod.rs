@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use magnetar_common::Environment;
 use magnetar_common::identity::CredentialsFrom;
+use magnetar_proto_pulsar::api::command_lookup_topic_response::LookupType;
 use magnetar_tools::login::Login;
 use tokio::sync::Mutex;
 
@@ -131,14 +132,14 @@ impl Client {
         let mut authoritative = false;
         for _ in 0..lookup::REDIRECTS_MAX {
             let connection = self.connection(route.clone()).await?;
-            let response = lookup::lookup(&connection, topic, authoritative, self.service.scheme).await?;
-            let broker = response.broker.parse::<ServiceUrl>()?.addresses()[0].clone();
-            route = if response.through_proxy {
+            let (broker, response) =
+                lookup::lookup(&connection, topic, authoritative, self.service.scheme).await?;
+            route = if response.proxy_through_service_url() {
                 Route { dial: service.dial.clone(), proxied_broker: Some(broker) }
             } else {
                 Route { dial: broker, proxied_broker: None }
             };
-            if response.is_final {
+            if response.response() == LookupType::Connect {
                 // Over QUIC each producer and consumer gets its own stream, which avoids head-of-line
                 // blocking between them.
                 return match self.service.scheme {
@@ -146,7 +147,7 @@ impl Client {
                     Scheme::Plain | Scheme::Tls => self.connection(route).await,
                 };
             }
-            authoritative = response.authoritative;
+            authoritative = response.authoritative();
         }
         Err(ClientError::Redirected(topic.to_owned()))
     }
@@ -158,7 +159,7 @@ impl Client {
 
     async fn connection(&self, route: Route) -> Result<Connection, ClientError> {
         let mut connections = self.connections.lock().await;
-        if let Some(connection) = connections.get(&route).filter(|connection| connection.is_open()) {
+        if let Some(connection) = connections.get(&route).filter(|connection| connection.closed().is_none()) {
             return Ok(connection.clone());
         }
         let connection = self.open(&route).await?;

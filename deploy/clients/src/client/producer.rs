@@ -7,13 +7,12 @@ use std::collections::VecDeque;
 
 use magnetar_common::clock::SharedClock;
 use magnetar_proto_pulsar::Command;
-use magnetar_proto_pulsar::api::{
-    CommandCloseProducer, CommandProducer, CommandProducerSuccess, CommandSend,
-};
+use magnetar_proto_pulsar::api::{CommandProducer, CommandProducerSuccess, CommandSend};
+use magnetar_proto_pulsar::client::close_producer;
 use tokio::sync::mpsc;
 
 use super::batcher::{Batcher, Outgoing};
-use super::connection::{Connection, ProducerEvent};
+use super::connection::{Connection, Member, ProducerEvent};
 use super::{Batching, Client, ClientError, Message};
 
 /// The broker's confirmation that it stored the messages of one SEND.
@@ -63,7 +62,7 @@ impl<T> Producer<T> {
     pub async fn reconnect(&mut self, client: &Client) -> Result<(), ClientError> {
         let old = &self.attachment;
         if !self.is_closed() {
-            old.connection.send(old.close_command(old.connection.next_id()));
+            old.connection.begin_request(|request_id| close_producer(old.id, request_id));
         }
         let connection = client.connection_to(&self.topic).await?;
         self.epoch += 1;
@@ -139,7 +138,7 @@ impl<T> Producer<T> {
             on_receipt(self.receipt().await?);
         }
         let attachment = &self.attachment;
-        attachment.connection.request(|request_id| attachment.close_command(request_id)).await.map(drop)
+        attachment.connection.request(|request_id| close_producer(attachment.id, request_id)).await.map(drop)
     }
 
     fn transmit(&mut self, outgoing: Outgoing<T>) {
@@ -173,8 +172,8 @@ impl Attachment {
         name: Option<String>,
         epoch: u64,
     ) -> Result<(Self, CommandProducerSuccess), ClientError> {
-        let id = connection.next_id();
-        let events = connection.register_producer(id);
+        let (sender, events) = mpsc::unbounded_channel();
+        let id = connection.join(Member::Producer(sender))?;
         let ask = |request_id| {
             Command::Producer(Box::new(CommandProducer {
                 topic: topic.to_owned(),
@@ -204,13 +203,5 @@ impl Attachment {
             ..Default::default()
         };
         self.connection.send_with_payload(Command::Send(send), entry);
-    }
-
-    fn close_command(&self, request_id: u64) -> Command {
-        Command::CloseProducer(CommandCloseProducer {
-            producer_id: self.id,
-            request_id,
-            ..Default::default()
-        })
     }
 }

@@ -4,20 +4,21 @@
 //! Commands can be queued before the connection is established. The task in `socket` connects, writes the
 //! commands, and passes the responses back.
 
-use std::collections::HashMap;
 use std::fmt::Display;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use magnetar_broker_topic::{Attached, TopicEvent};
 use magnetar_common::budget::{ByteBudget, Ticket};
+use magnetar_proto_pulsar::client::{self, Recipient, Session};
 use magnetar_proto_pulsar::frame::MAX_MESSAGE_SIZE;
 use magnetar_proto_pulsar::{Command, api};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::output::Output;
+use super::wire;
 use crate::client::ClientError;
 
 /// Maximum size of queued commands beyond the connection's entry budget. Exceeding it means that the owner is
@@ -28,6 +29,9 @@ const COMMAND_BYTES_MAX: usize = 16 << 20;
 /// not block.
 pub(in crate::client) type Listener = Arc<dyn Fn(TopicEvent) + Send + Sync>;
 
+/// `Attached::Producer` or `Attached::Consumer`.
+type Kind = fn(u64) -> Attached;
+
 type Reply = oneshot::Sender<Result<Command, ClientError>>;
 
 pub(super) struct Connection {
@@ -36,8 +40,6 @@ pub(super) struct Connection {
     /// Entries are charged to this budget until they have a receipt.
     pub(super) budget: ByteBudget,
     pub(super) is_quic: AtomicBool,
-    /// The next id. Requests, producers and consumers share one sequence of ids.
-    next_id: AtomicU64,
     state: Mutex<State>,
     /// Wakes the writer.
     queued: Notify,
@@ -46,15 +48,12 @@ pub(super) struct Connection {
 #[derive(Default)]
 struct State {
     output: Output,
-    requests: HashMap<u64, Reply>,
-    members: HashMap<u64, (Attached, Listener)>,
+    session: Session<Reply, (Kind, Listener), ClientError>,
     /// The maximum message size that the owner has announced.
     message_bytes_max: Option<usize>,
     is_magnetar: bool,
     /// Whether a producer or consumer has joined since the last call of [`Connection::close_if_unused`].
     was_used: bool,
-    /// The reason why the connection is closed.
-    failure: Option<ClientError>,
 }
 
 /// A producer or consumer on a connection. Dropping it closes that producer or consumer at the owner.
@@ -71,14 +70,13 @@ impl Connection {
             address,
             budget: ByteBudget::new(budget_bytes),
             is_quic: AtomicBool::new(false),
-            next_id: AtomicU64::new(0),
             state: Mutex::default(),
             queued: Notify::new(),
         }
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.state.lock().failure.is_some()
+        self.state.lock().session.check_open().is_err()
     }
 
     pub(super) fn message_bytes_max(&self) -> usize {
@@ -94,17 +92,9 @@ impl Connection {
     }
 
     /// Adds a producer or consumer. Its listener receives `Detached` when the connection closes.
-    pub(super) fn join(
-        self: Arc<Self>,
-        kind: fn(u64) -> Attached,
-        listener: Listener,
-    ) -> Result<Member, ClientError> {
-        let id = self.next_id();
+    pub(super) fn join(self: Arc<Self>, kind: Kind, listener: Listener) -> Result<Member, ClientError> {
         let mut state = self.state.lock();
-        if let Some(failure) = &state.failure {
-            return Err(failure.clone());
-        }
-        state.members.insert(id, (kind(id), listener));
+        let id = state.session.join((kind, listener))?;
         state.was_used = true;
         drop(state);
         Ok(Member { connection: self, id, attached: Some(kind(id)) })
@@ -112,15 +102,8 @@ impl Connection {
 
     /// Sends the command that `command` builds from a request id, and returns the response.
     pub(super) async fn request(&self, command: impl FnOnce(u64) -> Command) -> Result<Command, ClientError> {
-        let request_id = self.next_id();
         let (reply, answer) = oneshot::channel();
-        {
-            let mut state = self.state.lock();
-            if let Some(failure) = &state.failure {
-                return Err(failure.clone());
-            }
-            state.requests.insert(request_id, reply);
-        }
+        let request_id = self.state.lock().session.begin_request(reply)?;
         self.send(command(request_id));
         answer.await.unwrap_or(Err(ClientError::Detached))
     }
@@ -136,7 +119,7 @@ impl Connection {
 
     fn queue(&self, push: impl FnOnce(&mut Output)) {
         let mut state = self.state.lock();
-        if state.failure.is_some() {
+        if state.session.check_open().is_err() {
             return;
         }
         let queued_bytes = state.output.buffered_bytes();
@@ -154,9 +137,7 @@ impl Connection {
         loop {
             {
                 let mut state = self.state.lock();
-                if let Some(failure) = &state.failure {
-                    return Err(failure.clone());
-                }
+                state.session.check_open()?;
                 if state.output.buffered_bytes() > 0 {
                     std::mem::swap(&mut state.output, empty);
                     return Ok(());
@@ -172,18 +153,23 @@ impl Connection {
         state.message_bytes_max = connected.max_message_size.and_then(|max| max.try_into().ok());
     }
 
-    pub(super) fn on_response(&self, request_id: u64, answer: Result<Command, ClientError>) {
-        let reply = self.state.lock().requests.remove(&request_id);
-        if let Some(reply) = reply {
-            // The caller may have been cancelled.
-            let _ = reply.send(answer);
-        }
-    }
-
-    pub(super) fn on_event(&self, member: u64, event: TopicEvent) {
-        let listener = self.state.lock().members.get(&member).map(|(_, listener)| Arc::clone(listener));
-        if let Some(listener) = listener {
-            listener(event);
+    /// Passes a command from the owner to its request, producer or consumer, after releasing the lock.
+    pub(super) fn on_command(&self, command: Command, payload: Option<Bytes>) {
+        let mut state = self.state.lock();
+        match state.session.route(&command) {
+            Some(Recipient::Request(reply)) => {
+                drop(state);
+                // The caller may have been cancelled.
+                let _ = reply.send(wire::to_response(command));
+            }
+            Some(Recipient::Member((_, listener))) => {
+                let listener = Arc::clone(listener);
+                drop(state);
+                if let Some(event) = wire::to_event(command, payload) {
+                    listener(event);
+                }
+            }
+            None => {}
         }
     }
 
@@ -191,8 +177,8 @@ impl Connection {
     /// cancelled requests.
     pub(super) fn close_if_unused(&self) {
         let mut state = self.state.lock();
-        state.requests.retain(|_, reply| !reply.is_closed());
-        let is_used = !state.members.is_empty();
+        state.session.remove_cancelled(Reply::is_closed);
+        let is_used = state.session.has_members();
         let was_used = std::mem::replace(&mut state.was_used, is_used);
         drop(state);
         if !is_used && !was_used {
@@ -203,24 +189,19 @@ impl Connection {
     /// Fails the open requests and detaches all producers and consumers. Only the first call has an effect.
     pub(super) fn close(&self, error: ClientError) {
         let mut state = self.state.lock();
-        if state.failure.is_some() {
-            return;
-        }
-        let before =
-            std::mem::replace(&mut *state, State { failure: Some(error.clone()), ..State::default() });
+        let (requests, members) = state.session.close(error.clone());
+        let _unsent = std::mem::take(&mut state.output);
+        state.message_bytes_max = None;
+        state.is_magnetar = false;
         drop(state);
         self.queued.notify_one();
-        for reply in before.requests.into_values() {
+        for reply in requests.into_values() {
             // The caller may have been cancelled.
             let _ = reply.send(Err(error.clone()));
         }
-        for (attached, listener) in before.members.into_values() {
-            listener(TopicEvent::Detached { attached, next: None });
+        for (id, (kind, listener)) in members {
+            listener(TopicEvent::Detached { attached: kind(id), next: None });
         }
-    }
-
-    fn next_id(&self) -> u64 {
-        self.next_id.fetch_add(1, Ordering::Relaxed)
     }
 }
 
@@ -237,20 +218,19 @@ impl Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        let removed = self.connection.state.lock().members.remove(&self.id);
-        if let Some(attached) = self.attached.filter(|_| removed.is_some()) {
-            self.connection.send(close_command(attached, self.connection.next_id()));
+        let mut state = self.connection.state.lock();
+        let _listener = state.session.leave(self.id);
+        let request_id = state.session.next_id();
+        drop(state);
+        if let (Some(attached), Ok(request_id)) = (self.attached, request_id) {
+            self.connection.send(close_command(attached, request_id));
         }
     }
 }
 
 fn close_command(attached: Attached, request_id: u64) -> Command {
     match attached {
-        Attached::Producer(producer_id) => {
-            api::CommandCloseProducer { producer_id, request_id, ..Default::default() }.into()
-        }
-        Attached::Consumer(consumer_id) => {
-            api::CommandCloseConsumer { consumer_id, request_id, ..Default::default() }.into()
-        }
+        Attached::Producer(id) => client::close_producer(id, request_id),
+        Attached::Consumer(id) => client::close_consumer(id, request_id),
     }
 }

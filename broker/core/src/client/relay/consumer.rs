@@ -9,10 +9,9 @@ use magnetar_broker_topic::{
 };
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::ids::Position;
-use magnetar_proto_pulsar::Command;
-use magnetar_proto_pulsar::api;
 use magnetar_proto_pulsar::api::command_ack::AckType;
 use magnetar_proto_pulsar::api::command_subscribe::{self, SubType};
+use magnetar_proto_pulsar::{Command, api, client};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
@@ -93,13 +92,8 @@ impl RemoteConsumer {
     /// Sends an acknowledgement. With a request id, the owner responds with an `Acknowledged` event.
     pub(in crate::client) fn acknowledge(&self, acks: Acks, request_id: Option<u64>) {
         let ack_type = if acks.cumulative { AckType::Cumulative } else { AckType::Individual };
-        self.member.connection.send(Command::from(api::CommandAck {
-            consumer_id: self.member.id,
-            ack_type: ack_type.into(),
-            message_id: acks.entries.into_iter().map(message_id).collect(),
-            request_id,
-            ..Default::default()
-        }));
+        let ids = acks.entries.into_iter().map(message_id).collect();
+        self.member.connection.send(client::ack(self.member.id, ack_type, ids, request_id));
     }
 
     pub(in crate::client) fn redeliver(&self, position: Position) {

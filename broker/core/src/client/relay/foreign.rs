@@ -10,10 +10,10 @@ use magnetar_broker_topic::{Attached, TopicError, TopicEvent};
 use magnetar_common::budget::{ByteBudget, Ticket};
 use magnetar_common::random::SharedRandom;
 use magnetar_common::topic_name::TopicName;
-use magnetar_proto_pulsar::Command;
 use magnetar_proto_pulsar::api::command_lookup_topic_response::LookupType;
 use magnetar_proto_pulsar::api::{self, ServerError};
 use magnetar_proto_pulsar::frame::FRAME_PADDING;
+use magnetar_proto_pulsar::{Command, client};
 
 use super::connection::{Connection, Member};
 use super::{Lane, Relay, Traffic};
@@ -83,14 +83,7 @@ impl ForeignCluster {
     /// Returns the number of a topic's partitions, or `None` if the topic does not exist.
     pub async fn partitions(&self, topic: &TopicName) -> Result<Option<u32>, ClientError> {
         let connection = self.any_connection(topic);
-        let request = |request_id| {
-            Command::from(api::CommandPartitionedTopicMetadata {
-                topic: topic.to_string(),
-                request_id,
-                metadata_auto_creation_enabled: Some(false),
-                ..Default::default()
-            })
-        };
+        let request = |request_id| client::partitions(topic.as_str(), Some(false), request_id);
         match connection.request(request).await? {
             Command::PartitionMetadataResponse(response) if response.error.is_none() => {
                 Ok(Some(response.partitions()))
@@ -109,24 +102,13 @@ impl ForeignCluster {
         let mut connection = self.any_connection(topic);
         let mut authoritative = None;
         for _ in 0..REDIRECTS_MAX {
-            let request = |request_id| {
-                Command::from(api::CommandLookupTopic {
-                    topic: topic.to_string(),
-                    request_id,
-                    authoritative,
-                    advertised_listener_name: self.listener.clone(),
-                    ..Default::default()
-                })
-            };
+            let listener = self.listener.clone();
+            let request = |request_id| client::lookup(topic.as_str(), authoritative, listener, request_id);
             let Command::LookupTopicResponse(response) = connection.request(request).await? else {
                 return Err(unexpected(&connection));
             };
-            let url = if self.peers.uses_tls() {
-                &response.broker_service_url_tls
-            } else {
-                &response.broker_service_url
-            };
-            match (response.response(), url.as_deref().map(without_scheme)) {
+            let url = client::broker_url(&response, self.peers.uses_tls());
+            match (response.response(), url.map(without_scheme)) {
                 (LookupType::Failed, _) => return Err(refused(response.message())),
                 (LookupType::Connect, _) if response.proxy_through_service_url() => {
                     return Ok(connection.address.clone());

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use magnetar_broker_cluster::calls::http::PeerClient;
 use magnetar_broker_topic::TopicError;
 use magnetar_common::net::{ReadHalf, WriteHalf, vectored};
 use magnetar_proto_pulsar::frame::{Decoder, Frame};
-use magnetar_proto_pulsar::{Command, api};
+use magnetar_proto_pulsar::{Command, api, client};
 use tokio::io::AsyncReadExt;
 
 use super::connection::Connection;
@@ -21,7 +21,6 @@ use crate::client::ClientError;
 
 /// The client version that the owner shows in the statistics of relayed producers and consumers.
 const CLIENT_VERSION: &str = concat!("Magnetar-relay-", env!("CARGO_PKG_VERSION"));
-const PROTOCOL_VERSION: i32 = 21;
 
 /// The timeout for connecting, the TLS handshake and the login together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -77,16 +76,12 @@ async fn connect<'a>(
     let mut writer = stream.writer;
     let mut output = Output::default();
     output.push(Command::from(api::CommandConnect {
-        client_version: CLIENT_VERSION.into(),
-        protocol_version: Some(PROTOCOL_VERSION),
-        auth_method_name: login.auth_method_name,
-        auth_data: login.auth_data,
         // Apache Pulsar then deduplicates replicated entries by their source position. Other producers are not affected.
         feature_flags: Some(api::FeatureFlags {
             supports_repl_dedup_by_lid_and_eid: Some(true),
             ..Default::default()
         }),
-        ..Default::default()
+        ..client::connect(CLIENT_VERSION, login)
     }));
     let written = vectored::write_all(&mut writer, &mut output.slices()).await;
     written.map_err(|error| connection.unreachable(error))?;
@@ -106,9 +101,7 @@ async fn connect<'a>(
 fn login(peers: &PeerClient) -> Result<api::AuthData, ClientError> {
     let unreadable =
         |error| TopicError::NotAllowed(format!("cannot read this broker's credentials: {error}"));
-    let credentials = peers.credentials().map_err(unreadable)?;
-    let (method, data) = credentials.method();
-    Ok(api::AuthData { auth_method_name: Some(method.into()), auth_data: Some(Bytes::copy_from_slice(data)) })
+    Ok(client::auth_data(peers.credentials().map_err(unreadable)?.method()))
 }
 
 struct Reader<'a> {
@@ -147,33 +140,9 @@ async fn read(
             Command::AuthChallenge(_) => connection.send(Command::from(api::CommandAuthResponse {
                 client_version: Some(CLIENT_VERSION.into()),
                 response: Some(login(peers)?),
-                protocol_version: Some(PROTOCOL_VERSION),
+                protocol_version: Some(client::PROTOCOL_VERSION),
             })),
-            Command::Success(api::CommandSuccess { request_id, .. })
-            | Command::ProducerSuccess(api::CommandProducerSuccess { request_id, .. }) => {
-                connection.on_response(request_id, Ok(command));
-            }
-            Command::LookupTopicResponse(api::CommandLookupTopicResponse { request_id, .. })
-            | Command::PartitionMetadataResponse(api::CommandPartitionedTopicMetadataResponse {
-                request_id,
-                ..
-            })
-            | Command::GetOrCreateSchemaResponse(api::CommandGetOrCreateSchemaResponse {
-                request_id, ..
-            }) => {
-                connection.on_response(request_id, Ok(command));
-            }
-            Command::GetSchemaResponse(ref response) => {
-                connection.on_response(response.request_id, Ok(command))
-            }
-            Command::Error(error) => {
-                connection.on_response(error.request_id, Err(wire::request_error(error)))
-            }
-            other => {
-                if let Some((member, event)) = wire::to_event(other, payload) {
-                    connection.on_event(member, event);
-                }
-            }
+            other => connection.on_command(other, payload),
         }
     }
 }

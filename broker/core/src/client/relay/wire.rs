@@ -9,47 +9,37 @@ use magnetar_proto_pulsar::api::{self, ServerError};
 
 use crate::client::ClientError;
 
-/// Converts a command into an event, and returns it with the id of its producer or consumer. Returns `None`
-/// for commands that are not events.
-pub(super) fn to_event(command: Command, payload: Option<Bytes>) -> Option<(u64, TopicEvent)> {
+/// Converts a command for a producer or consumer into an event. Returns `None` for commands that are not events.
+pub(super) fn to_event(command: Command, payload: Option<Bytes>) -> Option<TopicEvent> {
     Some(match command {
-        Command::SendReceipt(receipt) => {
-            let producer_id = receipt.producer_id;
-            let receipt = Receipt {
-                producer_id,
-                sequence_id: receipt.sequence_id,
-                highest_sequence_id: None,
-                position: receipt.message_id.as_ref().and_then(position),
-                index: None,
-            };
-            (producer_id, TopicEvent::Receipt(receipt))
+        Command::SendReceipt(receipt) => TopicEvent::Receipt(Receipt {
+            producer_id: receipt.producer_id,
+            sequence_id: receipt.sequence_id,
+            highest_sequence_id: None,
+            position: receipt.message_id.as_ref().and_then(position),
+            index: None,
+        }),
+        Command::SendError(rejection) => TopicEvent::Refused {
+            producer_id: rejection.producer_id,
+            sequence_id: rejection.sequence_id,
+            error: topic_error(rejection.error(), rejection.message),
+        },
+        Command::CloseProducer(close) => {
+            TopicEvent::Detached { attached: Attached::Producer(close.producer_id), next: None }
         }
-        Command::SendError(rejection) => {
-            let api::CommandSendError { producer_id, sequence_id, .. } = rejection;
-            let error = topic_error(rejection.error(), rejection.message);
-            (producer_id, TopicEvent::Refused { producer_id, sequence_id, error })
+        Command::CloseConsumer(close) => {
+            TopicEvent::Detached { attached: Attached::Consumer(close.consumer_id), next: None }
         }
-        Command::CloseProducer(api::CommandCloseProducer { producer_id, .. }) => {
-            (producer_id, TopicEvent::Detached { attached: Attached::Producer(producer_id), next: None })
-        }
-        Command::CloseConsumer(api::CommandCloseConsumer { consumer_id, .. }) => {
-            (consumer_id, TopicEvent::Detached { attached: Attached::Consumer(consumer_id), next: None })
-        }
-        Command::ReachedEndOfTopic(api::CommandReachedEndOfTopic { consumer_id }) => {
-            (consumer_id, TopicEvent::ReachedEnd { consumer_id })
-        }
-        Command::Message(message) => {
-            let delivery = Delivery {
-                consumer_id: message.consumer_id,
-                position: position(&message.message_id)?,
-                bytes: payload.unwrap_or_default(),
-                partition: message.message_id.partition.filter(|partition| *partition >= 0),
-                redelivery_count: message.redelivery_count(),
-                ack_set: message.ack_set.iter().map(|word| word.cast_unsigned()).collect(),
-                epoch: message.consumer_epoch,
-            };
-            (message.consumer_id, TopicEvent::Delivered(delivery))
-        }
+        Command::ReachedEndOfTopic(end) => TopicEvent::ReachedEnd { consumer_id: end.consumer_id },
+        Command::Message(message) => TopicEvent::Delivered(Delivery {
+            consumer_id: message.consumer_id,
+            position: position(&message.message_id)?,
+            bytes: payload.unwrap_or_default(),
+            partition: message.message_id.partition.filter(|partition| *partition >= 0),
+            redelivery_count: message.redelivery_count(),
+            ack_set: message.ack_set.iter().map(|word| word.cast_unsigned()).collect(),
+            epoch: message.consumer_epoch,
+        }),
         Command::AckResponse(response) => {
             let consumer_id = response.consumer_id;
             let outcome = match response.error.map(|_| response.error()) {
@@ -58,16 +48,18 @@ pub(super) fn to_event(command: Command, payload: Option<Bytes>) -> Option<(u64,
                 Some(ServerError::PersistenceError) => Err(AckError::NotDurable(response.message().into())),
                 Some(_) => Err(AckError::NotAllowed(response.message().into())),
             };
-            (consumer_id, TopicEvent::Acknowledged { consumer_id, request_id: response.request_id?, outcome })
+            TopicEvent::Acknowledged { consumer_id, request_id: response.request_id?, outcome }
         }
         _ => return None,
     })
 }
 
-pub(super) fn request_error(error: api::CommandError) -> ClientError {
+/// Converts an ERROR response into `Err`, and returns any other response unchanged.
+pub(super) fn to_response(command: Command) -> Result<Command, ClientError> {
+    let Command::Error(error) = command else { return Ok(command) };
     match error.error() {
-        ServerError::IncompatibleSchema => ClientError::SchemaRequired,
-        code => topic_error(code, error.message).into(),
+        ServerError::IncompatibleSchema => Err(ClientError::SchemaRequired),
+        code => Err(topic_error(code, error.message).into()),
     }
 }
 
