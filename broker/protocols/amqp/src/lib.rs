@@ -40,7 +40,7 @@ use magnetar_common::shutdown::Gate;
 use magnetar_common::topic_name::NamespaceName;
 use parking_lot::Mutex;
 
-pub use self::management::MANAGEMENT_ROUTES;
+pub use self::management::management_routes;
 pub use self::registration::{AmqpPorts, AmqpProtocol};
 
 /// The version of RabbitMQ that the broker claims to be. Clients choose features by it, and this is the last line

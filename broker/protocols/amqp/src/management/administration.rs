@@ -1,14 +1,12 @@
-//! Routes the requests that need an administrator of the tenant, and writes their changes to the audit log.
+//! Checks that a caller administers a tenant, and writes the changes of administrators to the audit log.
 
 use magnetar_broker_metadata::access::users::UserError;
 use magnetar_broker_metadata::access::{Permission, audit};
 use magnetar_broker_metadata::namespace::{SYSTEM_TENANT, StoreError, Target, recording};
 
-use super::users::DescribedUser;
-use super::{Answer, Answered, Call, unknown_route};
+use super::{Answer, Answered, Call};
 use crate::exception::{Code, Exception};
 use crate::host::Host;
-use crate::topology::PolicyKind;
 
 impl From<UserError> for Exception {
     fn from(error: UserError) -> Self {
@@ -29,13 +27,6 @@ pub(super) fn missing(what: &str, name: &str) -> Exception {
 }
 
 impl Call {
-    pub(super) async fn administer(&self, method: &str, path: &[&str]) -> Answered {
-        if method == "GET" {
-            return self.read_settings(path).await;
-        }
-        self.audited(&format!("{method} {}", path.join(" ")), self.change_settings(method, path)).await
-    }
-
     pub(super) async fn audited<T>(
         &self,
         call: &str,
@@ -45,67 +36,6 @@ impl Call {
         let word = outcome.as_ref().map_or_else(|error| format!("{:?}", error.code), |_| "done".into());
         audit::log(&self.caller, &self.peer, &format!("AMQP {call}"), &word, &written);
         outcome
-    }
-
-    async fn read_settings(&self, path: &[&str]) -> Answered {
-        match *path {
-            ["users"] => self.list_users().await,
-            ["users", user] => self.show_user(user).await,
-            ["users", user, "permissions"] => self.list_permissions(None, Some(user)).await,
-            ["permissions"] => self.list_permissions(None, None).await,
-            ["vhosts", host, "permissions"] => self.list_permissions(Some(host), None).await,
-            ["topic-permissions"] => self.list_topic_permissions(None, None).await,
-            ["users", user, "topic-permissions"] => self.list_topic_permissions(None, Some(user)).await,
-            ["vhosts", host, "topic-permissions"] => self.list_topic_permissions(Some(host), None).await,
-            ["permissions", host, user] => self.show_permission(host, user).await,
-            [kind @ ("policies" | "operator-policies"), host, name] => {
-                self.show_policy(kind_of(kind), host, name).await
-            }
-            [kind @ ("policies" | "operator-policies"), ref host @ ..] => {
-                self.list_policies(kind_of(kind), host.first().copied()).await
-            }
-            ["vhost-limits", ref host @ ..] => self.list_limits(host.first().copied()).await,
-            ["connections"] => self.list_connections(None).await,
-            ["vhosts", host, "connections"] => self.list_connections(Some(host)).await,
-            ["connections", name] => self.show_connection(name).await,
-            _ => Err(unknown_route()),
-        }
-    }
-
-    async fn change_settings(&self, method: &str, path: &[&str]) -> Answered {
-        match (method, path) {
-            ("DELETE", ["vhosts", host]) => self.delete_virtual_host(host).await,
-            ("PUT", ["users", name]) => {
-                self.check_administrator().await?;
-                let user = self.json::<DescribedUser>()?.clearing_password_on_empty_hash();
-                Ok(Answer::Done { is_created: self.put_user(name, &user).await? })
-            }
-            ("DELETE", ["users", name]) => {
-                self.check_administrator().await?;
-                self.amqp.service.deletions.delete_user(&self.caller, name).await?;
-                Ok(Answer::Done { is_created: false })
-            }
-            ("PUT", ["permissions", host, user]) => {
-                let host = self.administered(host).await?;
-                Ok(Answer::Done { is_created: self.put_permission(&host, user, &self.json()?).await? })
-            }
-            ("DELETE", ["permissions", host, user]) => self.delete_permission(host, user).await,
-            ("PUT", [kind @ ("policies" | "operator-policies"), host, name]) => {
-                self.put_policy(kind_of(kind), host, name).await
-            }
-            ("DELETE", [kind @ ("policies" | "operator-policies"), host, name]) => deleted(
-                self.administered(host).await?.set_policy(kind_of(kind), name, None).await?,
-                "policy",
-                name,
-            ),
-            ("PUT", ["vhost-limits", host, name]) => self.put_limit(host, name).await,
-            ("DELETE", ["vhost-limits", host, name]) => {
-                self.administered(host).await?.set_limit(name, None).await?;
-                Ok(Answer::Done { is_created: false })
-            }
-            ("DELETE", ["connections", name]) => self.close_connection(name).await,
-            _ => Err(unknown_route()),
-        }
     }
 
     /// Checks that the caller administers the tenant in which it would create users.
@@ -146,7 +76,7 @@ impl Call {
     }
 
     /// Deletes a namespace with its queues and exchanges.
-    async fn delete_virtual_host(&self, name: &str) -> Answered {
+    pub(super) async fn delete_virtual_host(&self, name: &str) -> Answered {
         let service = &self.amqp.service;
         let host = self.administered(name).await?;
         service.access.check_has_no_users(&host.namespace).await?;
@@ -157,8 +87,4 @@ impl Call {
             Err(error) => Err(Code::InternalError.because(error)),
         }
     }
-}
-
-fn kind_of(collection: &str) -> PolicyKind {
-    if collection == "policies" { PolicyKind::Regular } else { PolicyKind::Operator }
 }

@@ -7,33 +7,49 @@ use magnetar_broker_core::service::protocol::{Port, Transport};
 use magnetar_common::bookies::Bookies;
 use serde_json::json;
 
-use super::{Answer, Call};
+use super::{Answer, Answered, Call};
 
 const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Check<'a> {
+    /// The broker has read its queues and exchanges.
+    Started,
+    /// Enough bookies accept writes.
+    Storage,
+    /// The broker listens on the port with this number.
+    Port(&'a str),
+    /// The broker listens for each protocol in this comma-separated list.
+    Protocols(&'a str),
+    /// No quorum depends on the broker.
+    Quorum,
+}
+
 impl Call {
-    /// Runs the check whose path follows `health/checks/`.
-    pub(super) async fn check_health(&self, check: &[&str]) -> Answer {
+    pub(super) async fn check_health(&self, check: Check<'_>) -> Answered {
         let aside = self.amqp.service.reason_to_step_aside(&[Stance::Relaying, Stance::Closed]);
-        if let Some(reason) = aside.filter(|_| check != ["node-is-quorum-critical"]) {
-            return Answer::Unhealthy(reason);
+        if let Some(reason) = aside.filter(|_| check != Check::Quorum) {
+            return Ok(Answer::Unhealthy(reason));
         }
-        let outcome = match *check {
-            ["alarms" | "local-alarms"] => self.check_storage().await,
-            ["port-listener", number] if self.is_http_port(number) => Ok(()),
-            ["port-listener", number] => {
-                self.check_listener(number, |port| number.parse() == Ok(port.number))
-            }
-            ["protocol-listener", names] => self.check_protocols(names),
-            // A broker holds no replica, so no quorum depends on it.
-            ["node-is-quorum-critical"] => Ok(()),
-            _ if self.amqp.state.layer.started.is_triggered() => Ok(()),
-            _ => Err("the broker has not read its queues and exchanges yet".to_owned()),
+        let outcome = match check {
+            Check::Started if self.amqp.state.layer.started.is_triggered() => Ok(()),
+            Check::Started => Err("the broker has not read its queues and exchanges yet".to_owned()),
+            Check::Storage => self.check_storage().await,
+            Check::Port(number) if self.is_http_port(number) => Ok(()),
+            Check::Port(number) => self.check_listener(number, |port| number.parse() == Ok(port.number)),
+            Check::Protocols(names) => self.check_protocols(names),
+            // A broker holds no replica.
+            Check::Quorum => Ok(()),
         };
-        match outcome {
+        Ok(match outcome {
             Ok(()) => Answer::Json(json!({ "status": "ok" })),
             Err(reason) => Answer::Unhealthy(reason),
-        }
+        })
+    }
+
+    pub(super) async fn check_aliveness(&self, host: &str) -> Answered {
+        self.host(host).await?;
+        self.check_health(Check::Started).await
     }
 
     /// Checks that enough bookies take writes. RabbitMQ has an alarm while a full disk blocks its publishers.

@@ -15,114 +15,29 @@ mod messages;
 mod moving;
 mod objects;
 mod policies;
+mod routes;
 mod rows;
 mod users;
 mod views;
 
 use axum::Json;
+use axum::extract::Query;
 use axum::http::{HeaderValue, Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use magnetar_broker_metadata::access::{Caller, Permission, Scope};
 use magnetar_common::net::Link;
-use magnetar_common::topic_name::{NamespaceName, decode};
+use magnetar_common::topic_name::NamespaceName;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use self::listing::Listing;
+pub use self::routes::management_routes;
 use crate::exception::{Code, Exception};
 use crate::host::{Host, if_found};
-use crate::topology::Destination;
 use crate::{Amqp, names};
 
 pub(crate) const PREFIX: &str = "/api/";
-
-/// The method and the path pattern of each route. Another request never reaches a handler, so the conformance suite can
-/// rely on this list.
-pub const MANAGEMENT_ROUTES: &[(&str, &str)] = &[
-    ("GET", "overview"),
-    ("GET", "whoami"),
-    ("GET", "cluster-name"),
-    ("GET", "health/checks/alarms"),
-    ("GET", "health/checks/local-alarms"),
-    ("GET", "health/checks/is-in-service"),
-    ("GET", "health/checks/ready-to-serve-clients"),
-    ("GET", "health/checks/virtual-hosts"),
-    ("GET", "health/checks/metadata-store/initialized"),
-    ("GET", "health/checks/metadata-store/initialized/with-data"),
-    ("GET", "health/checks/node-is-quorum-critical"),
-    ("GET", "health/checks/port-listener/{key}"),
-    ("GET", "health/checks/protocol-listener/{key}"),
-    ("GET", "healthchecks/node"),
-    ("GET", "aliveness-test/{vhost}"),
-    ("GET", "vhosts"),
-    ("GET", "vhosts/{vhost}"),
-    ("PUT", "vhosts/{vhost}"),
-    ("DELETE", "vhosts/{vhost}"),
-    ("GET", "users"),
-    ("GET", "users/{user}"),
-    ("PUT", "users/{user}"),
-    ("DELETE", "users/{user}"),
-    ("GET", "users/{user}/permissions"),
-    ("GET", "permissions"),
-    ("GET", "vhosts/{vhost}/permissions"),
-    ("GET", "topic-permissions"),
-    ("GET", "users/{user}/topic-permissions"),
-    ("GET", "vhosts/{vhost}/topic-permissions"),
-    ("GET", "permissions/{vhost}/{user}"),
-    ("PUT", "permissions/{vhost}/{user}"),
-    ("DELETE", "permissions/{vhost}/{user}"),
-    ("GET", "policies"),
-    ("GET", "policies/{vhost}"),
-    ("GET", "policies/{vhost}/{key}"),
-    ("PUT", "policies/{vhost}/{key}"),
-    ("DELETE", "policies/{vhost}/{key}"),
-    ("GET", "operator-policies"),
-    ("GET", "operator-policies/{vhost}"),
-    ("GET", "operator-policies/{vhost}/{key}"),
-    ("PUT", "operator-policies/{vhost}/{key}"),
-    ("DELETE", "operator-policies/{vhost}/{key}"),
-    ("GET", "vhost-limits"),
-    ("GET", "vhost-limits/{vhost}"),
-    ("PUT", "vhost-limits/{vhost}/{key}"),
-    ("DELETE", "vhost-limits/{vhost}/{key}"),
-    ("GET", "connections"),
-    ("GET", "vhosts/{vhost}/connections"),
-    ("GET", "connections/{connection}"),
-    ("DELETE", "connections/{connection}"),
-    ("GET", "definitions"),
-    ("POST", "definitions"),
-    ("GET", "definitions/{vhost}"),
-    ("POST", "definitions/{vhost}"),
-    ("GET", "queues"),
-    ("GET", "queues/{vhost}"),
-    ("GET", "queues/{vhost}/{queue}"),
-    ("PUT", "queues/{vhost}/{queue}"),
-    ("DELETE", "queues/{vhost}/{queue}"),
-    ("DELETE", "queues/{vhost}/{queue}/contents"),
-    ("POST", "queues/{vhost}/{queue}/get"),
-    ("POST", "queues/{vhost}/{queue}/move"),
-    ("GET", "queues/{vhost}/{queue}/bindings"),
-    ("GET", "exchanges"),
-    ("GET", "exchanges/{vhost}"),
-    ("GET", "exchanges/{vhost}/{exchange}"),
-    ("PUT", "exchanges/{vhost}/{exchange}"),
-    ("DELETE", "exchanges/{vhost}/{exchange}"),
-    ("POST", "exchanges/{vhost}/{exchange}/publish"),
-    ("GET", "exchanges/{vhost}/{exchange}/route"),
-    ("GET", "exchanges/{vhost}/{exchange}/bindings/source"),
-    ("GET", "exchanges/{vhost}/{exchange}/bindings/destination"),
-    ("GET", "bindings"),
-    ("GET", "bindings/{vhost}"),
-    ("GET", "bindings/{vhost}/e/{exchange}/q/{queue}"),
-    ("POST", "bindings/{vhost}/e/{exchange}/q/{queue}"),
-    ("GET", "bindings/{vhost}/e/{exchange}/q/{queue}/{key}"),
-    ("DELETE", "bindings/{vhost}/e/{exchange}/q/{queue}/{key}"),
-    ("GET", "bindings/{vhost}/e/{exchange}/e/{exchange}"),
-    ("POST", "bindings/{vhost}/e/{exchange}/e/{exchange}"),
-    ("GET", "bindings/{vhost}/e/{exchange}/e/{exchange}/{key}"),
-    ("DELETE", "bindings/{vhost}/e/{exchange}/e/{exchange}/{key}"),
-];
 
 /// The result of a request that has succeeded.
 enum Answer {
@@ -154,16 +69,12 @@ struct Call {
 
 pub(crate) async fn serve(amqp: Amqp, caller: Caller, request: Request<Bytes>) -> Response {
     let (head, body) = request.into_parts();
-    let pairs = head.uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
-    let query = pairs.filter_map(|(name, value)| decode(name).zip(decode(value))).collect();
+    let query = Query::try_from_uri(&head.uri).map(|Query(pairs)| pairs).unwrap_or_default();
     let peer = head.extensions.get::<Link>().map(|link| link.peer.clone()).unwrap_or_default();
-    // In a path, unlike in a query, a plus sign stands for itself.
-    let parts = head.uri.path()[PREFIX.len()..].trim_end_matches('/').split('/');
-    let parts = Vec::from_iter(parts.map(|part| decode(&part.replace('+', "%2B")).unwrap_or_default()));
     let call = Call { amqp, home: names::home_namespace(&caller), caller, peer, query, body };
     // The server leaves out the body of the answer to HEAD.
     let method = if head.method == "HEAD" { "GET" } else { head.method.as_str() };
-    let answered = call.route(method, &Vec::from_iter(parts.iter().map(String::as_str))).await;
+    let answered = routes::dispatch(&call, method, head.uri.path()).await;
     let mut response = response_to(method, answered);
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     response
@@ -204,113 +115,7 @@ fn exchange_name(name: &str) -> &str {
     if name == "amq.default" { "" } else { name }
 }
 
-fn fits(pattern: &str, path: &[&str]) -> bool {
-    let parts = pattern.split('/');
-    parts.clone().count() == path.len()
-        && parts.zip(path).all(|(part, given)| part.starts_with('{') || part == *given)
-}
-
-fn unknown_route() -> Exception {
-    Code::NotFound.because(
-        "Magnetar does not have this part of RabbitMQ's management API; see the manual's page on AMQP",
-    )
-}
-
 impl Call {
-    async fn route(&self, method: &str, path: &[&str]) -> Answered {
-        let fitting = MANAGEMENT_ROUTES.iter().filter(|(_, pattern)| fits(pattern, path));
-        let methods = Vec::from_iter(fitting.map(|(known, _)| *known));
-        if methods.is_empty() {
-            return Err(unknown_route());
-        }
-        if !methods.contains(&method) {
-            return Ok(Answer::OtherMethods(methods.join(", ")));
-        }
-        let destination = |kind: &str, name: &str| {
-            if kind == "q" { Destination::Queue(name.into()) } else { Destination::Exchange(name.into()) }
-        };
-        match (method, path) {
-            ("GET", ["overview"]) => self.overview().await,
-            ("GET", ["whoami"]) => self.whoami().await,
-            ("GET", ["cluster-name"]) => {
-                Ok(Answer::Json(json!({ "name": self.amqp.service.config.cluster })))
-            }
-            ("GET", ["health", "checks", check @ ..]) => Ok(self.check_health(check).await),
-            ("GET", ["healthchecks", "node"]) => Ok(self.check_health(&["alarms"]).await),
-            ("GET", ["aliveness-test", host]) => {
-                self.host(host).await?;
-                Ok(self.check_health(&["is-in-service"]).await)
-            }
-            ("GET", ["vhosts"]) => self.list_virtual_hosts().await,
-            ("GET", ["vhosts", host]) => {
-                Ok(Answer::Json(views::virtual_host(&self.listable_host(host).await?)))
-            }
-            ("PUT", ["vhosts", host]) => self.put_virtual_host(host).await,
-            ("GET", ["definitions", host @ ..]) if host.len() < 2 => self.export(host.first().copied()).await,
-            ("POST", ["definitions", host @ ..]) if host.len() < 2 => {
-                self.import(host.first().copied()).await
-            }
-            ("GET", ["queues", host @ ..]) if host.len() < 2 => self.list_queues(host.first().copied()).await,
-            ("GET", ["exchanges", host @ ..]) if host.len() < 2 => {
-                self.list_exchanges(host.first().copied()).await
-            }
-            ("GET", ["bindings", host @ ..]) if host.len() < 2 => {
-                self.list_bindings(host.first().copied(), None, None).await
-            }
-            ("GET", ["queues", host, name]) => self.show_queue(host, name).await,
-            ("PUT", ["queues", host, name]) => {
-                objects::declare_queue(&self.host(host).await?, name, self.json()?).await
-            }
-            ("DELETE", ["queues", host, name]) => self.delete_queue(host, name).await,
-            ("DELETE", ["queues", host, name, "contents"]) => self.purge(host, name).await,
-            ("POST", ["queues", host, name, "get"]) => self.get_messages(host, name).await,
-            ("POST", ["queues", host, name, "move"]) => Box::pin(self.move_messages(host, name)).await,
-            ("GET", ["exchanges", host, name, "route"]) => self.show_route(host, exchange_name(name)).await,
-            ("GET", ["queues", host, name, "bindings"]) => {
-                self.list_bindings(Some(host), None, Some(destination("q", name))).await
-            }
-            ("GET", ["exchanges", host, name]) => {
-                let host = self.listable_host(host).await?;
-                let exchange = host.exchange(exchange_name(name)).await?;
-                Ok(Answer::Json(views::with_policies(
-                    views::exchange(&host, &exchange.record),
-                    &exchange.policies,
-                )))
-            }
-            ("PUT", ["exchanges", host, name]) => {
-                objects::declare_exchange(&self.host(host).await?, name, self.json()?).await
-            }
-            ("DELETE", ["exchanges", host, name]) => {
-                let host = self.host(host).await?;
-                let existed = host.delete_exchange(exchange_name(name), self.flag("if-unused")).await?;
-                existed
-                    .then_some(Answer::Done { is_created: false })
-                    .ok_or_else(|| names::not_found("exchange", name, &host.namespace))
-            }
-            ("POST", ["exchanges", host, name, "publish"]) => self.publish(host, exchange_name(name)).await,
-            ("GET", ["exchanges", host, name, "bindings", "source"]) => {
-                self.list_bindings(Some(host), Some(exchange_name(name)), None).await
-            }
-            ("GET", ["exchanges", host, name, "bindings", "destination"]) => {
-                self.list_bindings(Some(host), None, Some(destination("e", name))).await
-            }
-            ("GET", ["bindings", host, "e", source, kind @ ("q" | "e"), name]) => {
-                self.list_bindings(Some(host), Some(exchange_name(source)), Some(destination(kind, name)))
-                    .await
-            }
-            ("POST", ["bindings", host, "e", source, kind @ ("q" | "e"), name]) => {
-                self.create_binding(host, exchange_name(source), &destination(kind, name)).await
-            }
-            ("GET", ["bindings", host, "e", source, kind @ ("q" | "e"), name, key]) => {
-                self.show_binding(host, source, &destination(kind, name), key).await
-            }
-            ("DELETE", ["bindings", host, "e", source, kind @ ("q" | "e"), name, key]) => {
-                self.delete_binding(host, source, &destination(kind, name), key).await
-            }
-            _ => Box::pin(self.administer(method, path)).await,
-        }
-    }
-
     fn parameter(&self, name: &str) -> Option<&str> {
         self.query.iter().find(|(known, _)| known == name).map(|(_, value)| &**value)
     }

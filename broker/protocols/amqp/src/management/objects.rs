@@ -7,7 +7,7 @@ use magnetar_common::bundles::Bundles;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{Answer, Answered, Call};
+use super::{Answer, Answered, Call, exchange_name};
 use crate::exception::{Code, Exception};
 use crate::host::{Host, may_consume};
 use crate::names;
@@ -163,6 +163,22 @@ impl Call {
         }
         host.audit("create", "vhost", name);
         Ok(true)
+    }
+
+    pub(super) async fn put_exchange(&self, host: &str, name: &str) -> Answered {
+        declare_exchange(&self.host(host).await?, name, self.json()?).await
+    }
+
+    pub(super) async fn delete_exchange(&self, host: &str, name: &str) -> Answered {
+        let host = self.host(host).await?;
+        if !host.delete_exchange(exchange_name(name), self.flag("if-unused")).await? {
+            return Err(names::not_found("exchange", name, &host.namespace));
+        }
+        Ok(Answer::Done { is_created: false })
+    }
+
+    pub(super) async fn put_queue(&self, host: &str, name: &str) -> Answered {
+        declare_queue(&self.host(host).await?, name, self.json()?).await
     }
 
     pub(super) async fn delete_queue(&self, host: &str, name: &str) -> Answered {

@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::administration::missing;
+use super::administration::{deleted, missing};
 use super::listing::Listing;
 use super::{Answer, Answered, Call};
 use crate::exception::{Code, Exception};
@@ -106,6 +106,10 @@ impl Call {
         Ok(Answer::Done { is_created: !host.set_policy(kind, name, Some(record)).await? })
     }
 
+    pub(super) async fn delete_policy(&self, kind: PolicyKind, host: &str, name: &str) -> Answered {
+        deleted(self.administered(host).await?.set_policy(kind, name, None).await?, "policy", name)
+    }
+
     pub(super) async fn list_limits(&self, host: Option<&str>) -> Answered {
         let mut views = Vec::new();
         for host in self.members(host).await? {
@@ -120,6 +124,11 @@ impl Call {
     pub(super) async fn put_limit(&self, host: &str, name: &str) -> Answered {
         let host = self.administered(host).await?;
         host.set_limit(name, limit_of(&self.json::<Value>()?["value"])?).await?;
+        Ok(Answer::Done { is_created: false })
+    }
+
+    pub(super) async fn delete_limit(&self, host: &str, name: &str) -> Answered {
+        self.administered(host).await?.set_limit(name, None).await?;
         Ok(Answer::Done { is_created: false })
     }
 }

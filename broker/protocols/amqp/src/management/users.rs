@@ -153,6 +153,18 @@ impl Call {
         rows.finish().await
     }
 
+    pub(super) async fn set_user(&self, name: &str) -> Answered {
+        self.check_administrator().await?;
+        let user = self.json::<DescribedUser>()?.clearing_password_on_empty_hash();
+        Ok(Answer::Done { is_created: self.put_user(name, &user).await? })
+    }
+
+    pub(super) async fn delete_user(&self, name: &str) -> Answered {
+        self.check_administrator().await?;
+        self.amqp.service.deletions.delete_user(&self.caller, name).await?;
+        Ok(Answer::Done { is_created: false })
+    }
+
     pub(super) async fn show_user(&self, name: &str) -> Answered {
         self.check_administrator().await?;
         Ok(Answer::Json(user_view(
@@ -261,6 +273,11 @@ impl Call {
         let role = self.role_of(user).await?;
         let role = role.ok_or_else(|| Code::PreconditionFailed.because(format_args!("no user '{user}'")))?;
         Ok(self.amqp.service.set_pattern_grant(&host.namespace, &described.grant_to(&role)).await?)
+    }
+
+    pub(super) async fn set_permission(&self, host: &str, user: &str) -> Answered {
+        let host = self.administered(host).await?;
+        Ok(Answer::Done { is_created: self.put_permission(&host, user, &self.json()?).await? })
     }
 
     pub(super) async fn delete_permission(&self, host: &str, user: &str) -> Answered {

@@ -55,7 +55,7 @@ fn with_tool(mut described: Value, created_by: Option<Tool>) -> Value {
 }
 
 /// Adds the policies of a queue or an exchange to its description.
-pub(super) fn with_policies(mut described: Value, policies: &Applied) -> Value {
+fn with_policies(mut described: Value, policies: &Applied) -> Value {
     for (field, policy) in [("policy", &policies.regular), ("operator_policy", &policies.operator)] {
         if let Some(policy) = policy {
             described[field] = policy.record.name.as_str().into();
@@ -125,6 +125,14 @@ impl Call {
         })))
     }
 
+    pub(super) async fn show_cluster_name(&self) -> Answered {
+        Ok(Answer::Json(json!({ "name": self.amqp.service.config.cluster })))
+    }
+
+    pub(super) async fn show_virtual_host(&self, name: &str) -> Answered {
+        Ok(Answer::Json(virtual_host(&self.listable_host(name).await?)))
+    }
+
     pub(super) async fn list_virtual_hosts(&self) -> Answered {
         let hosts = self.members(None).await?;
         let mut rows = self.rows(&hosts)?;
@@ -132,6 +140,12 @@ impl Call {
             rows.push(virtual_host(host)).await?;
         }
         rows.finish().await
+    }
+
+    pub(super) async fn show_exchange(&self, host: &str, name: &str) -> Answered {
+        let host = self.listable_host(host).await?;
+        let found = host.exchange(name).await?;
+        Ok(Answer::Json(with_policies(exchange(&host, &found.record), &found.policies)))
     }
 
     pub(super) async fn list_exchanges(&self, host: Option<&str>) -> Answered {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::Router;
-use magnetar_broker_amqp::MANAGEMENT_ROUTES;
+use magnetar_broker_amqp::management_routes;
 use serde_json::{Value, json};
 
 use super::Requests;
@@ -41,7 +41,7 @@ fn path(pattern: &str, topic: &str) -> String {
         "{vhost}" => &host,
         "{topic}" if pattern.contains("/segment/") && !pattern.contains("{segment}") => &segment,
         "{topic}" | "{queue}" => split_topic(topic).1,
-        "{subscription}" | "{group}" | "{exchange}" | "{key}" | "{user}" => OBJECT,
+        "{subscription}" | "{group}" | "{exchange}" | "{destination}" | "{key}" | "{user}" => OBJECT,
         "{role}" => "nobody",
         "{cluster}" => "standalone",
         "{domain}" => "persistent",
@@ -106,7 +106,7 @@ impl Requests for Management {
     type Type = (&'static str, &'static str);
 
     async fn types(_: &TestBroker) -> Vec<Self::Type> {
-        MANAGEMENT_ROUTES.to_vec()
+        management_routes()
     }
 
     /// A handler ignores the fields that it does not know, so one body with all of them fits every route.
