@@ -8,6 +8,7 @@ mod json;
 pub mod process;
 mod queue;
 mod repeats;
+pub mod text;
 
 use std::io::Write;
 use std::panic::PanicHookInfo;

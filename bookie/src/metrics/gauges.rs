@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use super::text::Text;
+use magnetar_common::telemetry::text::Text;
+
 use crate::engine::ScrubCounts;
 
 /// The bookie's registration status, as clients see it.
@@ -101,7 +102,7 @@ impl Gauges {
             "Bytes of the journal that a restart would replay",
             self.journal_bytes,
         );
-        let mut count = |name, help, value| text.count(name, help, &[], value);
+        let mut count = |name, help, value: u64| text.counter(name, help, &[], value);
         let ScrubCounts { scrubbed_entries, scrubbed_bytes, scrub_passes, damaged_entries } = self.scrubbed;
         let help = "Number of stored entries verified by background scrubbing";
         count("magnetar_bookie_scrubbed_entries", help, scrubbed_entries);

@@ -1,6 +1,6 @@
 //! Metrics of garbage collection and compaction.
 
-use super::text::Text;
+use super::summaries::Scrape;
 use super::{Counter, Operation};
 
 #[derive(Default)]
@@ -21,20 +21,20 @@ pub(crate) struct Gc {
 }
 
 impl Gc {
-    pub(super) fn write(&self, text: &mut Text) {
-        text.operation(
+    pub(super) fn write(&self, scrape: &mut Scrape) {
+        scrape.operation(
             "bookie_gc_THREAD_RUNTIME",
             "Duration of garbage collection rounds (ms)",
             &[],
             &self.round,
         );
-        text.operation(
+        scrape.operation(
             "bookie_gc_COMPACT_RUNTIME",
             "Duration of entry log compactions (ms)",
             &[],
             &self.compaction,
         );
-        let mut counter = |name, help, value| text.counter(name, help, &[], value);
+        let mut counter = |name, help, value: &Counter| scrape.text.counter(name, help, &[], value.get());
         counter(
             "bookie_gc_MINOR_COMPACTION_TOTAL",
             "Number of completed compactions; every compaction counts as minor",

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::text::{Labels, Text};
+use magnetar_common::telemetry::text::Labels;
+
+use super::summaries::Scrape;
 use super::{Counter, Operation, Sizes};
 
 /// The label with which BookKeeper distinguishes its journals. This bookie has only one journal.
@@ -36,24 +38,29 @@ impl Journal {
         self.creation.ended(elapsed, result);
     }
 
-    pub(super) fn write(&self, text: &mut Text) {
-        text.operation(
+    pub(super) fn write(&self, scrape: &mut Scrape) {
+        scrape.operation(
             "bookie_journal_JOURNAL_SYNC",
             "Latency of writing and syncing one journal batch (ms)",
             LABELS,
             &self.sync,
         );
-        text.operation(
+        scrape.operation(
             "bookie_journal_JOURNAL_CREATION_LATENCY",
             "Latency of starting a new journal segment (ms)",
             LABELS,
             &self.creation,
         );
         let entries = "Number of journal records per sync";
-        text.sizes("bookie_journal_JOURNAL_FORCE_WRITE_BATCH_ENTRIES", entries, LABELS, &self.batch_entries);
+        scrape.sizes(
+            "bookie_journal_JOURNAL_FORCE_WRITE_BATCH_ENTRIES",
+            entries,
+            LABELS,
+            &self.batch_entries,
+        );
         let bytes = "Number of journal bytes per sync";
-        text.sizes("bookie_journal_JOURNAL_FORCE_WRITE_BATCH_BYTES", bytes, LABELS, &self.batch_bytes);
+        scrape.sizes("bookie_journal_JOURNAL_FORCE_WRITE_BATCH_BYTES", bytes, LABELS, &self.batch_bytes);
         let written = "Bytes written to the journal";
-        text.counter("bookie_journal_JOURNAL_WRITE_BYTES", written, LABELS, &self.write_bytes);
+        scrape.text.counter("bookie_journal_JOURNAL_WRITE_BYTES", written, LABELS, self.write_bytes.get());
     }
 }

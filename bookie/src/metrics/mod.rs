@@ -8,20 +8,21 @@ mod gc;
 mod journal;
 mod server;
 mod storage;
+mod summaries;
 #[cfg(test)]
 mod tests;
-mod text;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use magnetar_common::clock::SharedClock;
+use magnetar_common::telemetry::text::Text;
 
 use self::distribution::Distribution;
 pub(crate) use self::gauges::{DirGauges, Gauges, ServerStatus};
 pub(crate) use self::server::{Counts, RequestKind};
-use self::text::Text;
+use self::summaries::Scrape;
 
 /// A monotonically increasing counter.
 #[derive(Default)]
@@ -105,12 +106,12 @@ impl Metrics {
 
     /// Renders all metrics in the Prometheus text format, version 0.0.4.
     pub(crate) fn render(&self, gauges: &Gauges) -> String {
-        let mut text = Text::new(self.now());
-        gauges.write(&mut text);
-        self.server.write(&mut text);
-        self.journal.write(&mut text);
-        self.storage.write(&mut text);
-        self.gc.write(&mut text);
-        text.finish()
+        let mut scrape = Scrape { text: Text::default(), now: self.now() };
+        gauges.write(&mut scrape.text);
+        self.server.write(&mut scrape);
+        self.journal.write(&mut scrape);
+        self.storage.write(&mut scrape);
+        self.gc.write(&mut scrape);
+        scrape.text.finish()
     }
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::text::Text;
+use super::summaries::Scrape;
 use super::{Counter, Operation};
 
 /// The category under which a request is counted in the metrics.
@@ -119,16 +119,26 @@ impl Server {
         self.add.succeeded(elapsed, times);
     }
 
-    pub(super) fn write(&self, text: &mut Text) {
+    pub(super) fn write(&self, scrape: &mut Scrape) {
         for (kind, name, help) in NAMES {
-            text.operation(name, help, &[], &self.requests[kind as usize]);
+            scrape.operation(name, help, &[], &self.requests[kind as usize]);
         }
         let add = "Latency of adds, from entering the write cache until durable (ms)";
-        text.operation("bookkeeper_server_ADD_ENTRY", add, &[], &self.add);
+        scrape.operation("bookkeeper_server_ADD_ENTRY", add, &[], &self.add);
         let journal = "Latency of adds, from entering the journal queue until durable (ms)";
         let labels = &[("journalIndex", "0")];
-        text.operation("bookie_journal_JOURNAL_ADD_ENTRY", journal, labels, &self.add);
-        text.counter("bookie_WRITE_BYTES", "Bytes of entries accepted from clients", &[], &self.write_bytes);
-        text.counter("bookie_READ_BYTES", "Bytes of entries returned to clients", &[], &self.read_bytes);
+        scrape.operation("bookie_journal_JOURNAL_ADD_ENTRY", journal, labels, &self.add);
+        scrape.text.counter(
+            "bookie_WRITE_BYTES",
+            "Bytes of entries accepted from clients",
+            &[],
+            self.write_bytes.get(),
+        );
+        scrape.text.counter(
+            "bookie_READ_BYTES",
+            "Bytes of entries returned to clients",
+            &[],
+            self.read_bytes.get(),
+        );
     }
 }

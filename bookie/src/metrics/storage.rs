@@ -1,6 +1,6 @@
 //! Metrics of caches, entry logs and checkpoints.
 
-use super::text::Text;
+use super::summaries::Scrape;
 use super::{Counter, Operation, Sizes};
 
 #[derive(Default)]
@@ -32,47 +32,47 @@ pub(crate) struct Storage {
 }
 
 impl Storage {
-    pub(super) fn write(&self, text: &mut Text) {
+    pub(super) fn write(&self, scrape: &mut Scrape) {
         let hits = "Number of entry reads served from the write cache";
-        text.counter("bookie_write_cache_hits", hits, &[], &self.write_cache_hits);
+        scrape.text.counter("bookie_write_cache_hits", hits, &[], self.write_cache_hits.get());
         let misses = "Number of entry reads that missed the write cache";
-        text.counter("bookie_write_cache_misses", misses, &[], &self.write_cache_misses);
+        scrape.text.counter("bookie_write_cache_misses", misses, &[], self.write_cache_misses.get());
         let hits = "Number of entry log reads served from the read cache";
-        text.counter("bookie_read_cache_hits", hits, &[], &self.read_cache_hits);
+        scrape.text.counter("bookie_read_cache_hits", hits, &[], self.read_cache_hits.get());
         let misses = "Number of entry log reads that missed the read cache";
-        text.counter("bookie_read_cache_misses", misses, &[], &self.read_cache_misses);
+        scrape.text.counter("bookie_read_cache_misses", misses, &[], self.read_cache_misses.get());
         let requests = "Number of batches of adds that were throttled because the write cache was full";
-        text.counter("bookie_throttled_write_requests", requests, &[], &self.throttled_requests);
-        text.operation(
+        scrape.text.counter("bookie_throttled_write_requests", requests, &[], self.throttled_requests.get());
+        scrape.operation(
             "bookie_throttled_write",
             "Time that throttled adds waited for write cache capacity (ms)",
             &[],
             &self.throttled,
         );
-        text.operation("bookie_read_entrylog_time", "Latency of entry log reads (ms)", &[], &self.read_log);
-        text.operation(
+        scrape.operation("bookie_read_entrylog_time", "Latency of entry log reads (ms)", &[], &self.read_log);
+        scrape.operation(
             "bookie_flush",
             "Duration of write cache flushes, including the checkpoint (ms)",
             &[],
             &self.flush,
         );
-        text.operation(
+        scrape.operation(
             "bookie_flush_entrylog",
             "Duration of writing the entry log during a flush (ms)",
             &[],
             &self.flush_log,
         );
-        text.sizes(
+        scrape.sizes(
             "bookie_flush_size",
             "Size of the entry logs written by flushes, in bytes",
             &[],
             &self.flush_bytes,
         );
         let help = "Bytes of journal segments that became entry logs without being written again";
-        text.counter("magnetar_bookie_adopted_bytes", help, &[], &self.adopted_bytes);
+        scrape.text.counter("magnetar_bookie_adopted_bytes", help, &[], self.adopted_bytes.get());
         let help = "Duration of checkpoint writes (ms)";
-        text.operation("magnetar_bookie_checkpoint", help, &[], &self.checkpoint);
+        scrape.operation("magnetar_bookie_checkpoint", help, &[], &self.checkpoint);
         let help = "Bytes of checkpoint data written to all directories";
-        text.counter("magnetar_bookie_checkpoint_bytes", help, &[], &self.checkpoint_bytes);
+        scrape.text.counter("magnetar_bookie_checkpoint_bytes", help, &[], self.checkpoint_bytes.get());
     }
 }

@@ -2,8 +2,9 @@
 //!
 //! Only the elected auditor updates the auditor metrics, so queries should sum them over all bookies.
 
-use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+use magnetar_common::telemetry::text::Text;
 
 /// An atomic counter or gauge value that can be read at any time.
 #[derive(Debug, Default)]
@@ -143,26 +144,18 @@ impl Metrics {
                 &self.deferred,
             ),
         ];
-        let mut text = String::new();
-        let mut write_metric = |kind: &str, name: &str, help: &str, value: &Count| {
-            write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {}\n", value.get())
-                .expect("writing to a String cannot fail");
-        };
-        for (name, help, value) in &gauges {
-            write_metric("gauge", name, help, value);
+        let mut text = Text::default();
+        for (name, help, value) in gauges {
+            text.gauge(name, help, &[], value.get());
         }
-        for (name, help, value) in &counters {
-            write_metric("counter", name, help, value);
+        for (name, help, value) in counters {
+            text.counter(name, help, &[], value.get());
         }
         let name = "replication_worker_rereplicate";
-        let outcomes = [("true", &self.rereplicated), ("false", &self.rereplication_failed)];
-        write!(text, "# HELP {name} Attempts to re-replicate a ledger, by outcome\n# TYPE {name} summary\n")
-            .expect("writing to a String cannot fail");
-        for (success, value) in outcomes {
-            writeln!(text, "{name}_count{{success=\"{success}\"}} {}", value.get())
-                .expect("writing to a String cannot fail");
-        }
-        text
+        text.start_summary(name, "Attempts to re-replicate a ledger, by outcome");
+        text.sample(name, "_count", &[("success", "true")], self.rereplicated.get());
+        text.sample(name, "_count", &[("success", "false")], self.rereplication_failed.get());
+        text.finish()
     }
 }
 

@@ -21,7 +21,7 @@ async fn scrape(State(control): State<Arc<Control>>) -> Response {
         Some(gauges) => {
             let mut text = control.shards.metrics().render(&gauges);
             text.extend(control.extra_metrics.get().map(|more| more()));
-            text.push_str(&magnetar_common::telemetry::process::metrics(false));
+            text.push_str(&magnetar_common::telemetry::process::render());
             ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response()
         }
         None => (StatusCode::SERVICE_UNAVAILABLE, "the bookie is shutting down\n").into_response(),

@@ -145,7 +145,8 @@ pub(crate) async fn exposition(service: &Arc<BrokerService>) -> Result<String, s
     for (topic, gauges) in census.topics.iter().filter(|(_, gauges)| gauges.indexes.1 > 0) {
         families.backlog(&service.config.cluster, topic, gauges.backlog);
     }
-    let mut text = process::metrics(true);
+    process::register(&mut registry);
+    let mut text = String::new();
     encode(&mut text, &registry)?;
     Ok(text)
 }

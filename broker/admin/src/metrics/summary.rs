@@ -49,7 +49,8 @@ pub(super) async fn exposition(service: &Arc<BrokerService>) -> Option<Result<St
             metrics.extend(kafka::register_largest(&mut registry, &own, &census, OBJECTS_MAX));
         }
         protocols::register(&mut registry, metrics);
-        let mut text = process::metrics(true);
+        process::register(&mut registry);
+        let mut text = String::new();
         encode(&mut text, &registry).map(|()| text)
     };
     service.inventory.counting.compute(render).await
