@@ -4,7 +4,6 @@ import json
 import os
 import queue
 import sys
-import time
 import unittest
 import urllib.request
 import uuid
@@ -46,14 +45,6 @@ def admin(method, name, rest, body=None):
     with urllib.request.urlopen(urllib.request.Request(url, data, method=method)) as answer:
         text = answer.read()
     return json.loads(text) if text else None
-
-
-def wait_for(what, condition, seconds=TIMEOUT_MS / 1000):
-    """Asks again and again until it holds."""
-    give_up = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < give_up, f"never: {what}"
-        time.sleep(0.02)
 
 
 def backlog(name, subscription):

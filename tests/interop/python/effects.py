@@ -13,7 +13,8 @@ import threading
 
 import pulsar
 from applications import SHARED, connect, produce_records, receive, refused, send, taken
-from common import TIMEOUT_MS, admin, backlog, topic as new_topic, wait_for
+from common import TIMEOUT_MS, admin, backlog, topic as new_topic
+from waiting import wait_for
 
 # What a broker does in rounds, of a minute at most.
 ROUNDS_SECONDS = 200
@@ -30,19 +31,19 @@ def ten_messages_are_taken(client, topic):
 
 def a_second_producer_is_refused(client, topic):
     first = client.create_producer(topic)
-    wait_for("a refusal", lambda: refused(client.create_producer, topic))
+    wait_for(lambda: refused(client.create_producer, topic), lambda: "a refusal")
     first.close()
 
 
 def a_second_consumer_is_refused(client, topic):
     first = client.subscribe(topic, "s")
-    wait_for("a refusal", lambda: refused(client.subscribe, topic, "other"))
+    wait_for(lambda: refused(client.subscribe, topic, "other"), lambda: "a refusal")
     first.close()
 
 
 def a_second_consumer_of_a_subscription_is_refused(client, topic):
     first = client.subscribe(topic, "s", SHARED)
-    wait_for("a refusal", lambda: refused(client.subscribe, topic, "s", SHARED))
+    wait_for(lambda: refused(client.subscribe, topic, "s", SHARED), lambda: "a refusal")
     client.subscribe(topic, "other", SHARED).close()
     first.close()
 
@@ -50,13 +51,13 @@ def a_second_consumer_of_a_subscription_is_refused(client, topic):
 def a_second_subscription_is_refused(client, topic):
     client.subscribe(topic, "s").close()
     names = (f"other{n}" for n in itertools.count())
-    wait_for("a refusal", lambda: refused(client.subscribe, topic, next(names)))
+    wait_for(lambda: refused(client.subscribe, topic, next(names)), lambda: "a refusal")
     client.subscribe(topic, "s").close()
 
 
 def a_second_topic_is_refused(client, topic):
     client.create_producer(topic).close()
-    wait_for("a refusal", lambda: refused(client.create_producer, topic + "-other"))
+    wait_for(lambda: refused(client.create_producer, topic + "-other"), lambda: "a refusal")
 
 
 def a_consumer_that_comes_again_is_refused(client, topic):
@@ -68,13 +69,13 @@ def a_consumer_that_comes_again_is_refused(client, topic):
         finally:
             other.close()
 
-    wait_for("a refusal", subscribe)
+    wait_for(subscribe, lambda: "a refusal")
 
 
 def few_messages_come(client, topic, acknowledge=True):
     send(client, topic, COUNT)
     names = (f"s{n}" for n in itertools.count())
-    wait_for("a part of them", lambda: len(receive(client, topic, next(names), 1, acknowledge)) in FEW)
+    wait_for(lambda: len(receive(client, topic, next(names), 1, acknowledge)) in FEW, lambda: "a part of them")
 
 
 def few_messages_come_before_they_are_acknowledged(client, topic):
@@ -99,25 +100,25 @@ def messages_are_taken_slowly(client, topic):
         other.shutdown()
         return left > 0
 
-    wait_for("a message that is not taken yet", some_are_left)
+    wait_for(some_are_left, lambda: "a message that is not taken yet")
 
 
 def an_exclusive_consumer_is_refused(client, topic):
-    wait_for("a refusal", lambda: refused(client.subscribe, topic, "s"))
+    wait_for(lambda: refused(client.subscribe, topic, "s"), lambda: "a refusal")
     client.subscribe(topic, "s", SHARED).close()
 
 
 def a_producer_without_encryption_is_refused(client, topic):
-    wait_for("a refusal", lambda: refused(client.create_producer, topic))
+    wait_for(lambda: refused(client.create_producer, topic), lambda: "a refusal")
 
 
 def a_message_of_1000_bytes_is_refused(client, topic):
-    wait_for("a refusal", lambda: not taken(client, topic, b"x" * 1000))
-    wait_for("a small one is taken", lambda: taken(client, topic))
+    wait_for(lambda: not taken(client, topic, b"x" * 1000), lambda: "a refusal")
+    wait_for(lambda: taken(client, topic), lambda: "a small one is taken")
 
 
 def a_topic_that_is_not_there_is_refused(client, topic):
-    wait_for("a refusal", lambda: refused(client.create_producer, topic))
+    wait_for(lambda: refused(client.create_producer, topic), lambda: "a refusal")
 
 
 def a_new_topic_has_3_partitions(client, topic):
@@ -127,7 +128,7 @@ def a_new_topic_has_3_partitions(client, topic):
 
 def a_new_subscription_is_refused(client, topic):
     names = (f"s{n}" for n in itertools.count())
-    wait_for("a refusal", lambda: refused(client.subscribe, topic, next(names)))
+    wait_for(lambda: refused(client.subscribe, topic, next(names)), lambda: "a refusal")
 
 
 def a_message_that_is_sent_again_comes_once(client, topic):
@@ -147,7 +148,7 @@ def a_message_that_is_sent_again_comes_once(client, topic):
             consumer.acknowledge(message)
         return got == [f"{name}:1", f"{name}:2", f"{name}:3", "end"]
 
-    wait_for("each message once", once)
+    wait_for(once, lambda: "each message once")
 
 
 def order_of_a_message_for_later(client, topic):
@@ -166,8 +167,8 @@ def a_message_for_later_comes_at_once(client, topic):
 
 
 def a_message_for_later_is_refused(client, topic):
-    wait_for("a refusal", lambda: not taken(client, topic, deliver_after=datetime.timedelta(minutes=1)))
-    wait_for("one for now is taken", lambda: taken(client, topic))
+    wait_for(lambda: not taken(client, topic, deliver_after=datetime.timedelta(minutes=1)), lambda: "a refusal")
+    wait_for(lambda: taken(client, topic), lambda: "one for now is taken")
 
 
 def each_message_is_on_2_bookies(client, topic):
@@ -177,33 +178,33 @@ def each_message_is_on_2_bookies(client, topic):
 
 
 def a_schema_that_does_not_fit_is_refused(client, topic):
-    wait_for("a refusal", lambda: refused(produce_records, client, topic, {"name": "c", "type": "int"}))
+    wait_for(lambda: refused(produce_records, client, topic, {"name": "c", "type": "int"}), lambda: "a refusal")
 
 
 def a_schema_that_does_not_fit_is_taken(client, topic):
-    wait_for("no refusal", lambda: not refused(produce_records, client, topic, {"name": "c", "type": "int"}))
+    wait_for(lambda: not refused(produce_records, client, topic, {"name": "c", "type": "int"}), lambda: "no refusal")
 
 
 def a_wider_schema_is_refused(client, topic):
     wider = {"name": "b", "type": ["null", "string"], "default": None}
-    wait_for("a refusal", lambda: refused(produce_records, client, topic, TEXT, wider))
+    wait_for(lambda: refused(produce_records, client, topic, TEXT, wider), lambda: "a refusal")
     produce_records(client, topic, TEXT).close()
 
 
 def a_schema_only_for_old_readers_is_taken(client, topic):
     # Who reads with it finds no value in what was written before.
     stricter = {"name": "b", "type": "string"}
-    wait_for("no refusal", lambda: not refused(produce_records, client, topic, TEXT, stricter))
+    wait_for(lambda: not refused(produce_records, client, topic, TEXT, stricter), lambda: "no refusal")
 
 
 def a_producer_without_a_schema_is_refused(client, topic):
-    wait_for("a refusal", lambda: refused(client.create_producer, topic))
+    wait_for(lambda: refused(client.create_producer, topic), lambda: "a refusal")
 
 
 def acknowledge_and_begin_another_ledger(client, topic):
     send(client, topic, COUNT)
     assert len(receive(client, topic, "s", COUNT)) == COUNT
-    wait_for("all are acknowledged", lambda: backlog(topic, "s") == 0)
+    wait_for(lambda: backlog(topic, "s") == 0, lambda: "all are acknowledged")
     admin("PUT", topic, "/unload")
     send(client, topic, 1)
 
@@ -216,7 +217,7 @@ def acknowledged_messages_are_dropped(client, topic):
         admin("POST", topic, "/trim")
         return len(receive(client, topic, next(names), 1)) == 1
 
-    wait_for("only what came later is left", dropped, ROUNDS_SECONDS)
+    wait_for(dropped, lambda: "only what came later is left", ROUNDS_SECONDS)
 
 
 def acknowledged_messages_are_kept(client, topic):
@@ -233,7 +234,7 @@ def acknowledged_messages_are_kept(client, topic):
 def the_backlog_expires(client, topic):
     client.subscribe(topic, "s").close()
     send(client, topic, COUNT)
-    wait_for("an empty backlog", lambda: backlog(topic, "s") == 0, ROUNDS_SECONDS)
+    wait_for(lambda: backlog(topic, "s") == 0, lambda: "an empty backlog", ROUNDS_SECONDS)
 
 
 def old_messages_of_a_key_are_compacted_away(client, topic):
@@ -248,31 +249,31 @@ def old_messages_of_a_key_are_compacted_away(client, topic):
         reader.close()
         return count < COUNT
 
-    wait_for("less than was written", compacted, ROUNDS_SECONDS)
+    wait_for(compacted, lambda: "less than was written", ROUNDS_SECONDS)
 
 
 def publishing_ends_at_the_quota(client, topic):
     client.subscribe(topic, "s").close()
-    wait_for("a refusal", lambda: not taken(client, topic, b"x" * 1000), ROUNDS_SECONDS)
+    wait_for(lambda: not taken(client, topic, b"x" * 1000), lambda: "a refusal", ROUNDS_SECONDS)
 
 
 def the_backlog_is_cut_to_the_quota(client, topic):
     client.subscribe(topic, "s").close()
     send(client, topic, COUNT, 1000)
-    wait_for("a shorter backlog", lambda: 0 < backlog(topic, "s") <= 11, ROUNDS_SECONDS)
+    wait_for(lambda: 0 < backlog(topic, "s") <= 11, lambda: "a shorter backlog", ROUNDS_SECONDS)
 
 
 def an_unused_topic_is_deleted(client, topic):
     send(client, topic, 1)
     namespace = topic.rpartition("/")[0]
-    wait_for("no topic", lambda: topic not in admin("GET", namespace, ""), ROUNDS_SECONDS)
+    wait_for(lambda: topic not in admin("GET", namespace, ""), lambda: "no topic", ROUNDS_SECONDS)
 
 
 def an_unused_subscription_is_deleted(client, topic):
     client.subscribe(topic, "s").close()
     # Or the topic would go as well.
     producer = client.create_producer(topic)
-    wait_for("no subscription", lambda: admin("GET", topic, "/subscriptions") == [], ROUNDS_SECONDS)
+    wait_for(lambda: admin("GET", topic, "/subscriptions") == [], lambda: "no subscription", ROUNDS_SECONDS)
     producer.close()
 
 

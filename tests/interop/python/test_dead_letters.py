@@ -3,7 +3,8 @@
 import urllib.error
 
 import pulsar
-from common import Case, TIMEOUT_MS, admin, backlog, drain, send_all, topic, wait_for
+from common import Case, TIMEOUT_MS, admin, backlog, drain, send_all, topic
+from waiting import wait_for
 
 
 class DeadLetters(Case):
@@ -20,7 +21,7 @@ class DeadLetters(Case):
             self.assertEqual(message.data(), b"bad")
             consumer.negative_acknowledge(message)
         origin = message.message_id()
-        wait_for("it is acknowledged", lambda: backlog(name, "s") == 0)
+        wait_for(lambda: backlog(name, "s") == 0, lambda: "it is acknowledged")
         self.nothing_comes(consumer)
 
         # It was kept although nobody had subscribed to the dead letters.
@@ -70,7 +71,7 @@ class DeadLetters(Case):
         for consumer in consumers:
             drain(consumer, 2, ack=False)
             consumer.redeliver_unacknowledged_messages()
-        wait_for("all are acknowledged", lambda: backlog(name, "a") + backlog(name, "b") == 0)
+        wait_for(lambda: backlog(name, "a") + backlog(name, "b") == 0, lambda: "all are acknowledged")
         dead = self.client.subscribe(letters, "dead-letters")
         found = []
         for _ in range(4):

@@ -1,7 +1,8 @@
 """Order, negative acknowledgement, partly acknowledged batches, cumulative acknowledgement, several subscriptions."""
 
 import pulsar
-from common import Case, TIMEOUT_MS, admin, backlog, drain, send_all, topic, wait_for
+from common import Case, TIMEOUT_MS, admin, backlog, drain, send_all, topic
+from waiting import wait_for
 
 
 class Delivery(Case):
@@ -54,7 +55,7 @@ class Delivery(Case):
         drain(consumer, 4)
         drain(consumer, 6, ack=False)
         # What the client has not sent yet would come again.
-        wait_for("the four acknowledged", lambda: backlog(name, "s") == 6)
+        wait_for(lambda: backlog(name, "s") == 6, lambda: "the four acknowledged")
         consumer.redeliver_unacknowledged_messages()
         self.assertEqual(drain(consumer, 6), texts[4:])
 

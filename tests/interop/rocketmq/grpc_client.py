@@ -10,6 +10,7 @@ import base64
 import hmac
 import json
 import os
+import pathlib
 import re
 import socket
 import struct
@@ -34,6 +35,9 @@ from rocketmq import (
 )
 from rocketmq.v5.util import Misc
 
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "support/python"))
+from waiting import wait_for
+
 # The client would otherwise find its own address by connecting a UDP socket to a public address.
 Misc.get_local_ip = staticmethod(lambda: "127.0.0.1")
 
@@ -43,14 +47,6 @@ LONG = 120
 ACCESS_KEY = os.environ.get("ROCKETMQ_ACCESS_KEY", "")
 SECRET_KEY = os.environ.get("ROCKETMQ_SECRET_KEY", "")
 TLS = bool(os.environ.get("ROCKETMQ_TLS"))
-
-
-def wait_for(what, condition):
-    deadline = time.monotonic() + TIMEOUT
-    while not (result := condition()):
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(0.1)
-    return result
 
 
 def equal(expected, actual, what):
@@ -120,7 +116,7 @@ class Setup:
 
 
 def wait_for_route(topic):
-    wait_for(f"the route of {topic}", lambda: remoting(NAME_SERVER, 105, {"topic": topic}, accepted=(0, 17))[0] == 0)
+    wait_for(lambda: remoting(NAME_SERVER, 105, {"topic": topic}, accepted=(0, 17))[0] == 0, lambda: f"the route of {topic}")
 
 
 def started(client):
@@ -130,7 +126,7 @@ def started(client):
 
 def receive(consumer, invisible):
     """Receives one message without acknowledging it."""
-    return wait_for("a message", lambda: consumer.receive(1, invisible))[0]
+    return wait_for(lambda: consumer.receive(1, invisible), lambda: "a message")[0]
 
 
 def consume(consumer, count):
@@ -144,7 +140,7 @@ def consume(consumer, count):
             received.append(message)
         return len(received) >= count
 
-    wait_for(f"{count} messages", has_enough)
+    wait_for(has_enough, lambda: f"{count} messages")
     return received
 
 
@@ -236,7 +232,7 @@ def transaction():
             half.rollback()
         if body == "commit":
             half.commit()
-    wait_for("two check-backs", lambda: len(checked) >= 2)
+    wait_for(lambda: len(checked) >= 2, lambda: "two check-backs")
     equal(["checked commit", "commit"], sorted(bodies(consume(consumer, 2))), "bodies")
     equal({"checked rollback", "checked commit"}, checked, "check-backs")
 
@@ -253,7 +249,7 @@ def push_retry():
     producer = setup.producer()
     producer.send(setup.message("flaky"))
     producer.send(setup.message("poison"))
-    wait_for("five attempts", lambda: len(attempts) >= 5)
+    wait_for(lambda: len(attempts) >= 5, lambda: "five attempts")
     equal(["poison"], bodies(setup.dead_letters()), "dead letters")
     equal(["flaky 1", "flaky 2", "poison 1", "poison 2", "poison 3"], sorted(attempts), "attempts")
 
@@ -276,7 +272,7 @@ def fifo():
     for i in range(10):
         for key in "ab":
             producer.send(setup.message(f"{key}{i}", message_group=key))
-    wait_for("19 messages", lambda: len(consumed["a"]) + len(consumed["b"]) >= 19)
+    wait_for(lambda: len(consumed["a"]) + len(consumed["b"]) >= 19, lambda: "19 messages")
     equal({"a": [f"a{i}" for i in range(10)], "b": [f"b{i}" for i in range(10) if i != 5]}, consumed, "order")
     equal(["b5"], bodies(setup.dead_letters()), "dead letters")
 

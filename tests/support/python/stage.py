@@ -17,32 +17,14 @@ import urllib.error
 import urllib.request
 
 import pulsar
+from waiting import SOON, wait_for
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 BINARY = os.path.abspath(os.environ.get("MAGNETAR_BIN", ROOT / "target/debug/magnetar"))
 TOPICS = "/admin/v2/persistent/public/default"
-# Bounds what should take a moment, on a busy machine.
-SOON = 60
 IS_FULL = bool(os.environ.get("MAGNETAR_TEST_FULL"))
 # Marks a repetition or a variant of what the default run tests.
 full_run_only = unittest.skipUnless(IS_FULL, "only `tests/run full` runs it")
-
-
-def commands_cpu_seconds():
-    times = os.times()
-    return times.children_user + times.children_system
-
-
-def wait_for(condition, what=lambda: "", seconds=SOON):
-    """Asks again and again until it gives something."""
-    give_up = time.monotonic() + seconds
-    while True:
-        cpu_seconds_before = commands_cpu_seconds()
-        if found := condition():
-            return found
-        assert time.monotonic() < give_up, f"never: {what()}"
-        # A condition that runs a command is checked less often, so that a long wait leaves the CPU to other tests.
-        time.sleep(min(0.05 + 8 * (commands_cpu_seconds() - cpu_seconds_before), 0.5))
 
 
 def clock_set_back_to(unix_time):

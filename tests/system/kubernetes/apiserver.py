@@ -11,8 +11,8 @@ import subprocess
 import tempfile
 
 from chart import TIMEOUT, Object, helm
-from host import wait_for
 from network import OWN_ADDRESS, Network
+from waiting import wait_for
 
 # The API server checks only the metadata of these kinds, because the real definitions belong to other projects.
 CUSTOM_KINDS = {"Certificate": "cert-manager.io", "ServiceMonitor": "monitoring.coreos.com"}

@@ -5,8 +5,8 @@ import subprocess
 
 import yaml
 from chart import ROOT, TIMEOUT, Object
-from host import wait_for
 from network import Mount, Network
+from waiting import wait_for
 
 
 class Compose(Network):

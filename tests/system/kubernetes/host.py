@@ -6,10 +6,7 @@ import pathlib
 import socket
 import subprocess
 import tempfile
-import time
 import unittest
-from collections.abc import Callable
-from typing import TypeVar
 
 from chart import ROOT, TIMEOUT
 
@@ -17,17 +14,6 @@ BINARY = os.path.abspath(os.environ.get("MAGNETAR_BIN", ROOT / "target/debug/mag
 NEW_KEY = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "2"]
 
 full_run_only = unittest.skipUnless(os.environ.get("MAGNETAR_TEST_FULL"), "it runs with tests/run full")
-
-T = TypeVar("T")
-
-
-def wait_for(condition: Callable[[], T], describe: Callable[[], str], seconds: float = TIMEOUT) -> T:
-    """Polls until the condition returns a true value, and returns that value."""
-    deadline = time.monotonic() + seconds
-    while not (found := condition()):
-        assert time.monotonic() < deadline, f"timed out: {describe()}"
-        time.sleep(0.05)
-    return found
 
 
 class Host(contextlib.ExitStack):

@@ -15,8 +15,8 @@ from collections.abc import Sequence
 
 from apiserver import ApiServer
 from chart import HOST_ANNOTATION, NAMESPACE, TIMEOUT, Object, find, matches, of_kind
-from host import wait_for
 from network import Forwarder, Mount, Network
+from waiting import wait_for
 
 DOMAIN = f"{NAMESPACE}.svc.cluster.local"
 ZONES = ["zone-a", "zone-b", "zone-c"]

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 from apiserver import ApiServer
 from chart import CHART, NAMESPACE, TIMEOUT, Object, parse
-from host import wait_for
 from pods import Pods
+from waiting import wait_for
 
 
 def complete(server: ApiServer, job: Object) -> None:

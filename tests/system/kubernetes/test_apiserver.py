@@ -21,9 +21,10 @@ from chart import (
     plain_manifests,
     render,
 )
-from host import BINARY, full_run_only, wait_for
+from host import BINARY, full_run_only
 from pods import DOMAIN, Pods, pod_spec
 from release import deploy, installed_objects
+from waiting import wait_for
 
 RBAC = "apis/rbac.authorization.k8s.io/v1"
 SERVER: ApiServer

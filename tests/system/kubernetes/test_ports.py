@@ -10,10 +10,11 @@ import unittest
 import pulsar
 from chart import ROOT, SMALL_CLUSTER, TIMEOUT, plain_manifests, render
 from compose import Compose
-from host import BINARY, wait_for
+from host import BINARY
 from network import Mount, Network
 from pods import Pods
 from probes import Port, listening_ports, served_on
+from waiting import wait_for
 
 HEALTH_PROBES = {
     "GET /status.html",

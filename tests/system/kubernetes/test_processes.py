@@ -24,8 +24,9 @@ from chart import (
     of_kind,
     render,
 )
-from host import BINARY, full_run_only, wait_for
+from host import BINARY, full_run_only
 from pods import DOMAIN, Pods
+from waiting import wait_for
 
 
 class Deployment(unittest.TestCase):

@@ -5,10 +5,11 @@ import unittest
 
 from apiserver import ApiServer
 from chart import NAMESPACE, find, render
-from host import TIMEOUT, full_run_only, wait_for
+from host import TIMEOUT, full_run_only
 from kubelet import PODS, Kubelet
 from pods import DOMAIN, Pods
 from release import deploy, installed_objects
+from waiting import wait_for
 
 ETCD = [f"magnetar-etcd-{index}" for index in range(3)]
 BOOKIES = [f"magnetar-bookie-{index}" for index in range(4)]
