@@ -149,7 +149,7 @@ pub(crate) async fn reset_to_time(
     Subscription(name): Subscription,
     Last(unix_ms): Last<u64>,
 ) -> Planned {
-    skip_in_topic(&service, &caller, &topic, Readers::Cursor(name), Start::Time(unix_ms)).await
+    skip_in_topic(&service, &caller, &topic, Readers::Cursor(name), Start::PublishTime(unix_ms)).await
 }
 
 pub(crate) async fn seek(

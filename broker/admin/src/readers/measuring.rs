@@ -97,8 +97,10 @@ pub(crate) enum Start {
     First,
     /// The first message that any existing subscription was meant to receive.
     Subscribed,
-    /// The first message from this time on, in ms since 1970.
+    /// The first message that a broker has stored from this time on, in ms since 1970. Every age limit goes by this time.
     Time(u64),
+    /// The first message from this time on by its producer's clock, which is where a seek moves a subscription.
+    PublishTime(u64),
     Entry {
         ledger: u64,
         entry: u64,
@@ -127,7 +129,11 @@ impl Start {
         let position = match self {
             Start::First => history.first(),
             Start::Subscribed => topic.unread_through().await?.next_position(),
-            Start::Time(unix_ms) => history.since(unix_ms).await?,
+            Start::Time(unix_ms) => topic
+                .first_stored_since(unix_ms)
+                .await?
+                .map_or(history.end(), |first| first.min(history.end())),
+            Start::PublishTime(unix_ms) => history.since(unix_ms).await?,
             Start::Entry { ledger, entry } => Position::new(LedgerId(ledger), EntryId(entry)),
             Start::NewestBytes(bytes) => topic.last_beyond(bytes).await?.unwrap_or(history.first()),
             Start::AfterEviction(bytes) => after(topic.last_evicted(bytes).await?),

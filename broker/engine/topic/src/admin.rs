@@ -376,7 +376,7 @@ impl Handle {
             .await
     }
 
-    /// Acknowledges entries published more than `age_seconds` ago.
+    /// Acknowledges entries stored more than `age_seconds` ago.
     #[magnetar_common::boxed]
     pub async fn expire(&self, subscription: &str, age_seconds: u64) -> Result<(), TopicError> {
         let name = subscription.to_owned();

@@ -239,6 +239,15 @@ impl Handle {
         }
     }
 
+    /// Returns the position of the first entry that was stored at or after `unix_ms`, or `None` if there is none. A TTL, a
+    /// retention and an expiry use the same search.
+    #[magnetar_common::boxed]
+    pub async fn first_stored_since(&self, unix_ms: u64) -> Result<Option<Position>, TopicError> {
+        let search = self.run_sync(|topic| topic.state.age_search()).await?;
+        let oldest = search.list.next_after(search.list.earliest());
+        Ok(search.first_since(oldest, unix_ms).await?.map(|(position, _)| position))
+    }
+
     /// Returns the position of the first entry published at or after `unix_ms`, or `None` if there is none.
     #[magnetar_common::boxed]
     pub async fn find_by_time(&self, unix_ms: u64) -> Result<Option<Position>, TopicError> {

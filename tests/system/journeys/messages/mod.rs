@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use magnetar_tests::etcd;
+use magnetar_tests::python::variable;
 
 use super::run;
 
@@ -17,7 +18,7 @@ fn messages_are_edited_and_dead_letters_replayed() -> Result<()> {
 
 #[test]
 fn every_message_is_counted_and_numbered() -> Result<()> {
-    run("messages/counts", Ok(()))
+    run("messages/counts", variable("MAGNETAR_FAKETIME").map(drop))
 }
 
 #[test]

@@ -1,10 +1,11 @@
 """Every message of a topic is counted and numbered, whichever client has written it and wherever it is stored."""
 
+import time
 import unittest
 
 import pulsar
 import records
-from stage import Stage, receive, wait_for
+from stage import Stage, clock_set_back_to, receive, wait_for
 
 
 class Counts(unittest.TestCase):
@@ -14,6 +15,11 @@ class Counts(unittest.TestCase):
 
     def lag(self, topic):
         return self.on.admin(f"readers list {topic}")["readers"][0]["lag"]
+
+    def loses(self, line):
+        unread = self.on.admin(f"{line} --dry-run")["unreadMessages"]
+        self.assertFalse(unread["isEstimate"], line)
+        return unread["messages"]
 
     def test_uneven_batches_and_chunks_are_counted_exactly_across_ledgers_and_acknowledgements(self):
         on = self.on
@@ -31,6 +37,19 @@ class Counts(unittest.TestCase):
         for message in messages[:40:2] + messages[540:]:
             consumer.acknowledge(message)
         wait_for(lambda: self.lag("uneven") == exactly | {"messages": 4_480}, lambda: self.lag("uneven"))
+
+    def test_the_plan_of_an_age_limit_ignores_the_producers_clock(self):
+        on = self.on
+        for topic, days in (("slow", -2), ("fast", 2)):
+            on.admin(f"topics create-subscription {topic} -s billing")
+            on.run(f"client produce {topic}" + " -m reading" * 20, **clock_set_back_to(time.time() + days * 86_400))
+        self.assertEqual(self.loses("topics set-message-ttl slow --messageTTL 1d"), 0)
+        self.assertEqual(self.loses("topics expire-messages slow -s billing -t 1h"), 0)
+        self.assertEqual(self.loses("topics reset-cursor slow -s billing -t 1h"), 20)
+        wait_for(lambda: self.loses("topics expire-messages fast -s billing -t 1s") == 20)
+        on.admin("topics expire-messages slow -s billing -t 1h")
+        on.admin("topics expire-messages fast -s billing -t 1s")
+        self.assertEqual([self.lag(topic)["messages"] for topic in ("slow", "fast")], [20, 0])
 
     def test_a_first_kafka_consumer_gets_the_keys_that_only_the_compacted_view_has(self):
         on = self.on

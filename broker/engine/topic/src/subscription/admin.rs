@@ -111,7 +111,7 @@ impl Subscriptions {
         Ok(subscription.write_now(state.now()))
     }
 
-    /// Returns a search for the last entry that was published more than `seconds` ago. It runs outside the topic's
+    /// Returns a search for the last entry that was stored more than `seconds` ago. It runs outside the topic's
     /// task, because it may read from an object store.
     pub(crate) fn find_expired(
         &self,

@@ -40,6 +40,8 @@ pub(super) async fn compare_with_plans(context: &Context, dice: &Dice) -> usize 
         ("messageTTL?messageTTL=1", Value::Null),
         ("retention", json!({ "retentionTimeInMinutes": 1, "retentionSizeInMB": -1 })),
     ];
+    // By their producers' clocks, the messages are older than a TTL of two hours.
+    context.cluster.clients.set_clock_skew(-3 * 3_600_000);
     let mut checks = Vec::new();
     for protocol in Protocol::ALL {
         let (policy, value) = dice.pick(&changes);
@@ -66,6 +68,13 @@ async fn compare_with_plan(route: AnyRoute<'_>, dice: &Dice, policy: &str, value
         unload(context, &route.stored_name()).await;
     }
     send(&route, dice, sent / 2..sent).await;
+    let long_ttl = format!("/admin/plan/admin/v2/{}/messageTTL?messageTTL=7200", route.path());
+    let plan = context.demand("POST", &long_ttl, &Value::Null).await;
+    assert!(
+        plan["unreadMessages"]["messages"] == 0,
+        "the plan of a TTL must ignore the producer's clock, but that of {} is {plan}",
+        route.name
+    );
     let path = format!("{}/{policy}", route.path());
     let plan = context.demand("POST", &format!("/admin/plan/admin/v2/{path}"), &value).await;
     context.demand("POST", &path, &value).await;
