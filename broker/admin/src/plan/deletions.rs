@@ -171,10 +171,14 @@ pub(crate) async fn reset_to_message(
     Subscription(name): Subscription,
     body: JsonBody<MessageId>,
 ) -> Planned {
-    let kept = match body.json()?.start()? {
+    let id = body.json()?;
+    let kept = match id.start()? {
         StartPosition::Earliest => Start::First,
         StartPosition::Latest => Start::End,
-        StartPosition::At { position, .. } => Start::at(position),
+        StartPosition::At { position, .. } => {
+            let (position, index) = id.in_batch().unwrap_or((position, 0));
+            Start::at(position, index)
+        }
     };
     skip_in_topic(&service, &caller, &topic, Readers::Cursor(name), kept).await
 }
@@ -186,11 +190,14 @@ pub(crate) async fn expire_up_to(
     Subscription(name): Subscription,
     body: JsonBody<MessageId>,
 ) -> Planned {
-    let kept = match body.json()?.entry()? {
-        None => Start::First,
-        Some((last, is_included)) => Start::Entry {
+    let id = body.json()?;
+    let kept = match (id.entry()?, id.batch_index()) {
+        (None, _) => Start::First,
+        (Some((last, is_included)), Some(index)) => Start::at(last, index + u32::from(is_included)),
+        (Some((last, is_included)), None) => Start::Entry {
             ledger: last.ledger_id.0,
             entry: last.entry_id.0.saturating_add(is_included.into()),
+            index: 0,
         },
     };
     skip_in_topic(&service, &caller, &topic, Readers::Cursor(name), kept).await
@@ -283,11 +290,7 @@ pub(crate) async fn reset_reader(
     let mut skipped = Lag::default();
     let mut lag = Lag::default();
     for partition in &reset.partitions {
-        let messages = partition.lag_before.messages.saturating_sub(partition.lag_after.messages);
-        skipped.add(Lag {
-            messages,
-            is_incomplete: partition.lag_before.is_incomplete || partition.lag_after.is_incomplete,
-        });
+        skipped.add(partition.skipped);
         lag.add(partition.lag_after);
     }
     let mut plan = losing(SKIPS, skipped, &format!("the reader {name:?}"));

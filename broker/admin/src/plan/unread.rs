@@ -226,7 +226,7 @@ async fn count_topic(
                     let subscribed = stored_from(service, partition, Start::Subscribed).await?.messages;
                     kept = max_by_key(kept, subscribed, |lag| lag.messages);
                 }
-                messages.add(excess(stored.messages, kept));
+                messages.add(stored.messages.beyond(kept));
             }
             let place = if listing.readers.is_empty() {
                 format!("in {topic_text}, which has no reader")
@@ -277,7 +277,7 @@ async fn losses(
                     .partitions
                     .iter()
                     .find(|of| of.partition == *number)
-                    .map(|of| excess(stored.at_most(of.lag), newest))
+                    .map(|of| stored.at_most(of.lag).beyond(newest))
             } else {
                 backlogs.get(&reader.name).copied()
             };
@@ -293,12 +293,6 @@ async fn kept_of(service: &Arc<BrokerService>, partition: &TopicName, kept: Star
     } else {
         Ok(stored_from(service, partition, kept).await?.messages)
     }
-}
-
-/// Returns by how many messages `all` exceeds `kept`. It is unknown while `kept` is.
-fn excess(all: Lag, kept: Lag) -> Lag {
-    let messages = if kept.is_incomplete { 0 } else { all.messages.saturating_sub(kept.messages) };
-    Lag { messages, is_incomplete: all.is_incomplete || kept.is_incomplete }
 }
 
 async fn stored_from(
@@ -374,7 +368,7 @@ impl Tally {
 
 /// Returns a phrase such as "12 unread messages".
 pub(super) fn messages(number: Lag, adjective: &str) -> String {
-    if number == (Lag { messages: 0, is_incomplete: true }) {
+    if number == Lag::UNKNOWN {
         return format!("an unknown number of {adjective} messages");
     }
     format!("{number} {adjective} {}", if number.messages == 1 { "message" } else { "messages" })

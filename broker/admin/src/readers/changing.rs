@@ -229,18 +229,23 @@ impl<'a> Chosen<'a> {
         for lag in lags {
             let partition = self.partition(lag.partition)?;
             let place = if targets::is_used(self.service, partition).await? {
-                at_owner(self.service, partition, Work::Locate { target, needs_offset }).await?
+                let subscription = (!needs_offset).then(|| self.reader.name.clone());
+                at_owner(self.service, partition, Work::Locate { target, needs_offset, subscription }).await?
             } else if matches!(target, Target::Offset(1..)) {
                 return Err(AdminError::precondition(format!(
                     "{partition} is empty, so its only offset is 0"
                 )));
             } else {
-                Place { offset: Some(0), lag: Lag::default() }
+                Place { offset: Some(0), lag: Lag::default(), skipped: Some(Lag::default()) }
             };
+            // Only a group has read everything before one place and nothing after it.
+            let skipped =
+                if needs_offset { lag.lag.beyond(place.lag) } else { place.skipped.unwrap_or(Lag::UNKNOWN) };
             plans.push(PartitionReset {
                 partition: lag.partition,
                 lag_before: lag.lag,
                 lag_after: place.lag,
+                skipped,
                 offset: place.offset,
             });
         }
@@ -248,7 +253,9 @@ impl<'a> Chosen<'a> {
     }
 
     fn warning(&self, plans: &[PartitionReset]) -> Option<String> {
-        let goes_back = plans.iter().any(|plan| plan.lag_after.messages > plan.lag_before.messages);
+        let goes_back = plans
+            .iter()
+            .any(|plan| plan.lag_after.messages + plan.skipped.messages > plan.lag_before.messages);
         let text = "A queue's length limit and TTL apply to the messages that return, and can drop or dead-letter them.";
         (goes_back && self.reader.kind == ReaderKind::Queue).then(|| text.to_owned())
     }

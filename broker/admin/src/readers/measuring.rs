@@ -104,6 +104,9 @@ pub(crate) enum Start {
     Entry {
         ledger: u64,
         entry: u64,
+        /// The index of the first message within the entry's batch.
+        #[serde(default)]
+        index: u32,
     },
     /// The first message that a retention of this size leaves, which keeps at least that many bytes.
     NewestBytes(u64),
@@ -115,8 +118,8 @@ pub(crate) enum Start {
 }
 
 impl Start {
-    pub(crate) fn at(position: Position) -> Start {
-        Start::Entry { ledger: position.ledger_id.0, entry: position.entry_id.0 }
+    pub(crate) fn at(position: Position, index: u32) -> Start {
+        Start::Entry { ledger: position.ledger_id.0, entry: position.entry_id.0, index }
     }
 
     async fn position(
@@ -134,7 +137,7 @@ impl Start {
                 .await?
                 .map_or(history.end(), |first| first.min(history.end())),
             Start::PublishTime(unix_ms) => history.since(unix_ms).await?,
-            Start::Entry { ledger, entry } => Position::new(LedgerId(ledger), EntryId(entry)),
+            Start::Entry { ledger, entry, .. } => Position::new(LedgerId(ledger), EntryId(entry)),
             Start::NewestBytes(bytes) => topic.last_beyond(bytes).await?.unwrap_or(history.first()),
             Start::AfterEviction(bytes) => after(topic.last_evicted(bytes).await?),
             Start::AfterEntries(entries) => after(topic.last_skipped(subscription, entries).await?),
@@ -194,9 +197,26 @@ pub(super) async fn backlogs_before(
             (_, Some(position)) => position,
             (_, None) => *shared.insert(place.position(topic, &topic.history(None).await?, "").await?),
         };
-        backlogs.insert(name, history.count_before(until).await.into());
+        let index = match place {
+            Start::Entry { ledger, entry, index }
+                if until == Position::new(LedgerId(ledger), EntryId(entry)) =>
+            {
+                index
+            }
+            _ => 0,
+        };
+        backlogs.insert(name, unread_before(&history, until, index).await);
     }
     Ok(backlogs)
+}
+
+/// Counts a subscription's unacknowledged messages before the one with this index in its entry.
+async fn unread_before(history: &History, position: Position, index: u32) -> Lag {
+    let mut unread = Lag::from(history.count_before(position).await);
+    if index > 0 {
+        unread.add(history.count_in_entry(position, |other| other < index).await.into());
+    }
+    unread
 }
 
 /// The numbers of a partition's connected clients.
@@ -305,13 +325,21 @@ pub(crate) enum Target {
 pub(super) struct Place {
     pub(super) offset: Option<u64>,
     pub(super) lag: Lag,
+    /// The messages before the place that the requested subscription has not acknowledged.
+    #[serde(default)]
+    pub(super) skipped: Option<Lag>,
 }
 
 impl Target {
-    pub(super) async fn locate(self, topic: &Handle, needs_offset: bool) -> AdminResult<Place> {
+    pub(super) async fn locate(
+        self,
+        topic: &Handle,
+        needs_offset: bool,
+        subscription: Option<&str>,
+    ) -> AdminResult<Place> {
         let offsets = topic.gauges().await?.indexes;
         let history = topic.history(None).await?;
-        let position = match self {
+        let (position, index) = match self {
             _ if needs_offset => return self.locate_offset(topic).await,
             // Reading by offset would give the topic offsets for good, which a preview must not do.
             Target::Offset(_) if offsets.1 == 0 => return Err(has_no_offsets(topic)),
@@ -322,22 +350,23 @@ impl Target {
                         format!("only a Kafka group reads compacted records; name offset {first} or later");
                     return Err(AdminError::precondition(reason));
                 }
-                if place.lag.messages == 0 {
-                    return Ok(place);
-                }
-                // The distance between two offsets includes markers and aborted messages.
-                let first = find(topic, offset).await.ok();
-                let mut lag =
-                    Lag::from(history.count_from(first.map_or(history.end(), |id| id.position)).await);
-                lag.messages = lag.messages.saturating_sub(first.and_then(|id| id.index).unwrap_or(0).into());
-                return Ok(Place { lag, ..place });
+                let first = if place.lag.messages == 0 { None } else { find(topic, offset).await.ok() };
+                first.map_or((history.end(), 0), |id| (id.position, id.index.unwrap_or(0)))
             }
             // The messages behind an open transaction stay in the backlog.
-            Target::Latest => history.end(),
-            Target::Earliest => history.first(),
-            Target::Time(unix_ms) => history.since(unix_ms).await?,
+            Target::Latest => (history.end(), 0),
+            Target::Earliest => (history.first(), 0),
+            Target::Time(unix_ms) => (history.since(unix_ms).await?, 0),
         };
-        Ok(Place { offset: None, lag: history.count_from(position).await.into() })
+        // The distance between two offsets would include markers and aborted messages.
+        let mut lag = Lag::from(history.count_from(position).await);
+        lag.messages = lag.messages.saturating_sub(index.into());
+        let skipped = match subscription {
+            Some(name) => Some(unread_before(&topic.history(Some(name)).await?, position, index).await),
+            None => None,
+        };
+        let offset = if let Target::Offset(offset) = self { Some(offset) } else { None };
+        Ok(Place { offset, lag, skipped })
     }
 
     async fn locate_offset(self, topic: &Handle) -> AdminResult<Place> {
@@ -363,7 +392,7 @@ impl Target {
             }
         };
         let (_, end) = topic.gauges().await?.indexes;
-        Ok(Place { offset: Some(offset), lag: Lag::exact(end.saturating_sub(offset)) })
+        Ok(Place { offset: Some(offset), lag: Lag::exact(end.saturating_sub(offset)), skipped: None })
     }
 
     pub(super) async fn apply(self, topic: &Handle, subscription: &str) -> Result<(), TopicError> {

@@ -130,13 +130,27 @@ pub struct PartitionReset {
     pub partition: u32,
     pub lag_before: Lag,
     pub lag_after: Lag,
+    /// The unread messages before the new position. The lags do not show them if acknowledged messages return.
+    #[serde(default)]
+    pub skipped: Lag,
     /// The new offset, if the reader is a Kafka group or the request names one.
     pub offset: Option<u64>,
 }
 
 impl Lag {
+    pub(crate) const UNKNOWN: Lag = Lag { messages: 0, is_incomplete: true };
+
     fn exact(messages: u64) -> Lag {
         Lag { messages, is_incomplete: false }
+    }
+
+    /// Returns by how many messages this lag exceeds `kept`. That is unknown while `kept` is.
+    pub(crate) fn beyond(self, kept: Lag) -> Lag {
+        if kept.is_incomplete {
+            Lag::UNKNOWN
+        } else {
+            Lag { messages: self.messages.saturating_sub(kept.messages), ..self }
+        }
     }
 
     pub fn add(&mut self, other: Lag) {

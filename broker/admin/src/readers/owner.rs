@@ -32,6 +32,9 @@ pub(crate) enum Work {
     Locate {
         target: Target,
         needs_offset: bool,
+        /// The subscription whose skipped messages are counted.
+        #[serde(default)]
+        subscription: Option<String>,
     },
     /// Returns the [`measuring::Stored`] messages from a place on.
     Count {
@@ -115,7 +118,9 @@ async fn perform(service: &Arc<BrokerService>, owned: &TopicName, work: Work) ->
         Work::Survey { only, offsets } => {
             json!(measuring::survey(&load().await?, only.as_deref(), offsets).await?)
         }
-        Work::Locate { target, needs_offset } => json!(target.locate(&load().await?, needs_offset).await?),
+        Work::Locate { target, needs_offset, subscription } => {
+            json!(target.locate(&load().await?, needs_offset, subscription.as_deref()).await?)
+        }
         Work::Count { from } => json!(measuring::stored(&load().await?, from).await?),
         Work::CountBacklogs { subscriptions, before } => {
             json!(measuring::backlogs_before(&load().await?, subscriptions, before).await?)

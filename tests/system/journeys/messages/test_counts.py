@@ -1,11 +1,17 @@
 """Every message of a topic is counted and numbered, whichever client has written it and wherever it is stored."""
 
+import datetime
 import time
 import unittest
 
 import pulsar
 import records
 from stage import Stage, clock_set_back_to, receive, wait_for
+
+
+def id_of(message, is_whole_entry=False):
+    found = message.message_id()
+    return f"{found.ledger_id()}:{found.entry_id()}" + ("" if is_whole_entry else f":-1:{found.batch_index()}")
 
 
 class Counts(unittest.TestCase):
@@ -20,6 +26,27 @@ class Counts(unittest.TestCase):
         unread = self.on.admin(f"{line} --dry-run")["unreadMessages"]
         self.assertFalse(unread["isEstimate"], line)
         return unread["messages"]
+
+    def half_read(self, topic):
+        """Sends ten batches of ten. The subscription acknowledges the last five batches, and the first three messages."""
+        on = self.on
+        consumer = on.client.subscribe(topic, "billing", pulsar.ConsumerType.Shared, batch_index_ack_enabled=True)
+        on.send(topic, ["early"] * 50, batch=10)
+        sent = time.time()
+        wait_for(lambda: time.time() > sent + 0.01)
+        on.send(topic, ["late"] * 50, batch=10)
+        messages = receive(consumer, 100)
+        for message in messages[:3] + messages[50:]:
+            consumer.acknowledge(message)
+        wait_for(lambda: self.lag(topic)["messages"] == 47, lambda: self.lag(topic))
+        consumer.close()
+        return messages
+
+    def assert_takes(self, topic, line, expected):
+        before = self.lag(topic)["messages"]
+        self.assertEqual(self.loses(line), expected, line)
+        self.on.admin(line)
+        self.assertEqual(before - self.lag(topic)["messages"], expected, line)
 
     def test_uneven_batches_and_chunks_are_counted_exactly_across_ledgers_and_acknowledgements(self):
         on = self.on
@@ -50,6 +77,14 @@ class Counts(unittest.TestCase):
         on.admin("topics expire-messages slow -s billing -t 1h")
         on.admin("topics expire-messages fast -s billing -t 1s")
         self.assertEqual([self.lag(topic)["messages"] for topic in ("slow", "fast")], [20, 0])
+
+    def test_the_plan_of_a_reset_counts_the_skipped_messages_although_others_return(self):
+        messages = self.half_read("moved")
+        since = datetime.datetime.fromtimestamp((messages[49].publish_timestamp() + 5) / 1000, datetime.UTC)
+        self.assertEqual(self.loses(f"readers reset moved billing --since {since:%Y-%m-%dT%H:%M:%S.%fZ} --execute"), 47)
+        self.assertEqual(self.loses("readers reset moved billing --to earliest --execute"), 0)
+        self.assertEqual(self.loses(f"topics reset-cursor moved -s billing -m {id_of(messages[2])}"), 0)
+        self.assertEqual(self.loses(f"topics reset-cursor moved -s billing -m {id_of(messages[15])}"), 12)
 
     def test_a_first_kafka_consumer_gets_the_keys_that_only_the_compacted_view_has(self):
         on = self.on

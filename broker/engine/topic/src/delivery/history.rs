@@ -142,6 +142,25 @@ impl History {
         self.count(self.first(), Some(until)).await
     }
 
+    /// Counts the messages of one entry whose batch indexes are selected, without those that are aborted or that the
+    /// subscription has acknowledged. The number is unknown if the entry cannot be read yet.
+    pub async fn count_in_entry(
+        &self,
+        position: Position,
+        is_selected: impl Fn(u32) -> bool,
+    ) -> MessageCount {
+        if !self.ledgers.holds(position) || self.is_aborted(position) || self.is_acked(position) {
+            return MessageCount::default();
+        }
+        let Ok(Some(entry)) = self.entry(position).await else {
+            return MessageCount { messages: 0, is_incomplete: true };
+        };
+        let size = if entry.summary.marker_type.is_none() { entry.summary.num_messages } else { 0 };
+        let is_acknowledged = self.acknowledged(position);
+        let unread = (0..size).filter(|index| is_selected(*index) && !is_acknowledged(*index));
+        MessageCount { messages: unread.count() as u64, is_incomplete: false }
+    }
+
     #[magnetar_common::boxed]
     async fn count(&self, from: Position, until: Option<Position>) -> MessageCount {
         let aborted = self.aborted.as_deref();
