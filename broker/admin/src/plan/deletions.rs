@@ -6,6 +6,7 @@ use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
 use axum::http::Method;
 use axum::{Extension, Json};
+use magnetar_broker_cluster::jobs::within;
 use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::access::Caller;
@@ -15,11 +16,12 @@ use serde_json::Value;
 
 use super::unread::{self, Cut, Readers};
 use super::{Plan, Planned, held, no_plan};
+use crate::browse::Id;
 use crate::http::error::{AdminError, AdminResult};
 use crate::http::extract::{JsonBody, Last, Namespace, Params, Subscription, Tenant, Topic};
 use crate::http::{protocols, targets};
-use crate::messages::message_id::MessageId;
-use crate::readers::{self, Lag, Start};
+use crate::messages::message_id::{MessageId, MessageIds};
+use crate::readers::{self, Lag, Start, Work, at_owner};
 use crate::{BODY_BYTES_MAX, Service};
 
 type Who = Extension<Caller>;
@@ -140,6 +142,28 @@ pub(crate) async fn skip(
     Last(entries): Last<u64>,
 ) -> Planned {
     skip_in_topic(&service, &caller, &topic, Readers::Cursor(name), Start::AfterEntries(entries)).await
+}
+
+pub(crate) async fn skip_ids(
+    service: Service,
+    Topic(topic): Topic,
+    Subscription(name): Subscription,
+    body: JsonBody<MessageIds>,
+) -> Planned {
+    let positions = body.json()?.positions();
+    let ids = Vec::from_iter(positions.into_iter().map(|(position, index)| Id {
+        position,
+        partition: None,
+        index,
+    }));
+    unread::parts_of(&service, &topic).await?;
+    let counting = at_owner(&service, &topic, Work::CountUnread { subscription: name.clone(), ids });
+    let skipped = match within(&service.clock, unread::COUNT_TIMEOUT, counting).await {
+        Some(Ok(skipped)) => skipped,
+        Some(Err(error)) if error.is_not_found() => return Err(error),
+        _ => Lag::UNKNOWN,
+    };
+    Ok(Json(losing(SKIPS, skipped, &format!("the subscription {name:?}"))))
 }
 
 pub(crate) async fn reset_to_time(

@@ -1,7 +1,7 @@
 //! Measures lags in messages, and finds the targets of resets, in one partition that this broker owns.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
@@ -217,6 +217,21 @@ async fn unread_before(history: &History, position: Position, index: u32) -> Lag
         unread.add(history.count_in_entry(position, |other| other < index).await.into());
     }
     unread
+}
+
+/// Counts the messages with these ids that a subscription has not acknowledged. An id without an index names a whole entry.
+pub(super) async fn unread_among(topic: &Handle, subscription: &str, ids: Vec<Id>) -> AdminResult<Lag> {
+    let history = topic.history(Some(subscription)).await?;
+    let mut entries = BTreeMap::<Position, BTreeSet<Option<u32>>>::new();
+    for id in ids {
+        entries.entry(id.position).or_default().insert(id.index);
+    }
+    let mut unread = Lag::default();
+    for (position, indexes) in entries {
+        let is_named = move |index| indexes.contains(&None) || indexes.contains(&Some(index));
+        unread.add(history.count_in_entry(position, is_named).await.into());
+    }
+    Ok(unread)
 }
 
 /// The numbers of a partition's connected clients.

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::measuring::{self, Start, Target};
+use crate::browse::Id;
 use crate::http::error::{AdminError, AdminResult};
 use crate::http::targets;
 use crate::readers::kafka_groups;
@@ -44,6 +45,11 @@ pub(crate) enum Work {
     CountBacklogs {
         subscriptions: Vec<String>,
         before: Start,
+    },
+    /// Returns the number of messages with these ids that a subscription has not acknowledged.
+    CountUnread {
+        subscription: String,
+        ids: Vec<Id>,
     },
     /// Returns the [`measuring::Connected`] clients.
     CountClients,
@@ -124,6 +130,9 @@ async fn perform(service: &Arc<BrokerService>, owned: &TopicName, work: Work) ->
         Work::Count { from } => json!(measuring::stored(&load().await?, from).await?),
         Work::CountBacklogs { subscriptions, before } => {
             json!(measuring::backlogs_before(&load().await?, subscriptions, before).await?)
+        }
+        Work::CountUnread { subscription, ids } => {
+            json!(measuring::unread_among(&load().await?, &subscription, ids).await?)
         }
         Work::CountClients => json!(measuring::connected(&load().await?).await?),
         Work::Find { offset } => json!(measuring::find(&load().await?, offset).await?),

@@ -47,10 +47,7 @@ pub(crate) fn routes() -> Routes {
         )
         .route("/skip_all", post(Consume, skip_all).planned(plan::deletions::skip_all))
         .route("/skip/{count}", post(Consume, skip).planned(plan::deletions::skip))
-        .route(
-            "/skipByMessageIds",
-            post(Consume, skip_ids).warning("The subscription never receives the named messages."),
-        )
+        .route("/skipByMessageIds", post(Consume, skip_ids).planned(plan::deletions::skip_ids))
         .route("/resetcursor", post(Consume, reset_to_message).planned(plan::deletions::reset_to_message))
         .route("/resetcursor/{count}", post(Consume, reset_to_time).planned(plan::deletions::reset_to_time))
         .route("/expireMessages", post(Consume, expire_up_to).planned(plan::deletions::expire_up_to))

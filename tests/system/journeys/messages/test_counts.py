@@ -86,6 +86,15 @@ class Counts(unittest.TestCase):
         self.assertEqual(self.loses(f"topics reset-cursor moved -s billing -m {id_of(messages[2])}"), 0)
         self.assertEqual(self.loses(f"topics reset-cursor moved -s billing -m {id_of(messages[15])}"), 12)
 
+    def test_the_plan_of_a_skip_by_id_counts_each_unread_message_once(self):
+        messages = self.half_read("skipped")
+        for ids, expected in (
+            ([id_of(messages[0], True), id_of(messages[5])], 7),
+            ([id_of(messages[11]), id_of(messages[11]), id_of(messages[25]), id_of(messages[60])], 2),
+            ([id_of(messages[11])], 0),
+        ):
+            self.assert_takes("skipped", f"topics skip-by-id skipped -s billing -m {','.join(ids)}", expected)
+
     def test_a_first_kafka_consumer_gets_the_keys_that_only_the_compacted_view_has(self):
         on = self.on
         on.admin("topics create prices")
