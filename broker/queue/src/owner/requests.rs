@@ -46,6 +46,17 @@ pub(super) enum Purpose {
     Review,
 }
 
+impl Purpose {
+    /// Returns whether somebody receives the number of ready messages. The other purposes must not wait for a read.
+    fn reports_length(&self) -> bool {
+        matches!(
+            self,
+            Purpose::Report(_)
+                | Purpose::Request(_, Request::Count { .. } | Request::Delete { only_if_empty: false, .. })
+        )
+    }
+}
+
 impl Task {
     /// Begins each request whose client has no unconfirmed message. It does not wait for the messages that a quota holds,
     /// because the request may be what frees the space.
@@ -103,7 +114,27 @@ impl Task {
     pub(super) fn ask_status(&mut self, purpose: Purpose) {
         // A review must not delete a queue whose expired messages the engine has not read yet.
         let status = self.status(matches!(purpose, Purpose::Admission | Purpose::Review));
+        let status = if purpose.reports_length() { self.with_batches_counted(status) } else { status };
         self.answers.push(status.map(|status| Some(Answer::Status(purpose, status?))).boxed());
+    }
+
+    /// Replaces a status that has ready messages with one in which the messages of all batches are counted.
+    fn with_batches_counted(
+        &self,
+        status: BoxFuture<'static, Option<QueueStatus>>,
+    ) -> BoxFuture<'static, Option<QueueStatus>> {
+        let Some(engine) = &self.engine else { return status };
+        let key = engine.key;
+        let topic = self.log.topic.clone();
+        Box::pin(async move {
+            let status = status.await?;
+            if status.ready.messages == 0 {
+                return Some(status);
+            }
+            let (reply, counted) = oneshot::channel();
+            topic.command_queue(key, 0, vec![QueueCommand::Count { reply }]);
+            counted.await.ok()
+        })
     }
 
     /// Returns the status after all commands so far. A stream counts its whole log as ready.

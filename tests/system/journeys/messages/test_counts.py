@@ -1,9 +1,11 @@
 """Every message of a topic is counted and numbered, whichever client has written it and wherever it is stored."""
 
 import datetime
+import json
 import time
 import unittest
 
+import pika
 import pulsar
 import records
 from stage import Stage, clock_set_back_to, receive, wait_for
@@ -17,7 +19,7 @@ def id_of(message, is_whole_entry=False):
 class Counts(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
-        cls.on = cls.enterClassContext(Stage()).broker("standalone --kafka-port 0")
+        cls.on = cls.enterClassContext(Stage()).broker("standalone --kafka-port 0 --amqp-port 0")
 
     def lag(self, topic):
         return self.on.admin(f"readers list {topic}")["readers"][0]["lag"]
@@ -94,6 +96,26 @@ class Counts(unittest.TestCase):
             ([id_of(messages[11])], 0),
         ):
             self.assert_takes("skipped", f"topics skip-by-id skipped -s billing -m {','.join(ids)}", expected)
+
+    def test_a_queue_counts_the_messages_of_its_batches(self):
+        on = self.on
+        connection = pika.BlockingConnection(pika.URLParameters("amqp://" + on.process.told["amqp"].removeprefix("amqp://")))
+        self.addCleanup(connection.close)
+        channel = connection.channel()
+        channel.queue_declare("jobs", durable=True)
+        on.send("jobs", ["job"] * 5_000, batch=500)
+        self.assertEqual(channel.queue_declare("jobs", passive=True).method.message_count, 5_000)
+        for _ in range(510):
+            channel.basic_ack(channel.basic_get("jobs")[0].delivery_tag)
+        for _ in range(5):
+            channel.basic_get("jobs")
+        self.assertEqual(channel.queue_declare("jobs", passive=True).method.message_count, 4_485)
+        state = json.loads(on.text("/api/queues/%2F/jobs"))
+        self.assertEqual((state["messages_ready"], state["messages"]), (4_485, 4_490))
+        self.assertEqual(self.loses("queues purge jobs"), 4_485)
+        self.assertEqual(channel.queue_purge("jobs").method.message_count, 4_485)
+        on.send("jobs", ["job"] * 30, batch=10)
+        self.assertEqual(channel.queue_delete("jobs").method.message_count, 30)
 
     def test_a_first_kafka_consumer_gets_the_keys_that_only_the_compacted_view_has(self):
         on = self.on

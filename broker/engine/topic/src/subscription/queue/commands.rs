@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use futures::FutureExt;
 use magnetar_broker_log::cursor::PendingAck;
 use magnetar_proto_base::ids::Position;
 use tokio::sync::oneshot;
@@ -82,6 +83,9 @@ impl Subscriptions {
                 }
                 QueueCommand::Status { waits: true, reply } => subscription.queue_mut().waiting.push(reply),
                 QueueCommand::Status { waits: false, reply } => _ = reply.send(subscription.status(cx)),
+                QueueCommand::Count { reply } => {
+                    tokio::spawn(subscription.count(cx).map(|status| _ = reply.send(status)));
+                }
                 QueueCommand::AwaitDeadLetters { reply } => {
                     let waiting = &mut subscription.queue_mut().awaiting_dead_letters;
                     waiting.retain(|reply| !reply.is_closed());
@@ -341,15 +345,19 @@ impl Subscription {
     }
 
     fn purge(&mut self, reply: oneshot::Sender<QueueStatus>, cx: &Context<'_>) {
-        let before = self.status(cx);
-        if let Some(last) = cx.topic.readable_up_to() {
-            self.remove_ready(last, cx);
-        }
-        let waiter = AckWaiter::with_callback(move |written| {
-            if written.is_ok() {
+        let counting = self.count(cx);
+        let (stored, is_stored) = oneshot::channel();
+        // The count begins at once, because the ledgers may be deleted after the cursor's write.
+        tokio::spawn(async move {
+            let before = counting.await;
+            if is_stored.await == Ok(true) {
                 let _ = reply.send(before);
             }
         });
+        if let Some(last) = cx.topic.readable_up_to() {
+            self.remove_ready(last, cx);
+        }
+        let waiter = AckWaiter::with_callback(move |written| _ = stored.send(written.is_ok()));
         match &mut self.durability {
             Some(durability) => durability.changed(Some(waiter), cx.now),
             None => waiter.answer(Ok(())),

@@ -255,11 +255,16 @@ pub enum QueueCommand {
         waits: bool,
         reply: oneshot::Sender<QueueStatus>,
     },
+    /// Asks for the status with the messages of all batches counted, which may have to read some stamps.
+    Count {
+        reply: oneshot::Sender<QueueStatus>,
+    },
     /// Asks for a reply as soon as no message waits for its dead letter to be stored.
     AwaitDeadLetters {
         reply: oneshot::Sender<()>,
     },
-    /// Removes the messages that nobody holds. The reply has the status before, and comes when the removal is durable.
+    /// Removes the messages that nobody holds. The reply has the status before, as [`Self::Count`] would, and comes
+    /// when the removal is durable.
     Purge {
         reply: oneshot::Sender<QueueStatus>,
     },
@@ -312,7 +317,8 @@ pub struct PulledMessage {
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct QueueStatus {
-    /// The messages that wait for a consumer. Their bytes are counted only under a limit in bytes.
+    /// The messages that wait for a consumer. Their bytes are counted only under a limit in bytes. In the reply to
+    /// [`QueueCommand::Status`], a batch that has not been opened may count as one.
     pub ready: Amount,
     pub unacknowledged: u64,
     /// Number of messages that consumers could take at once.

@@ -9,6 +9,7 @@ mod browsing;
 mod commands;
 mod compacted;
 mod contract;
+mod counting;
 mod limits;
 mod offering;
 mod prefetch;
@@ -501,16 +502,21 @@ impl Subscription {
             + self.delayed.len()
             + self.withheld.len();
         let mut messages = self.backlog(list).saturating_sub(unreadable).saturating_sub(taken as u64);
-        for (&position, &size) in &queue.split {
-            if !self.cursor.is_acked(position)
-                && !self.withheld.contains_key(&position)
-                && !self.is_taken(position.into())
-            {
-                messages =
-                    messages.saturating_sub(1) + u64::from(count_parts(&self.ready_parts(position, size)));
-            }
+        for ready in self.ready_in_split_batches() {
+            messages = messages.saturating_sub(1) + ready;
         }
         Amount { messages, ..ranked.unwrap_or_default() }
+    }
+
+    /// Returns the number of waiting messages in each batch whose messages are handed out one by one.
+    fn ready_in_split_batches(&self) -> impl Iterator<Item = u64> {
+        let is_open = |position: Position| {
+            !self.cursor.is_acked(position)
+                && !self.withheld.contains_key(&position)
+                && !self.is_taken(position.into())
+        };
+        let open = self.queue().split.iter().filter(move |(position, _)| is_open(**position));
+        open.map(|(position, size)| count_parts(&self.ready_parts(*position, *size)).into())
     }
 
     /// Returns whether dispatch has seen every readable entry since it was last returned.
