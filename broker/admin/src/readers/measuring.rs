@@ -55,12 +55,14 @@ pub(super) struct Backlog {
 pub(super) async fn survey(topic: &Handle, only: Option<&str>, wanted: Vec<u64>) -> AdminResult<Survey> {
     let offsets = topic.gauges().await?.indexes;
     let mut all = Vec::from_iter(topic.stats().await?.subscriptions);
+    // The backlog in entries leaves out the compacted ledger.
+    let is_compacted = all.iter().any(|(name, _)| name == COMPACTION_CURSOR);
     all.retain(|(name, _)| !is_internal_cursor(name) && only.is_none_or(|only| only == name));
     all.sort_by_key(|(_, stats)| Reverse(stats.msg_backlog));
     let record = topic.record().await?;
     let backlogs = stream::iter(all.into_iter().enumerate()).map(|(rank, (name, stats))| async move {
         let backlog = match stats.msg_backlog {
-            0 => Ok(Backlog::default()),
+            0 if !is_compacted => Ok(Backlog::default()),
             _ => backlog_of(topic, &name, rank < SAMPLES_MAX).await,
         };
         (name, stats, backlog)

@@ -120,7 +120,11 @@ impl Handle {
     /// given.
     pub async fn history(&self, subscription: Option<&str>) -> Result<History, TopicError> {
         let name = subscription.map(str::to_owned);
-        self.run_sync(move |topic| topic.subscriptions.history(name.as_deref(), &topic.state)).await
+        let snapshot = self.run_sync(move |topic| {
+            let history = topic.subscriptions.history(name.as_deref(), &topic.state)?;
+            Ok(history.counting_compacted(topic.compacted()))
+        });
+        snapshot.await
     }
 
     /// Returns the converter for this topic's entries.

@@ -134,3 +134,22 @@ class Counts(unittest.TestCase):
         self.assertEqual([value for _, _, value in first], expected)
         on.admin("topics unload prices")
         self.assertEqual(records.read(on, "prices"), first)
+
+    def test_a_backlog_includes_the_keys_that_only_the_compacted_view_has(self):
+        on = self.on
+        on.admin("topics create stock")
+        on.admin("topics set-retention stock --time 0 --size 0")
+        on.admin("topics create-subscription stock -s shop")
+        on.send("stock", ["count"] * 20, lambda number: {"partition_key": f"item {number % 13}"}, batch=5)
+        on.admin("topics compact stock")
+        wait_for(lambda: on.admin("topics compaction-status stock")["status"] == "SUCCESS")
+        on.admin("topics unload stock")
+        on.send("stock", ["new"], lambda _: {"partition_key": "new"})
+        on.admin("topics clear-backlog stock -s shop")
+        wait_for(lambda: len(on.admin("topics stats-internal stock")["ledgers"]) == 1)
+        table = on.client.subscribe("stock", "table", is_read_compacted=True, initial_position=pulsar.InitialPosition.Earliest)
+        receive(table, 14)
+        table.close()
+        lags = {reader["name"]: reader["lag"]["messages"] for reader in on.admin("readers list stock")["readers"]}
+        self.assertEqual(lags, {"table": 14, "shop": 0})
+        self.assert_takes("stock", "topics clear-backlog stock -s table", 14)

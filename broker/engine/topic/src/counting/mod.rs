@@ -3,10 +3,12 @@
 //! Lags and plans use it through [`crate::History`], and the first index uses the tallies. A ledger without stamps is read
 //! once in the background, and its number of messages is unknown until then. This module never estimates.
 
+mod compacted;
 mod ranges;
 mod scan;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use magnetar_broker_log::managed_ledger::MlReader;
@@ -23,6 +25,8 @@ use crate::error::TopicError;
 use crate::event::Events;
 use crate::state::TopicState;
 
+/// Time after which a count reports the remaining ledgers as unknown. A scan of old ledgers goes on in the background.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of entries per read. `READ_BYTES` limits their size.
 const READ_ENTRIES: u64 = 4_000;
 const READ_BYTES: usize = 512 << 10;

@@ -1,7 +1,6 @@
 //! Counts the messages in the ranges of entries that a subscription has not acknowledged.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use magnetar_broker_log::cursor::Cursor;
 use magnetar_broker_log::managed_ledger::{LedgerList, Tally};
@@ -10,12 +9,10 @@ use magnetar_proto_pulsar::stamp::{Count, Stamp};
 use roaring::RoaringBitmap;
 
 use super::scan::Scan;
-use super::{Counter, MessageCount, read};
+use super::{COUNT_TIMEOUT, Counter, MessageCount, read};
 use crate::error::TopicError;
 use crate::transactions::PositionSet;
 
-/// Time after which a count reports the remaining ledgers as unknown. A scan of old ledgers goes on in the background.
-const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The stamps of entries that are at most this far apart are fetched in one read.
 const NEAR_ENTRIES: u64 = 32;
 

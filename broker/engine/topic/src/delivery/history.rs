@@ -39,6 +39,8 @@ pub struct History {
     counter: Counter,
     /// The compacted ledger and its first position, if it is browsed and has entries from before the log.
     compacted: Option<(Compacted, Position)>,
+    /// The compacted ledger, if the subscription's backlog may begin there. It is counted, and not browsed.
+    compacted_backlog: Option<Compacted>,
 }
 
 impl History {
@@ -61,7 +63,17 @@ impl History {
             converter,
             counter,
             compacted: None,
+            compacted_backlog: None,
         }
+    }
+
+    /// Lets the counts of a subscription's backlog include the messages that remain only in the compacted ledger.
+    pub(crate) fn counting_compacted(self, compacted: Option<Compacted>) -> Self {
+        let mark = self.cursor.as_ref().map(Cursor::mark_delete);
+        let mark = mark.filter(|mark| self.ledgers.is_before_all(mark.ledger_id));
+        let compacted_backlog =
+            compacted.filter(|compacted| mark.is_some_and(|mark| !mark.covers(compacted.horizon())));
+        History { compacted_backlog, ..self }
     }
 
     /// Extends the snapshot to the end of the log. `uncommitted` holds the entries of the open transactions.
@@ -164,9 +176,21 @@ impl History {
     #[magnetar_common::boxed]
     async fn count(&self, from: Position, until: Option<Position>) -> MessageCount {
         let aborted = self.aborted.as_deref();
-        self.counter
-            .count(Selection { ledgers: &self.ledgers, from, until, cursor: self.cursor.as_ref(), aborted })
-            .await
+        let cursor = self.cursor.as_ref();
+        let mut counted =
+            self.counter.count(Selection { ledgers: &self.ledgers, from, until, cursor, aborted }).await;
+        let first = self.first_in_log();
+        // A cursor that moves into the log, or to its end, passes all that only the compacted ledger has.
+        if let Some((compacted, cursor)) = self.compacted_backlog.as_ref().zip(cursor)
+            && from <= first
+            && until.is_none_or(|until| until > first || until >= self.end())
+        {
+            let end = if self.ledgers.holds(first) { first } else { after(compacted.horizon()) };
+            let before_log = self.counter.count_compacted(compacted, cursor, end).await;
+            counted.messages += before_log.messages;
+            counted.is_incomplete |= before_log.is_incomplete;
+        }
+        counted
     }
 
     /// Returns whether the entry belongs to an aborted transaction, so that no consumer receives it.
