@@ -18,7 +18,7 @@ pub(super) async fn overview(visit: PageRequest) -> Content {
     let figures = [
         ("Messages in/s", rate(total.msg_rate_in)),
         ("Messages out/s", rate(total.msg_rate_out)),
-        ("Backlog (entries)", count(total.msg_backlog)),
+        ("Backlog", total.backlog_text()),
         ("Stored", size(total.storage_size)),
         ("Topics in use", count(total.topics + summary.unmeasured)),
         ("Consumers", count(total.consumers)),

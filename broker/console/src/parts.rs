@@ -114,7 +114,7 @@ pub(super) const USAGE: [&str; 4] = ["Backlog", "Size", "In/s", "Out/s"];
 
 pub(super) fn usage_cells(usage: &Usage) -> Markup {
     html! {
-        td { (count(usage.msg_backlog)) } td { (size(usage.storage_size)) }
+        td { (usage.backlog_text()) } td { (size(usage.storage_size)) }
         td { (rate(usage.msg_rate_in)) } td { (rate(usage.msg_rate_out)) }
     }
 }

@@ -76,7 +76,7 @@ pub(super) async fn all(visit: PageRequest) -> Content {
             @if found.topics.is_empty() { p.empty { "No matching topics." } } @else { (topic_table(&visit, &found)) }
             p.muted {
                 "Topics and partitions in use: " (count(found.total.topics)) ". They store "
-                (size(found.total.storage_size)) ". Backlogs are counted in entries; a batch is one entry."
+                (size(found.total.storage_size)) ". A backlog is in messages unless it says entries; a batch is one entry."
                 @if found.unmeasured > 0 { " " (count(found.unmeasured)) " more have not been measured yet." }
                 @if found.may_lack_unused { " Partitioned topics that were never used may be missing; select a namespace, or try again." }
             }

@@ -5,6 +5,7 @@
 //! topic.
 
 mod alerts;
+mod backlogs;
 pub(crate) mod consumers;
 mod demands;
 pub mod history;

@@ -25,7 +25,7 @@ use crate::http::targets;
 use crate::http::targets::other_brokers;
 use crate::survey::consumers::{self, Tallies};
 use crate::survey::{
-    Broker, LedgerQuorums, Overview, RecentDemands, Storage, Summary, SummaryQuery, object_stores,
+    Broker, LedgerQuorums, Overview, RecentDemands, Storage, Summary, SummaryQuery, backlogs, object_stores,
     restore_mode,
 };
 use crate::{Routes, Service};
@@ -186,15 +186,19 @@ async fn own(service: &Arc<BrokerService>, query: SummaryQuery) -> Option<Summar
     let count = move || {
         let summary = Summary::of(&census, &counted, time_ms).with_skipped(&skipped, &counted);
         let attached = consumers::attached(&census, &counted, &summary.topics);
-        (summary, attached)
+        let listed = backlogs::listed(&census, &summary.topics);
+        (summary, attached, listed)
     };
     // A cluster-wide summary bypasses the shared CPU queue, because operators need it most when the CPU is
     // busy.
-    let (summary, attached) = if is_cluster_wide {
+    let (mut summary, attached, listed) = if is_cluster_wide {
         spawn_blocking(count).await.ok()?
     } else {
         service.inventory.counting.compute(count).await?
     };
+    let (tallies, messages) =
+        join(Tallies::read(service, &query, attached), backlogs::count(service, listed)).await;
+    summary.add_counted(&messages);
     let id = brokers::id(service).into();
     let version = env!("CARGO_PKG_VERSION").into();
     let quorums = Some(LedgerQuorums::of(&service.config));
@@ -208,7 +212,7 @@ async fn own(service: &Arc<BrokerService>, query: SummaryQuery) -> Option<Summar
             quorums,
             error: None,
         }],
-        tallies: Tallies::read(service, &query, attached).await,
+        tallies,
         ..summary
     })
 }

@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 use magnetar_broker_maintenance::inventory::Census;
 use magnetar_broker_topic::Gauges;
+use magnetar_common::text::count;
 use magnetar_common::topic_name::TopicName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -65,8 +66,12 @@ pub struct Usage {
     pub topics: u64,
     /// Stored bytes, not counting replicas.
     pub storage_size: u64,
-    /// Number of unacknowledged entries over all subscriptions.
+    /// Number of unacknowledged entries over all subscriptions, plus the lag of Kafka's groups.
     pub msg_backlog: u64,
+    /// The part of `msgBacklog` whose messages were counted.
+    pub counted_backlog: u64,
+    /// Number of messages in that part.
+    pub backlog_messages: u64,
     /// Approximate age of the oldest unacknowledged entry, in seconds.
     pub backlog_age_seconds: u64,
     pub msg_rate_in: f64,
@@ -150,6 +155,8 @@ impl Usage {
             topics: 1,
             storage_size: gauges.storage_bytes,
             msg_backlog: gauges.backlog,
+            counted_backlog: gauges.group_lag,
+            backlog_messages: gauges.group_lag,
             backlog_age_seconds: if gauges.oldest_ms == 0 {
                 0
             } else {
@@ -170,6 +177,8 @@ impl Usage {
         self.topics += other.topics;
         self.storage_size += other.storage_size;
         self.msg_backlog += other.msg_backlog;
+        self.counted_backlog += other.counted_backlog;
+        self.backlog_messages += other.backlog_messages;
         self.backlog_age_seconds = self.backlog_age_seconds.max(other.backlog_age_seconds);
         self.msg_rate_in += other.msg_rate_in;
         self.msg_rate_out += other.msg_rate_out;
@@ -179,6 +188,17 @@ impl Usage {
         self.throttled += other.throttled;
         self.over_quota += other.over_quota;
         self.unconsumed += other.unconsumed;
+    }
+
+    /// Returns the backlog in messages. The part that was not counted is named in entries, as in "5,000 + 12 entries".
+    pub fn backlog_text(&self) -> String {
+        let entries = self.msg_backlog.saturating_sub(self.counted_backlog);
+        let uncounted = format!("{} {}", count(entries), if entries == 1 { "entry" } else { "entries" });
+        match (self.backlog_messages, entries) {
+            (messages, 0) => count(messages),
+            (0, _) => uncounted,
+            (messages, _) => format!("{} + {uncounted}", count(messages)),
+        }
     }
 
     /// Returns the severity of the topic's problem. Higher is more severe, and 0 means no problem.

@@ -127,6 +127,20 @@ impl Handle {
         snapshot.await
     }
 
+    /// Counts the messages in the entries that [`crate::Gauges::backlog`] adds up. Returns `None` if some are not known.
+    #[magnetar_common::boxed]
+    pub async fn count_backlogs(&self) -> Result<Option<u64>, TopicError> {
+        let mut messages = 0;
+        for history in self.run_sync(|topic| topic.subscriptions.backlog_histories(&topic.state)).await? {
+            let counted = history.count_from(history.first()).await;
+            if counted.is_incomplete {
+                return Ok(None);
+            }
+            messages += counted.messages;
+        }
+        Ok(Some(messages))
+    }
+
     /// Returns the converter for this topic's entries.
     pub async fn converter(&self) -> Result<Converter, TopicError> {
         self.run_sync(|topic| Ok(topic.state.converter().clone())).await

@@ -23,6 +23,8 @@ pub struct Gauges {
     pub storage_bytes: u64,
     /// Number of unacknowledged entries, summed over all subscriptions.
     pub backlog: u64,
+    /// The lag of Kafka's groups, which a census adds to `backlog`. The topic itself reports 0.
+    pub group_lag: u64,
     /// Approximate storage time of the oldest unacknowledged entry, in ms since 1970, or 0 if there is no
     /// backlog.
     pub oldest_ms: u64,

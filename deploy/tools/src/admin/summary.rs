@@ -23,7 +23,7 @@ fn cells(Row { name, usage }: &Row) -> Vec<String> {
     vec![
         printable(name),
         size(usage.storage_size),
-        count(usage.msg_backlog),
+        usage.backlog_text(),
         if usage.msg_backlog > 0 { age(usage.backlog_age_seconds) } else { "-".into() },
         format!("{:.1}", usage.msg_rate_in),
         format!("{:.1}", usage.msg_rate_out),

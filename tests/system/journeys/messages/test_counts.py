@@ -2,6 +2,7 @@
 
 import datetime
 import json
+import re
 import time
 import unittest
 
@@ -116,6 +117,16 @@ class Counts(unittest.TestCase):
         self.assertEqual(channel.queue_purge("jobs").method.message_count, 4_485)
         on.send("jobs", ["job"] * 30, batch=10)
         self.assertEqual(channel.queue_delete("jobs").method.message_count, 30)
+
+    def test_a_list_of_topics_shows_messages_and_names_entries_as_such(self):
+        on = self.on
+        on.admin("namespaces create public/listed")
+        on.admin("topics create-subscription public/listed/clicks -s billing")
+        on.send("public/listed/clicks", ["click"] * 5_000, batch=500)
+        listing = lambda: on.run("admin topics list public/listed --sort backlog")
+        wait_for(lambda: re.search(r"/clicks .* 5,000 .*\nall 1 .* 5,000 ", listing()), listing)
+        on.admin("topics unload public/listed/clicks")
+        wait_for(lambda: re.search(r"/clicks .* 10 entries ", listing()), listing)
 
     def test_a_first_kafka_consumer_gets_the_keys_that_only_the_compacted_view_has(self):
         on = self.on

@@ -23,7 +23,7 @@ class Tools(Case):
             wait_for(lambda: 'pulsar_broker_msg_backlog{cluster="standalone"} 502' in on.text(path))
             self.assertRegex(on.text(path), 'pulsar_msg_backlog.*/long"} 500')
             self.assertIn('pulsar_broker_topics_count{cluster="standalone"} 2', on.text(path))
-        self.assertRegex(on.run("admin topics list public/default --sort backlog --limit 1"), r"/long .* 500 .*\nall 3 .* 502 ")
+        self.assertRegex(on.run("admin topics list public/default --sort backlog --limit 1"), r"/long .* 500 entries .*\nall 3 .* 502 entries ")
 
     def test_the_summary_of_metrics_does_not_grow_with_the_topics(self):
         self.on.run("perf produce many --topics 400 --messages 400")

@@ -157,6 +157,13 @@ impl Subscriptions {
         )))
     }
 
+    /// Returns a snapshot of each backlog that has entries.
+    pub(crate) fn backlog_histories(&self, state: &TopicState) -> Result<Vec<History>, TopicError> {
+        let behind =
+            self.by_name.values().filter(|subscription| subscription.backlog(state.log.ledgers()) > 0);
+        behind.map(|subscription| self.history(Some(&*subscription.name), state)).collect()
+    }
+
     /// Returns a snapshot for browsing the stored entries, with a copy of the named subscription's cursor if
     /// a name is given.
     pub(crate) fn history(&self, name: Option<&str>, state: &TopicState) -> Result<History, TopicError> {

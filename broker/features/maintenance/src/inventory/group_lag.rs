@@ -184,7 +184,9 @@ impl Reported {
         let (start, end) = gauges.indexes;
         let offsets = || self.by_broker.values().flat_map(|(_, offsets)| offsets);
         gauges.subscriptions += self.count() as u32;
-        gauges.backlog += offsets().map(|offset| offset.lag((start, end))).sum::<u64>();
+        let lag = offsets().map(|offset| offset.lag((start, end))).sum::<u64>();
+        gauges.backlog += lag;
+        gauges.group_lag += lag;
         let Some(&Offset { next: slowest, has_members, .. }) = offsets().min_by_key(|offset| offset.next)
         else {
             return;
