@@ -140,7 +140,7 @@ impl Start {
                 .map_or(history.end(), |first| first.min(history.end())),
             Start::PublishTime(unix_ms) => history.since(unix_ms).await?,
             Start::Entry { ledger, entry, .. } => Position::new(LedgerId(ledger), EntryId(entry)),
-            Start::NewestBytes(bytes) => topic.last_beyond(bytes).await?.unwrap_or(history.first()),
+            Start::NewestBytes(bytes) => after(topic.last_beyond(bytes).await?),
             Start::AfterEviction(bytes) => after(topic.last_evicted(bytes).await?),
             Start::AfterEntries(entries) => after(topic.last_skipped(subscription, entries).await?),
             Start::End => history.ledgers().latest().next_position(),

@@ -128,6 +128,15 @@ class Counts(unittest.TestCase):
         on.admin("topics unload public/listed/clicks")
         wait_for(lambda: re.search(r"/clicks .* 10 entries ", listing()), listing)
 
+    def test_the_plan_of_a_retention_by_size_counts_entries_of_uneven_sizes(self):
+        on = self.on
+        on.admin("topics create sized")
+        on.admin("topics set-retention sized --time -1 --size -1")
+        on.send("sized", ["small"] * 90)
+        on.send("sized", [bytes(300_000)] * 10)
+        # Four large messages are the fewest that fill the limit.
+        self.assertEqual(self.loses("topics set-retention sized --time -1 --size 1M"), 96)
+
     def test_a_first_kafka_consumer_gets_the_keys_that_only_the_compacted_view_has(self):
         on = self.on
         on.admin("topics create prices")

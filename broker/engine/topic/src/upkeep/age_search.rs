@@ -1,4 +1,4 @@
-//! Finds entries by their storage time, even if their producers' clocks are wrong.
+//! Finds the entries beyond a limit: by their storage time, even if their producers' clocks are wrong, or by size.
 
 use std::cmp::Ordering;
 
@@ -35,6 +35,47 @@ impl AgeSearch {
             self.ages.span(&self.list, position, self.now_ms).plausible_time(&parse(position, bytes))
         });
         Ok(Some((first, believable.map_or(latest, |time| time.min(latest)))))
+    }
+
+    /// Finds the last entry at or after `from` that is followed by at least `bytes` bytes. Also returns by
+    /// how much the log falls short of `bytes`.
+    pub(crate) async fn beyond(
+        &self,
+        from: Position,
+        mut bytes: u64,
+    ) -> Result<(Option<Position>, u64), TopicError> {
+        let list = &self.list;
+        for (id, info) in list.iter().rev().take_while(|(id, _)| *id >= from.ledger_id) {
+            let first = if id == from.ledger_id { from.entry_id.0 } else { 0 };
+            let entries = list.confirmed_count(id);
+            if entries <= first {
+                continue;
+            }
+            let length_of = async |count: u64| {
+                let Some(last) = count.checked_sub(1) else { return Ok(0) };
+                let length = self.reader.length_at(Position::new(id, EntryId(last))).await;
+                length.map_err(|error| TopicError::Persistence(error.to_string()))
+            };
+            let total = if info.closed_size() > 0 { info.closed_size() } else { length_of(entries).await? };
+            let size = total.saturating_sub(length_of(first).await?);
+            if size < bytes {
+                bytes -= size;
+                continue;
+            }
+            // Invariant: enough bytes follow the first `low` entries, and too few follow the first `high`.
+            let mut low = first;
+            let mut high = entries;
+            while high - low > 1 {
+                let middle = low + (high - low) / 2;
+                if total.saturating_sub(length_of(middle).await?) >= bytes {
+                    low = middle;
+                } else {
+                    high = middle;
+                }
+            }
+            return Ok((list.previous(Position::new(id, EntryId(low))).filter(|last| from <= *last), 0));
+        }
+        Ok((None, bytes))
     }
 
     /// Returns the last entry at or after `from` that is at least `age_ms` old.

@@ -77,9 +77,12 @@ impl Handle {
         .await
     }
 
-    /// Returns the last entry that is not among the newest `bytes` of the log.
+    /// Returns the last entry that a retention of this size removes.
+    #[magnetar_common::boxed]
     pub async fn last_beyond(&self, bytes: u64) -> Result<Option<Position>, TopicError> {
-        self.run_sync(move |topic| Ok(topic.state.log.stored()?.position_leaving(bytes))).await
+        let search = self.run_sync(|topic| topic.state.age_search()).await?;
+        let (last, _) = search.beyond(search.list.next_after(search.list.earliest()), bytes).await?;
+        Ok(last)
     }
 }
 
