@@ -381,6 +381,9 @@ pub(super) async fn of_management_api(service: Arc<BrokerService>, request: Requ
     head.method = Method::GET;
     head.uri = format!("/api/queues/{vhost}/{queue}").parse().map_err(AdminError::internal)?;
     let state = read_json(Arc::clone(&service), Request::from_parts(head, Body::empty())).await?;
+    if is_purge && state["type"] == "stream" {
+        return Err(AdminError::bad_request("the queue is a stream, which cannot be purged"));
+    }
     let Some(messages) = state["messages"].as_u64() else {
         let warning = "The messages of the queue were not counted, because its owner has not reported them.";
         return Ok(Json(Plan { warnings: vec![warning.to_owned()], ..Plan::default() }));

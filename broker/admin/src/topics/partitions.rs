@@ -136,7 +136,13 @@ async fn plan_growth(service: Service, Topic(topic): Topic, body: JsonBody<Parti
     let effect = format!(
         "The topic {topic} grows from {had} to {count} partitions, so keys move to other partitions."
     );
-    Ok(Json(plan::Plan::with_effect(effect)))
+    let mut plan = plan::Plan::with_effect(effect);
+    if count > had && !targets::used(&service, &topic).await?.is_empty() {
+        plan.warnings.push(format!(
+            "New messages of a key that moves in {topic} can be read before its earlier ones, and partitions cannot be removed."
+        ));
+    }
+    Ok(Json(plan))
 }
 
 async fn grow(service: Service, Topic(topic): Topic, body: JsonBody<Partitions>) -> AdminResult<NoContent> {

@@ -178,6 +178,19 @@ class Plans(unittest.TestCase):
         for line in ("topics set-max-message-size three -m 1B", "topics set-persistence three -e 1 -w 1 -a 1"):
             self.assertTrue(self.plan(line)["warnings"], line)
 
+    def test_new_partitions_of_a_used_topic_warn_that_keys_move(self):
+        on = self.on
+        on.admin("topics create-partitioned-topic growing -p 2")
+        self.assertEqual(self.plan("topics update-partitioned-topic growing -p 3")["warnings"], [])
+        on.send("growing", ["first"])
+        done = on.attempt("admin topics update-partitioned-topic growing -p 3")
+        self.assertEqual(done.returncode, 0)
+        self.assertIn("keys move", done.stderr)
+
+    def test_the_dry_run_of_a_streams_purge_is_refused(self):
+        self.on.admin("queues declare replayed --type stream")
+        self.assertIn("is a stream", self.on.attempt("admin queues purge replayed --dry-run").stderr)
+
     def test_a_terminal_is_asked_only_before_harm(self):
         self.backlog("asked")
         line = "admin topics clear-backlog asked -s billing"
