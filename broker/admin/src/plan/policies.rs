@@ -12,7 +12,8 @@ use magnetar_common::text::size;
 use magnetar_common::topic_name::TopicName;
 use serde_json::{Map, Value};
 
-use super::consequences::{Change, tightened};
+use super::consequences::Change;
+use super::writes::ClientLimits;
 use super::{Plan, Planned, unread, writes};
 use crate::Service;
 use crate::http::error::{AdminError, AdminResult};
@@ -123,7 +124,7 @@ fn cuts(node: &Node, change: &Change) -> Vec<unread::Cut> {
 
 /// Returns whether a change can take messages from a topic's readers, or lock its clients out.
 fn may_harm(node: &Node, change: &Change) -> bool {
-    !cuts(node, change).is_empty() || writes::client_limits(change).iter().any(|(_, limit)| limit.is_some())
+    !cuts(node, change).is_empty() || !ClientLimits::of(node, change).is_empty()
 }
 
 async fn harms(
@@ -131,7 +132,7 @@ async fn harms(
     topic: &TopicName,
     change: &Change,
 ) -> AdminResult<(Vec<unread::Cut>, Option<String>)> {
-    Ok((cuts(service, change), writes::locked_out(service, topic, change).await?))
+    Ok((cuts(service, change), ClientLimits::of(service, change).locked_out(service, topic).await?))
 }
 
 async fn plan(service: &Arc<BrokerService>, caller: &Caller, level: &Level, edit: &Edit) -> Planned {
@@ -192,9 +193,7 @@ async fn plan(service: &Arc<BrokerService>, caller: &Caller, level: &Level, edit
         }
     }
     plan.mark_side_effects();
-    if let Some(bytes) = tightened(change.before.message_bytes_max, change.after.message_bytes_max)
-        && bytes < service.config.max_message_bytes
-    {
+    if let Some(bytes) = ClientLimits::of(service, &change).message_bytes {
         plan.warnings.push(format!("The policy refuses every message above {}.", size(bytes as u64)));
     }
     if change.after.encryption_required && !change.before.encryption_required {

@@ -8,6 +8,7 @@ use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_maintenance::storage_quotas::QUOTA_FIELD;
 use magnetar_broker_metadata::access::Caller;
 use magnetar_broker_metadata::namespace::StoreError;
+use magnetar_broker_topic::policies::{Ceilings, TopicPolicies};
 use magnetar_common::bookies::Bookies;
 use magnetar_common::text::size;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
@@ -33,41 +34,81 @@ pub(super) async fn check_writable(node: &Node, ensemble: u32, plan: &mut Plan) 
     Ok(())
 }
 
-/// The limits on a partition's clients that a change lowers, with their names.
-pub(super) fn client_limits(Change { before, after }: &Change) -> [(&'static str, Option<u32>); 3] {
-    [
-        ("producers", tightened(before.producers_max, after.producers_max)),
-        ("consumers", tightened(before.consumers_max, after.consumers_max)),
-        (
-            "consumers of a subscription",
-            tightened(before.consumers_per_subscription_max, after.consumers_per_subscription_max),
-        ),
-    ]
+/// The limits on a partition's clients that a change tightens.
+#[derive(Default, PartialEq, Eq)]
+pub(super) struct ClientLimits {
+    producers: Option<u32>,
+    consumers: Option<u32>,
+    consumers_of_one: Option<u32>,
+    pub(super) message_bytes: Option<usize>,
+    /// The subscription types that remain allowed.
+    types: Option<Vec<String>>,
 }
 
-/// Returns a warning if a topic has more clients than its new limits allow. They stay only until they next connect.
-pub(super) async fn locked_out(
-    service: &Arc<BrokerService>,
-    topic: &TopicName,
-    change: &Change,
-) -> AdminResult<Option<String>> {
-    let limits = client_limits(change);
-    if limits.iter().all(|(_, limit)| limit.is_none()) {
-        return Ok(None);
-    }
-    for partition in targets::used(service, topic).await? {
-        let Connected { producers, consumers, consumers_of_one } =
-            at_owner(service, &partition, Work::CountClients).await?;
-        for ((what, limit), connected) in limits.into_iter().zip([producers, consumers, consumers_of_one]) {
-            if let Some(limit) = limit.filter(|limit| connected > *limit as usize) {
-                return Ok(Some(format!(
-                    "The policy allows {limit} {what}, and {partition} has {connected}. The others are locked out when \
-                     the topic next moves or they reconnect."
-                )));
-            }
+impl ClientLimits {
+    pub(super) fn of(node: &Node, Change { before, after }: &Change) -> ClientLimits {
+        let types = &after.subscription_types;
+        ClientLimits {
+            producers: tightened(before.producers_max, after.producers_max),
+            consumers: tightened(before.consumers_max, after.consumers_max),
+            consumers_of_one: tightened(
+                before.consumers_per_subscription_max,
+                after.consumers_per_subscription_max,
+            ),
+            message_bytes: tightened(before.message_bytes_max, after.message_bytes_max)
+                .filter(|bytes| *bytes < node.config.max_message_bytes),
+            types: (!types.is_empty() && *types != before.subscription_types).then(|| types.clone()),
         }
     }
-    Ok(None)
+
+    pub(super) fn is_empty(&self) -> bool {
+        *self == ClientLimits::default()
+    }
+
+    /// Returns a warning if the limits lock out clients that are connected to a topic now.
+    pub(super) async fn locked_out(
+        &self,
+        service: &Arc<BrokerService>,
+        topic: &TopicName,
+    ) -> AdminResult<Option<String>> {
+        if self.is_empty() {
+            return Ok(None);
+        }
+        for partition in targets::used(service, topic).await? {
+            let connected = at_owner(service, &partition, Work::CountClients).await?;
+            if let Some(warning) = self.warning(&partition, &connected) {
+                return Ok(Some(warning));
+            }
+        }
+        Ok(None)
+    }
+
+    fn warning(&self, partition: &TopicName, connected: &Connected) -> Option<String> {
+        const LATER: &str = "locked out when the topic next moves or they reconnect";
+        for (what, limit, number) in [
+            ("producers", self.producers, connected.producers),
+            ("consumers", self.consumers, connected.consumers),
+            ("consumers of a subscription", self.consumers_of_one, connected.consumers_of_one),
+        ] {
+            if let Some(limit) = limit.filter(|limit| number > *limit as usize) {
+                return Some(format!(
+                    "The policy allows {limit} {what}, and {partition} has {number}. The others are {LATER}."
+                ));
+            }
+        }
+        if let Some(allowed) = &self.types
+            && let Some(kind) = connected.types.iter().find(|kind| !allowed.contains(kind))
+        {
+            return Some(format!(
+                "The policy forbids the {kind} consumers of {partition}. They are {LATER}."
+            ));
+        }
+        let bytes = self.message_bytes.filter(|_| connected.producers > 0)?;
+        Some(format!(
+            "Producers are connected to {partition}, and may send messages above {}.",
+            size(bytes as u64)
+        ))
+    }
 }
 
 pub(crate) async fn terminate(service: Service, Topic(topic): Topic) -> Planned {
@@ -95,18 +136,35 @@ pub(crate) async fn set_storage_quota(
     limit_storage(&service, &caller, name.as_str(), std::slice::from_ref(&name), body.json()?).await
 }
 
-/// Plans the limits of a resource group, among which only a tenant's storage quota can stop producers.
+/// Plans the limits of a tenant's resource group: its storage quota, and its ceilings on the clients of each topic.
 pub(crate) async fn set_limits(
     service: Service,
     Extension(caller): Extension<Caller>,
     InPath(group): InPath<String>,
     body: JsonBody<Value>,
 ) -> Planned {
-    let bytes = body.json()?[QUOTA_FIELD].as_u64().filter(|bytes| *bytes > 0);
-    let Some((tenant, bytes)) = group.strip_prefix("tenant:").zip(bytes) else {
+    let limits = body.json()?;
+    let Some(tenant) = group.strip_prefix("tenant:") else { return Ok(Json(Plan::default())) };
+    let capped = Ceilings::new(std::iter::once(&limits)).cap(TopicPolicies::default());
+    let of_clients = &ClientLimits::of(&service, &Change { before: TopicPolicies::default(), after: capped });
+    let quota_bytes = limits[QUOTA_FIELD].as_u64().filter(|bytes| *bytes > 0);
+    if quota_bytes.is_none() && of_clients.is_empty() {
         return Ok(Json(Plan::default()));
+    }
+    let service: &Arc<BrokerService> = &service;
+    let namespaces = service.store.namespaces(tenant).await?;
+    let mut plan = match quota_bytes {
+        Some(bytes) => limit_storage(service, &caller, tenant, &namespaces, bytes).await?.0,
+        None => Plan::default(),
     };
-    limit_storage(&service, &caller, tenant, &service.store.namespaces(tenant).await?, bytes).await
+    if !of_clients.is_empty() {
+        let topics = unread::topics_of(service, &namespaces).await?;
+        let lockout_of =
+            |topic| async move { Ok((Vec::new(), of_clients.locked_out(service, &topic).await?)) };
+        unread::count_each(service, &caller, topics, lockout_of).await.report("", &mut plan);
+        plan.mark_side_effects();
+    }
+    Ok(Json(plan))
 }
 
 async fn limit_storage(

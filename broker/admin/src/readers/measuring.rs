@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
+use magnetar_broker_topic::policies::REPLICATOR_PREFIX;
 use magnetar_broker_topic::retention::ReaderKind as RecordedKind;
 use magnetar_broker_topic::{
     COMPACTION_CURSOR, Handle, History, Read, SeekTarget, StartPosition, TopicError, is_internal_cursor,
@@ -243,12 +244,19 @@ pub(crate) struct Connected {
     pub(crate) consumers: usize,
     /// The most consumers that one subscription has.
     pub(crate) consumers_of_one: usize,
+    /// The types of the subscriptions that have consumers, apart from replicators.
+    #[serde(default)]
+    pub(crate) types: BTreeSet<String>,
 }
 
 pub(super) async fn connected(topic: &Handle) -> AdminResult<Connected> {
     let stats = topic.stats().await?;
     let consumers = stats.subscriptions.values().map(|subscription| subscription.consumers.len());
+    let in_use = stats.subscriptions.iter().filter(|(name, subscription)| {
+        !subscription.consumers.is_empty() && !name.starts_with(REPLICATOR_PREFIX)
+    });
     Ok(Connected {
+        types: in_use.map(|(_, subscription)| subscription.kind.clone()).collect(),
         producers: stats.publishers.len(),
         consumers: consumers.clone().sum(),
         consumers_of_one: consumers.max().unwrap_or(0),

@@ -156,6 +156,22 @@ class Plans(unittest.TestCase):
         self.assertIsNone(on.admin("topics get-max-consumers-per-topic crowded"))
         on.run("admin topics set-max-consumers-per-topic crowded --max 2")
 
+    def test_a_tenants_ceiling_a_subscription_type_and_a_message_size_can_lock_clients_out_too(self):
+        on = self.on
+        on.admin("tenants create busy --allowed-clusters standalone")
+        on.admin("namespaces create busy/eu")
+        on.admin("topics create busy/eu/t")
+        message_size = "topics set-max-message-size busy/eu/t -m 1K"
+        self.assertFalse(self.plan(message_size)["needsConsent"])
+        self.addCleanup(on.client.create_producer("busy/eu/t").close)
+        for _ in range(2):
+            self.addCleanup(on.client.subscribe("busy/eu/t", "s", pulsar.ConsumerType.Shared).close)
+        expected = {message_size: True, "tenants set-limits busy --max-consumers 1": True, "tenants set-limits busy --max-consumers 2": False}
+        self.assertEqual({line: self.plan(line)["needsConsent"] for line in expected}, expected)
+        for types, needs_consent in ((["Exclusive"], True), (["Exclusive", "Shared"], False)):
+            plan = json.loads(on.text("/admin/plan/admin/v2/namespaces/busy/eu/subscriptionTypesEnabled", types))
+            self.assertEqual(plan["needsConsent"], needs_consent, plan)
+
     def test_no_form_of_topic_hides_its_messages_from_a_plan(self):
         on = self.on
         self.backlog("migrated", 12, partitions=2)
