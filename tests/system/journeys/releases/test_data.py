@@ -188,6 +188,18 @@ class Since6ced01a4(SinceBb1f8bf0):
     def test_a_held_message_of_rocketmq_is_released(self):
         self.assertEqual(wait_for(lambda: held_messages(self.on)), ["held;"])
 
+    def test_all_readers_within_an_old_ledger_are_counted_at_once(self):
+        on = self.on
+        topic = "acme/orders/parts"
+        for name in ("first", "second"):
+            on.admin(f"topics create-subscription {topic} -s {name} --messageId earliest")
+            self.addCleanup(on.admin, f"topics unsubscribe {topic} -s {name}")
+            for partition in range(3):
+                on.admin(f"topics skip {topic}-partition-{partition} -s {name} --count 2")
+        is_exact = lambda: not any(reader["lag"]["isEstimate"] for reader in on.admin(f"readers list {topic}")["readers"])
+        wait_for(is_exact)
+        self.assertEqual([is_exact() for _ in range(5)], [True] * 5)
+
     def test_the_storage_quota_is_kept(self):
         self.assertIn(sample.STORAGE_QUOTA, self.on.admin("tenants get-limits acme").values())
 

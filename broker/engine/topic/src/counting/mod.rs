@@ -80,6 +80,12 @@ impl TopicState {
 }
 
 impl Counter {
+    /// Waits for the right to read ledgers without stamps.
+    async fn scan(&self) -> Scan {
+        let checkpoints = Arc::clone(&self.checkpoints).lock_owned().await;
+        Scan { reader: self.reader.clone(), events: self.events.clone(), checkpoints }
+    }
+
     /// Returns the right to read ledgers without stamps, unless another task has it.
     pub(crate) fn try_scan(&self) -> Option<Scan> {
         let checkpoints = Arc::clone(&self.checkpoints).try_lock_owned().ok()?;

@@ -55,15 +55,15 @@ impl Counter {
         if stamped.is_empty() && unstamped.is_empty() {
             return counted;
         }
-        let has_unstamped = !unstamped.is_empty();
-        let scan = has_unstamped.then(|| self.try_scan()).flatten();
-        let scanning = scan.map(|scan| tokio::spawn(self.clone().count_unstamped(scan, unstamped)));
         let reading = async {
             for part in &stamped {
                 counted.messages += self.count_stamped(part).await.ok()?;
             }
-            if has_unstamped {
-                counted.messages += scanning?.await.ok()?.ok()?;
+            if !unstamped.is_empty() {
+                // Only the scan outlives the timeout, so the counts that wait for their turn do not pile up.
+                let scan = self.scan().await;
+                let scanning = tokio::spawn(self.clone().count_unstamped(scan, unstamped));
+                counted.messages += scanning.await.ok()?.ok()?;
             }
             Some(())
         };
