@@ -401,6 +401,13 @@ pub(super) async fn of_management_api(service: Arc<BrokerService>, request: Requ
     if is_purge {
         // A purge leaves the messages that consumers hold.
         lost.messages = lost.messages.saturating_sub(state["messages_unacknowledged"].as_u64().unwrap_or(0));
+        // It also leaves those that wait for their dead letters, which are neither ready nor delayed.
+        if let Some((topic, ready)) = topic.as_ref().zip(state["messages_ready"].as_u64())
+            && lost.messages > ready
+            && let Some(delayed) = readers::delayed(&service, topic, AMQP_SUBSCRIPTION).await?
+        {
+            lost.messages = lost.messages.min(ready + delayed);
+        }
     }
     let mut plan = losing(DELETES, lost, &reader);
     if let Some(topic) = topic.filter(|_| !is_purge) {

@@ -113,6 +113,16 @@ pub(crate) async fn backlog(
     Ok(lags.max_by_key(|lag| lag.messages).unwrap_or_default())
 }
 
+/// Returns how many messages of a subscription are known to wait for their delivery time, if the owner reports that.
+pub(crate) async fn delayed(
+    service: &Arc<BrokerService>,
+    topic: &TopicName,
+    subscription: &str,
+) -> AdminResult<Option<u64>> {
+    let (_, found) = survey(service, topic.clone(), Some(subscription), &[]).await?;
+    Ok(found.subscriptions.first().and_then(|subscription| subscription.delayed))
+}
+
 async fn survey(
     service: &Arc<BrokerService>,
     partition: TopicName,

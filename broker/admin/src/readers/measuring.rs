@@ -42,6 +42,9 @@ pub(super) struct Surveyed {
     #[serde(default)]
     pub(super) group_kind: Option<ReaderKind>,
     pub(super) is_paused: bool,
+    /// Number of messages that are known to wait for their delivery time.
+    #[serde(default)]
+    pub(super) delayed: Option<u64>,
     pub(super) consumers: Vec<Member>,
     pub(super) backlog: Backlog,
 }
@@ -88,7 +91,15 @@ pub(super) async fn survey(topic: &Handle, only: Option<&str>, wanted: Vec<u64>)
             RecordedKind::RocketMqGroup => Some(ReaderKind::RocketmqGroup),
             _ => None,
         };
-        subscriptions.push(Surveyed { name, mode: stats.kind, group_kind, is_paused, consumers, backlog });
+        subscriptions.push(Surveyed {
+            name,
+            mode: stats.kind,
+            group_kind,
+            is_paused,
+            delayed: Some(stats.msg_delayed),
+            consumers,
+            backlog,
+        });
     }
     let times_ms = times_at(topic, wanted, offsets).await?;
     Ok(Survey { subscriptions, offsets, times_ms })

@@ -25,7 +25,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::changing::{preview_reset, to_delete};
-pub(crate) use self::listing::{Wanted, backlog, list};
+pub(crate) use self::listing::{Wanted, backlog, delayed, list};
 pub(crate) use self::measuring::{Connected, Start, Stored};
 pub(crate) use self::owner::{WORK, serve};
 pub(crate) use self::owner::{Work, at_owner};

@@ -235,7 +235,20 @@ class Plans(unittest.TestCase):
         channel.queue_bind("reminders", "later")
         channel.basic_publish("later", "", "job", pika.BasicProperties(headers={"x-delay": 3_600_000}))
         self.assertIsNone(channel.basic_get("reminders")[0])
-        self.assertEqual(self.loses("queues delete reminders"), 1)
+        self.assertEqual([self.loses(f"queues {verb} reminders") for verb in ("purge", "delete")], [1, 1])
+
+    def test_a_purge_does_not_count_the_dead_letters_that_wait_for_their_target(self):
+        channel = self.enterContext(pika.BlockingConnection(pika.URLParameters(f"amqp://{self.on.process.told['amqp']}"))).channel()
+        channel.confirm_delivery()
+        channel.queue_declare("strict", durable=True, arguments={
+            "x-queue-type": "quorum", "x-overflow": "reject-publish", "x-dead-letter-strategy": "at-least-once",
+            "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "missing"})
+        for _ in range(5):
+            channel.basic_publish("", "strict", "job")
+        for _ in range(2):
+            channel.basic_reject(channel.basic_get("strict")[0].delivery_tag, requeue=False)
+        self.assertEqual(channel.queue_declare("strict", passive=True).method.message_count, 3)
+        self.assertEqual([self.loses(f"queues {verb} strict") for verb in ("purge", "delete")], [3, 5])
 
     def test_messages_that_are_older_than_every_subscription_are_unread(self):
         on = self.on
