@@ -18,6 +18,7 @@ pub(super) const ALLOWED_CLUSTERS: &str = "allowed-clusters";
 pub(super) const PARTITIONS: &str = "partitions";
 pub(super) const BACKLOG_QUOTAS: &str = "backlog_quota_map";
 
+#[derive(Clone, Copy)]
 pub(super) struct Setting {
     pub(super) field: Field,
     pub(super) place: Place,
@@ -264,22 +265,44 @@ const OF_QUEUE_POLICY: &[Setting] = &[
     declared(field("definition", "definition", Arguments).required()),
 ];
 
+/// The single-valued policies that an export does not list with the others, each with the key before which it stands.
+/// People keep exports in Git and compare them, so a key never changes its position.
+const POSITIONS: [(&str, &str); 5] = [
+    ("message-ttl", "backlog-quota"),
+    ("deduplication", "offload"),
+    ("compaction-threshold", "offload"),
+    ("max-topics-per-namespace", "auto-topic-creation"),
+    ("max-message-size", "permissions"),
+];
+
 /// Returns the settings of a kind, in the order of an export.
 pub(super) fn of(kind: Kind) -> impl Iterator<Item = &'static Setting> + Clone {
-    static SCALARS_OF_NAMESPACE: LazyLock<Vec<Setting>> =
-        LazyLock::new(|| scalars_with(|policy| policy.namespace_path));
-    static SCALARS_OF_TOPIC: LazyLock<Vec<Setting>> =
-        LazyLock::new(|| scalars_with(|policy| policy.topic_path));
-    let parts: [&[Setting]; 3] = match kind {
-        Kind::ResourceGroup => [&[LIMITS], &[], &[]],
-        Kind::Tenant => [OF_TENANT, &[], &[]],
-        Kind::Namespace => [SHARED, &SCALARS_OF_NAMESPACE, OF_NAMESPACE],
-        Kind::Topic => [OF_TOPIC, SHARED, &SCALARS_OF_TOPIC],
-        Kind::Exchange => [OF_EXCHANGE, &[], &[]],
-        Kind::Queue => [OF_QUEUE, &[], &[]],
-        Kind::QueuePolicy => [OF_QUEUE_POLICY, &[], &[]],
+    static NAMESPACE: LazyLock<Vec<Setting>> =
+        LazyLock::new(|| in_order([SHARED, &scalars_with(|policy| policy.namespace_path), OF_NAMESPACE]));
+    static TOPIC: LazyLock<Vec<Setting>> =
+        LazyLock::new(|| in_order([OF_TOPIC, SHARED, &scalars_with(|policy| policy.topic_path)]));
+    let settings: &[Setting] = match kind {
+        Kind::ResourceGroup => &[LIMITS],
+        Kind::Tenant => OF_TENANT,
+        Kind::Namespace => &NAMESPACE,
+        Kind::Topic => &TOPIC,
+        Kind::Exchange => OF_EXCHANGE,
+        Kind::Queue => OF_QUEUE,
+        Kind::QueuePolicy => OF_QUEUE_POLICY,
     };
-    parts.into_iter().flatten()
+    settings.iter()
+}
+
+/// Joins lists of settings, and moves those that [`POSITIONS`] names.
+fn in_order(parts: [&[Setting]; 3]) -> Vec<Setting> {
+    let mut settings = parts.concat();
+    for (key, next) in POSITIONS {
+        let Some(from) = settings.iter().position(|setting| setting.field.key == key) else { continue };
+        let moved = settings.remove(from);
+        let to = settings.iter().position(|setting| setting.field.key == next);
+        settings.insert(to.unwrap_or(from), moved);
+    }
+    settings
 }
 
 /// Returns the keys of the policies that are one value and have a path at some level.
