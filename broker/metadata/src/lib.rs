@@ -6,6 +6,7 @@ pub mod access;
 pub mod cache;
 pub mod cancellation;
 pub mod config;
+pub mod definitions;
 pub mod isolation;
 pub mod keyed_locks;
 pub mod listings;

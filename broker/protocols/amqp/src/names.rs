@@ -1,13 +1,11 @@
 //! Maps virtual hosts to namespaces and queues to topics. No IO.
 
 use magnetar_broker_metadata::access::{Caller, home_of};
+pub(crate) use magnetar_broker_metadata::definitions::RESERVED_PREFIX;
 pub(crate) use magnetar_broker_queue::{SUBSCRIPTION, queue_of, topic_of};
 use magnetar_common::topic_name::NamespaceName;
 
 use crate::exception::{Code, Exception};
-
-/// The prefix of the names that only the broker may create.
-pub(crate) const RESERVED_PREFIX: &str = "amq.";
 
 /// Returns the namespace that the caller knows as the virtual host `/`.
 pub(crate) fn home_namespace(caller: &Caller) -> NamespaceName {

@@ -1,15 +1,14 @@
 //! Refuses a file that refers to something that neither it nor the cluster has.
 
 use anyhow::{Context, Result, bail, ensure};
+use magnetar_broker_metadata::definitions::PREDECLARED;
 use magnetar_common::text::did_you_mean;
 use serde_json::Value;
 
 use super::cluster::Cluster;
-use super::objects::{Kind, Name, Objects, RESERVED_PREFIX, Values};
+use super::objects::{Kind, Name, Objects, Values};
 use super::settings::{ALLOWED_CLUSTERS, CLUSTERS, PARTITIONS};
 use crate::admin::Rest;
-
-const BUILT_IN_EXCHANGES: [&str; 5] = ["direct", "fanout", "topic", "headers", "match"];
 
 struct Checks<'a> {
     file: &'a Objects,
@@ -81,7 +80,7 @@ impl Checks<'_> {
     }
 
     fn exchange(&self, bound: &Name, source: &str) -> Result<()> {
-        if source.strip_prefix(RESERVED_PREFIX).is_some_and(|rest| BUILT_IN_EXCHANGES.contains(&rest)) {
+        if !source.is_empty() && PREDECLARED.iter().any(|(name, _)| *name == source) {
             return Ok(());
         }
         let exchange = Name::new(Kind::Exchange, format!("{}/{source}", bound.namespace()));

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result, ensure};
 use magnetar_broker_maintenance::storage_quotas::{QUOTA_FIELD, namespace_quota_key};
 use magnetar_broker_metadata::access::users::is_user_key;
+use magnetar_broker_metadata::definitions::{Described, QUEUE_TYPE, RESERVED_PREFIX};
 use magnetar_broker_metadata::namespace::{
     BY_CLUSTER, SCHEMAS, topic_list, topic_policies_key, topic_record_key,
 };
@@ -19,9 +20,8 @@ use magnetar_common::topic_name::{Domain, Form, NamespaceName, TopicName, decode
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::file::QUEUE_TYPE;
 use super::marks;
-use super::objects::{Kind, Name, Objects, RESERVED_PREFIX, Values, is_of_limits};
+use super::objects::{Kind, Name, Objects, Values, is_of_limits};
 use super::settings::{self, BACKLOG_QUOTAS, PARTITIONS, Place};
 use crate::admin::{Refused, Rest, encode};
 
@@ -248,22 +248,19 @@ impl Cluster {
     fn read_queues(&mut self, rest: &Rest, namespace: &NamespaceName) -> Result<()> {
         let export: Value = rest.get(&format!("/api/definitions/{}", encode(namespace.as_str())))?;
         let list = |name: &str| export[name].as_array().into_iter().flatten();
-        let name_of = |kind, name: &Value| {
-            Name::new(kind, format!("{namespace}/{}", name.as_str().unwrap_or_default()))
-        };
+        let name_of = |kind, name: &str| Name::new(kind, format!("{namespace}/{name}"));
         for (kind, title) in
             [(Kind::Exchange, "exchanges"), (Kind::Queue, "queues"), (Kind::QueuePolicy, "policies")]
         {
             for item in list(title) {
-                let name = name_of(kind, &item["name"]);
+                let described = Described::deserialize(item)?;
+                let name = name_of(kind, &described.name);
                 self.note_creator(&name, marks::is_marked(item));
                 let mut item = item.clone();
-                if let Some(arguments) =
-                    item.get_mut("arguments").and_then(Value::as_object_mut).filter(|_| kind == Kind::Queue)
-                {
+                if let (Kind::Queue, Some(Value::Object(arguments))) = (kind, item.get_mut("arguments")) {
                     arguments.remove(QUEUE_TYPE);
                 }
-                if item["durable"] == false || item["auto_delete"] == true {
+                if !described.is_durable() || described.auto_delete == Some(true) {
                     self.add_unmanaged(name, "transient and auto-delete queues and exchanges");
                 } else {
                     self.add(name, &item, [("bindings", json!([]))]);
@@ -271,9 +268,10 @@ impl Cluster {
             }
         }
         for binding in list("bindings") {
-            let kind = if binding["destination_type"] == "exchange" { Kind::Exchange } else { Kind::Queue };
-            let source = name_of(Kind::Exchange, &binding["source"]);
-            let destination = name_of(kind, &binding["destination"]);
+            let described = Described::deserialize(binding)?;
+            let kind = if described.leads_to_exchange() { Kind::Exchange } else { Kind::Queue };
+            let source = name_of(Kind::Exchange, &described.source);
+            let destination = name_of(kind, &described.destination);
             if !marks::is_marked(binding) {
                 self.foreign_parts.insert(source.clone(), format!("binding to the {destination}"));
             }

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use magnetar_broker_metadata::access::rules::Rule;
+use magnetar_broker_metadata::definitions::QUEUE_TYPE;
 use magnetar_broker_topic::{check_subscription_name, is_internal_cursor};
 use serde::Deserialize;
 use serde_json::Value;
@@ -14,9 +15,6 @@ use super::objects::{Kind, Name, Objects, Values};
 use super::settings::{self, Place, Setting};
 use super::shape::{Mistake, parse_fields, table};
 use crate::text_file;
-
-/// The argument in which AMQP carries the type of a queue.
-pub(super) const QUEUE_TYPE: &str = "x-queue-type";
 
 pub(super) fn read(path: &Path) -> Result<Objects> {
     let text = text_file::read(path).with_context(|| format!("cannot read {}", path.display()))?;

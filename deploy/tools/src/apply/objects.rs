@@ -4,14 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use anyhow::{Result, bail, ensure};
+use magnetar_broker_metadata::definitions::RESERVED_PREFIX;
 use magnetar_broker_metadata::namespace::{SYSTEM_TENANT, topic_list};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, check_part};
 use serde_json::Value;
 
 use crate::admin::encode;
-
-/// The start of the names of AMQP's built-in exchanges.
-pub(super) const RESERVED_PREFIX: &str = "amq.";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {

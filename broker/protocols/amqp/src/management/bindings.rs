@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use magnetar_broker_metadata::definitions::Described;
 use magnetar_common::topic_name::{decode, encode};
 
-use super::objects::{self, Described};
-use super::{Answer, Answered, Call, views};
+use super::{Answer, Answered, Call, objects, views};
 use crate::exception::Exception;
 use crate::host::Host;
 use crate::names;
@@ -52,7 +52,7 @@ impl Call {
     ) -> Answered {
         let host = self.host(host).await?;
         let described: Described = self.json()?;
-        let key = properties_key(&described.routing_key, &described.arguments.0);
+        let key = properties_key(&described.routing_key, &described.arguments);
         objects::bind(&host, source, destination, described).await?;
         // Terraform's provider learns the binding's name only from this address, which is relative to the request's.
         let parts = [destination.kind_and_name().1, &key].map(|part| escaped(part).replace("%7E", TILDE));

@@ -1,16 +1,16 @@
 //! Exports definitions in RabbitMQ's format.
 
+use magnetar_broker_metadata::definitions::is_declared;
 use serde_json::Value;
 
 use super::policies::{policy_views, push_parameters};
 use super::{Answer, Answered, Call, views};
+use crate::RABBITMQ_VERSION;
 use crate::topology::{Destination, PolicyKind, Queue};
-use crate::{RABBITMQ_VERSION, names};
 
 impl Call {
     pub(super) async fn export(&self, host: Option<&str>) -> Answered {
         let hosts = self.members(host).await?;
-        let is_declared = |name: &str| !name.is_empty() && !name.starts_with(names::RESERVED_PREFIX);
         let is_lasting = |queue: &Queue| queue.record.exclusive_to.is_none() && is_declared(queue.name());
         let virtual_hosts = Value::from_iter(hosts.iter().map(views::virtual_host));
         let start = format!(

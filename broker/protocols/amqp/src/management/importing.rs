@@ -5,13 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use magnetar_broker_metadata::access::Permission;
+use magnetar_broker_metadata::definitions::{Described, is_declared};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
 
 use super::imported_settings::{Plan, Skipped};
-use super::objects::{self, Described};
-use super::{Answer, Answered, Call};
+use super::{Answer, Answered, Call, objects};
 use crate::exception::{Code, Exception};
 use crate::host::Host;
 use crate::host::bindings::check_binding;
@@ -43,16 +43,12 @@ struct Imported {
     bindings: Vec<(Destination, Described)>,
 }
 
-fn is_declared(described: &Described) -> bool {
-    !described.name.is_empty() && !described.name.starts_with(names::RESERVED_PREFIX)
-}
-
 /// Returns the destination of a binding, unless the broker itself makes that binding or that queue, or lacks its source.
 fn destination_of(binding: &Described) -> Option<Destination> {
     let name = binding.destination.clone();
     if ["", TRACE_EXCHANGE].contains(&binding.source.as_str()) {
         None
-    } else if binding.destination_type == "exchange" {
+    } else if binding.leads_to_exchange() {
         Some(Destination::Exchange(name))
     } else {
         (!name.starts_with(names::RESERVED_PREFIX)).then_some(Destination::Queue(name))
@@ -78,7 +74,7 @@ impl Imported {
         }
         let mut exchanges = BTreeMap::new();
         for described in &self.exchanges {
-            let exchange = Exchange::new(described.exchange(&described.name))?;
+            let exchange = Exchange::new(objects::exchange_record(&described.name, described))?;
             if exists {
                 host.check_exchange_declaration(&exchange).await?;
             }
@@ -88,7 +84,7 @@ impl Imported {
         let mut queues = BTreeMap::new();
         let mut new_queues = BTreeSet::new();
         for described in &self.queues {
-            let record = described.queue(&described.name);
+            let record = objects::queue_record(&described.name, described);
             let queue =
                 if exists { host.plan_queue(record).await? } else { Queue::new(&host.namespace, record)? };
             if !exists || host.check_queue_declaration(&queue).await? {
@@ -113,7 +109,7 @@ impl Imported {
                 Some(exchange) => exchange.kind,
                 None => host.exchange(&binding.source).await?.kind,
             };
-            check_binding(kind, &binding.routing_key, &binding.arguments.0)?;
+            check_binding(kind, &binding.routing_key, &binding.arguments)?;
             match destination {
                 Destination::Queue(name) if !queues.contains_key(name) => drop(host.queue(name).await?),
                 Destination::Exchange(name) if !exchanges.contains_key(name) => {
@@ -177,10 +173,10 @@ impl Call {
             );
         }
         let listed = "every virtual host of the file is listed";
-        for exchange in definitions.exchanges.drain(..).filter(is_declared) {
+        for exchange in definitions.exchanges.drain(..).filter(|exchange| is_declared(&exchange.name)) {
             hosts.get_mut(&host_name(&exchange)).expect(listed).exchanges.push(exchange);
         }
-        for queue in definitions.queues.drain(..).filter(is_declared) {
+        for queue in definitions.queues.drain(..).filter(|queue| is_declared(&queue.name)) {
             hosts.get_mut(&host_name(&queue)).expect(listed).queues.push(queue);
         }
         for binding in definitions.bindings.drain(..) {

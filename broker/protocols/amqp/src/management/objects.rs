@@ -1,111 +1,52 @@
-//! Reads the descriptions of exchanges, queues and bindings, and creates and deletes objects from them.
+//! Creates virtual hosts, exchanges, queues and bindings from their descriptions, and deletes and purges queues.
 
 use magnetar_broker_metadata::access::Permission;
+use magnetar_broker_metadata::definitions::{Described, QUEUE_TYPE};
 use magnetar_broker_metadata::namespace::{Policies, StoreError};
 use magnetar_broker_queue::Request;
 use magnetar_common::bundles::Bundles;
-use serde::Deserialize;
-use serde_json::Value;
 
 use super::{Answer, Answered, Call, exchange_name};
 use crate::exception::{Code, Exception};
 use crate::host::{Host, may_consume};
 use crate::names;
-use crate::topology::{Arguments, Destination, ExchangeRecord, QueueRecord, Tool};
+use crate::topology::{Arguments, Destination, ExchangeRecord, QueueRecord};
 
-/// The description of an exchange, a queue or a binding, in a request or in a file of definitions.
-#[derive(Clone, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Described {
-    pub(super) name: String,
-    pub(super) vhost: Option<String>,
-    #[serde(rename = "type")]
-    kind: Option<String>,
-    durable: Flag,
-    auto_delete: Flag,
-    internal: Flag,
-    pub(super) arguments: DescribedArguments,
-    pub(super) routing_key: String,
-    pub(super) source: String,
-    pub(super) destination: String,
-    pub(super) destination_type: String,
-    created_by: Option<Tool>,
-}
-
-/// A boolean that may be left out. RabbitMQ's command-line tool sends it as a string.
-#[derive(Clone, Copy, Default, Deserialize)]
-#[serde(try_from = "Value")]
-struct Flag(Option<bool>);
-
-impl TryFrom<Value> for Flag {
-    type Error = &'static str;
-
-    fn try_from(value: Value) -> Result<Self, Self::Error> {
-        if value.is_null() {
-            return Ok(Flag(None));
-        }
-        let flag = value.as_bool().or_else(|| value.as_str()?.parse().ok());
-        Ok(Flag(Some(flag.ok_or("durable, auto_delete and internal must be true or false")?)))
+pub(super) fn exchange_record(name: &str, described: &Described) -> ExchangeRecord {
+    ExchangeRecord {
+        name: name.into(),
+        kind: described.kind.clone().unwrap_or_else(|| "direct".into()),
+        durable: described.is_durable(),
+        auto_delete: described.auto_delete.unwrap_or(false),
+        internal: described.internal.unwrap_or(false),
+        arguments: described.arguments.clone(),
+        created_by: described.created_by,
+        ..ExchangeRecord::default()
     }
 }
 
-/// An object of arguments. An empty one may also be written as an empty list or as null.
-#[derive(Clone, Default, Deserialize)]
-#[serde(try_from = "Value")]
-pub(super) struct DescribedArguments(pub(super) Arguments);
-
-impl TryFrom<Value> for DescribedArguments {
-    type Error = &'static str;
-
-    fn try_from(value: Value) -> Result<Self, Self::Error> {
-        match value {
-            Value::Object(arguments) => Ok(Self(arguments)),
-            Value::Array(items) if items.is_empty() => Ok(Self::default()),
-            Value::Null => Ok(Self::default()),
-            _ => Err("the arguments must be an object"),
-        }
+pub(super) fn queue_record(name: &str, described: &Described) -> QueueRecord {
+    let mut arguments = described.arguments.clone();
+    // Terraform's provider sends an empty type for every queue.
+    if let Some(kind) = described.kind.as_deref().filter(|kind| !matches!(*kind, "" | "classic")) {
+        arguments.entry(QUEUE_TYPE).or_insert_with(|| kind.into());
     }
-}
-
-impl Described {
-    pub(super) fn exchange(&self, name: &str) -> ExchangeRecord {
-        ExchangeRecord {
-            name: name.into(),
-            kind: self.kind.clone().unwrap_or_else(|| "direct".into()),
-            durable: self.durable.0.unwrap_or(true),
-            auto_delete: self.auto_delete.0.unwrap_or(false),
-            internal: self.internal.0.unwrap_or(false),
-            arguments: self.arguments.0.clone(),
-            created_by: self.created_by,
-            ..ExchangeRecord::default()
-        }
-    }
-
-    pub(super) fn queue(&self, name: &str) -> QueueRecord {
-        let mut arguments = self.arguments.0.clone();
-        // Terraform's provider sends an empty type for every queue.
-        if let Some(kind) = self.kind.as_ref().filter(|kind| !matches!(kind.as_str(), "" | "classic")) {
-            arguments.entry("x-queue-type").or_insert_with(|| kind.as_str().into());
-        }
-        let durable = self.durable.0.unwrap_or(true);
-        let auto_delete = self.auto_delete.0.unwrap_or(false);
-        QueueRecord {
-            name: name.into(),
-            durable,
-            auto_delete,
-            arguments,
-            created_by: self.created_by,
-            ..QueueRecord::default()
-        }
+    QueueRecord {
+        name: name.into(),
+        durable: described.is_durable(),
+        auto_delete: described.auto_delete.unwrap_or(false),
+        arguments,
+        created_by: described.created_by,
+        ..QueueRecord::default()
     }
 }
 
 pub(super) async fn declare_exchange(host: &Host, name: &str, described: Described) -> Answered {
-    Ok(Answer::Done { is_created: host.declare_exchange(described.exchange(name)).await? })
+    Ok(Answer::Done { is_created: host.declare_exchange(exchange_record(name, &described)).await? })
 }
 
 pub(super) async fn declare_queue(host: &Host, name: &str, described: Described) -> Answered {
-    let planned = host.plan_queue(described.queue(name)).await?;
+    let planned = host.plan_queue(queue_record(name, &described)).await?;
     let queue = host.declare_queue(&planned).await?;
     let is_created = queue.id() == planned.id();
     // A declaration postpones the expiry. Other queues need not be loaded for it.
@@ -121,7 +62,7 @@ pub(super) async fn bind(
     destination: &Destination,
     described: Described,
 ) -> Result<(), Exception> {
-    host.bind_for(described.created_by, source, destination, &described.routing_key, described.arguments.0)
+    host.bind_for(described.created_by, source, destination, &described.routing_key, described.arguments)
         .await
 }
 

@@ -1,5 +1,6 @@
 //! Validates the arguments of a queue, and turns them into its settings. No IO.
 
+use magnetar_broker_metadata::definitions::QUEUE_TYPE;
 use magnetar_broker_queue::{DeadLetterTarget, Overflow, QueueKind, Settings};
 use magnetar_broker_topic::{RetryDelay, RetryGrowth};
 use serde_json::{Map, Value};
@@ -15,7 +16,7 @@ pub(super) const RETRY_TYPES: [&str; 3] = ["all", "failed", "returned"];
 /// The arguments that change how a queue behaves. A repeated declaration must give each the same value.
 const EFFECTIVE: [&str; 13] = [
     GROUPS,
-    "x-queue-type",
+    QUEUE_TYPE,
     "x-message-ttl",
     "x-expires",
     "x-max-length",
@@ -30,7 +31,7 @@ const EFFECTIVE: [&str; 13] = [
 ];
 
 /// The arguments that apply to a stream.
-const OF_STREAMS: [&str; 3] = ["x-queue-type", "x-max-age", "x-max-length-bytes"];
+const OF_STREAMS: [&str; 3] = [QUEUE_TYPE, "x-max-age", "x-max-length-bytes"];
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct InvalidArgument {
@@ -78,11 +79,11 @@ fn retry_delay(arguments: &Arguments) -> Option<RetryDelay> {
 }
 
 pub(crate) fn parse(arguments: &Arguments) -> Result<Settings, InvalidArgument> {
-    let kind = match text(arguments, "x-queue-type")? {
+    let kind = match text(arguments, QUEUE_TYPE)? {
         None | Some("classic") => QueueKind::Classic,
         Some("quorum") => QueueKind::Quorum,
         Some("stream") => QueueKind::Stream,
-        Some(_) => return Err(invalid("x-queue-type", "it must be classic, quorum or stream")),
+        Some(_) => return Err(invalid(QUEUE_TYPE, "it must be classic, quorum or stream")),
     };
     // As in RabbitMQ, an unknown argument is accepted and has no effect.
     for name in arguments.keys().map(String::as_str).filter(|name| EFFECTIVE.contains(name)) {
@@ -153,7 +154,7 @@ pub(crate) fn compared<'a>(
     current: &'a Arguments,
 ) -> impl Iterator<Item = (&'static str, Value, Value)> + 'a {
     let value = |arguments: &Arguments, name: &str| match arguments.get(name) {
-        None if name == "x-queue-type" => QueueKind::Classic.name().into(),
+        None if name == QUEUE_TYPE => QueueKind::Classic.name().into(),
         found => found.cloned().unwrap_or_default(),
     };
     EFFECTIVE.into_iter().map(move |name| (name, value(received, name), value(current, name)))

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::{Arc, LazyLock};
 
+use magnetar_broker_metadata::definitions::PREDECLARED;
 use magnetar_broker_metadata::records::{Record, RecordType, Update, key_of};
 use magnetar_common::topic_name::NamespaceName;
 use parking_lot::RwLock;
@@ -15,8 +16,8 @@ use super::limits::HostLimits;
 use super::notes::HostNotes;
 use super::policies::{OperatorPolicy, Policies, Policy, PolicyKind, PolicyRecord};
 use super::records::{
-    Bindable, BindingRecord, Destination, Exchange, ExchangeRecord, PREDECLARED, Queue, QueueRecord,
-    exchange_key, source_name,
+    Bindable, BindingRecord, Destination, Exchange, ExchangeRecord, Queue, QueueRecord, exchange_key,
+    source_name,
 };
 use crate::State;
 

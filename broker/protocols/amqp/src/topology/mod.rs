@@ -14,8 +14,8 @@ mod records;
 mod restoring;
 mod routing;
 
+pub(crate) use magnetar_broker_metadata::definitions::Tool;
 pub(crate) use magnetar_broker_queue::{DeadLetterTarget, Home, Overflow, QueueKind};
-pub(crate) use records::Tool;
 
 pub(crate) use self::arguments::{Arguments, interval_seconds};
 pub(crate) use self::hashing::weight_of;

@@ -67,8 +67,6 @@ pub(crate) struct PolicyRecord {
 #[serde(transparent)]
 pub(crate) struct OperatorPolicy(pub(crate) PolicyRecord);
 
-impl PolicyRecord {}
-
 impl Record for PolicyRecord {
     const KIND: &str = "amqp-policies";
     const FORMAT: &str = "amqp-policy-1";

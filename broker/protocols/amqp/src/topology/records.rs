@@ -14,21 +14,12 @@ use magnetar_broker_topic::accounts::Limit;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::{Deserialize, Serialize};
 
+use super::Tool;
 use super::arguments::{self, Arguments};
 use super::hashing::Hashed;
 use super::policies::Applied;
 use crate::exception::{Code, Exception};
 use crate::names;
-
-/// The exchanges that every virtual host has. Their id is 0.
-pub(super) const PREDECLARED: [(&str, &str); 6] = [
-    ("", "direct"),
-    ("amq.direct", "direct"),
-    ("amq.fanout", "fanout"),
-    ("amq.headers", "headers"),
-    ("amq.match", "headers"),
-    ("amq.topic", "topic"),
-];
 
 const DELAYED_KIND: &str = "x-delayed-message";
 
@@ -41,15 +32,6 @@ const QUEUE_BYTES: usize = 1 << 10;
 const BINDING_BYTES: usize = 448;
 /// The memory of the task of a queue in memory, which runs for as long as the queue exists.
 const RUNNING_QUEUE_BYTES: usize = 12 << 10;
-
-/// A tool that manages the objects that it has created.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Tool {
-    #[serde(rename = "magnetar apply")]
-    Apply,
-    #[serde(other)]
-    Unknown,
-}
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
