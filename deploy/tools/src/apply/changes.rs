@@ -385,7 +385,7 @@ impl Object<'_> {
                 }
                 Place::Bindings if marks::is_marked(item) => {
                     let path = format!("{}/{}", self.binding_path(item), segment(&item["properties_key"]));
-                    steps.push(Step::delete(Stage::RemovedBindings, effect("binding"), path));
+                    steps.push(Step::delete_marked(Stage::RemovedBindings, effect("binding"), path));
                 }
                 // Clients create subscriptions and bindings, so a file need not list them all.
                 _ => {}

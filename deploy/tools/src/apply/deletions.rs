@@ -40,7 +40,7 @@ pub(super) fn find(file: &Objects, cluster: &Cluster) -> Result<Vec<Step>> {
                 "--prune would delete the {name}, but never deletes its {part}, which `apply` has not created; delete that first"
             );
         }
-        let delete = |stage, path| Step::delete(stage, format!("The {name} is deleted"), path);
+        let delete = |stage, path| Step::delete_marked(stage, format!("The {name} is deleted"), path);
         steps.push(match name.kind {
             Kind::Namespace if cluster.homes.contains(&name.text) => {
                 bail!("--prune would delete the {name}, which is the home of users; delete them first, or add it to the file")

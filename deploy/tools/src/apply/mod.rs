@@ -62,6 +62,7 @@ impl Changes {
             let own = call
                 .plan(rest, strict)
                 .with_context(|| format!("this change cannot be made: {}", step.effect))?;
+            plan.needs_consent |= step.is_removal && own.is_harmful();
             plan.warnings.extend(own.warnings);
             plan.unread_messages.add(own.unread_messages);
             plan.stops_writes |= own.stops_writes;
@@ -71,6 +72,14 @@ impl Changes {
         plan.needs_consent |= plan.stops_writes
             || plan.unread_messages.messages > 0
             || self.steps.iter().any(|step| step.warning.is_some());
+        let resets = self.steps.iter().filter(|step| step.is_removal && !step.is_marked).count();
+        if resets > 0 {
+            plan.needs_consent = true;
+            plan.warnings.push(format!(
+                "--prune removes policies, permissions or rules that someone else may have set, in {}.",
+                changes(resets)
+            ));
+        }
         match self.steps.iter().filter(|step| step.is_removal).count() {
             0 => {}
             removals => plan

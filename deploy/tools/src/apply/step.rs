@@ -51,11 +51,22 @@ pub(super) struct Step {
     pub(super) done_status: Option<u16>,
     /// Whether the step exists only because of `--prune`.
     pub(super) is_removal: bool,
+    /// Whether the step removes something that has the mark of `apply`. A setting has none.
+    pub(super) is_marked: bool,
 }
 
 impl Step {
     fn new(stage: Stage, effect: String, call: Call) -> Step {
-        Step { stage, effect, call, planned: None, warning: None, done_status: None, is_removal: false }
+        Step {
+            stage,
+            effect,
+            call,
+            planned: None,
+            warning: None,
+            done_status: None,
+            is_removal: false,
+            is_marked: false,
+        }
     }
 
     pub(super) fn put(stage: Stage, effect: String, path: String, body: Option<Value>) -> Step {
@@ -71,6 +82,10 @@ impl Step {
             is_removal: true,
             ..Step::new(stage, effect, Call { method: Method::Delete, path, body: None })
         }
+    }
+
+    pub(super) fn delete_marked(stage: Stage, effect: String, path: String) -> Step {
+        Step { is_marked: true, ..Step::delete(stage, effect, path) }
     }
 
     pub(super) fn planned_if(self, is_planned: bool) -> Step {

@@ -167,6 +167,24 @@ class Changes(Applying):
             channel.basic_publish("events", "", "task", mandatory=True)
         self.assertEqual((on.backlog("public/shared/reused", "billing"), on.payloads("public/shared/orders-s-DLQ")), (3, ["a", "b"]))
 
+    def test_prune_needs_consent_to_remove_a_setting_or_messages_that_were_read(self):
+        on = self.on
+        text = "[namespaces.'public/guarded']\n"
+        self.applied(f"{text}[topics.'public/guarded/empty']")
+        self.applied(text, "--prune")
+        for setting in (
+            "namespaces set-retention public/guarded --time -1 --size -1",
+            "namespaces grant-permission public/guarded --role app --actions produce",
+            "rules add public/guarded --role bob --operation read --resource topic --name t --deny",
+        ):
+            on.admin(setting)
+            self.assertRegex(self.apply(text, "--prune").stderr, "(?s)someone else may have set.*add --yes")
+            self.applied(text, "--prune --yes")
+        self.applied(f"{text}[topics.'public/guarded/read']\nsubscriptions = ['s']\nretention = {{ time = -1, size = -1 }}")
+        on.run("client produce public/guarded/read -m a -m b")
+        on.run("client consume public/guarded/read -s s -n 2")
+        self.assertRegex(self.apply(text, "--prune").stderr, "(?s)2 stored messages.*add --yes")
+
     def test_a_dry_run_has_json_and_an_exit_code_and_says_that_keys_move(self):
         text = "[topics.'public/default/growing']\npartitions = 2\n"
         self.applied(text)
