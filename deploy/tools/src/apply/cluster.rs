@@ -36,6 +36,8 @@ pub(super) struct Cluster {
     pub(super) created: BTreeSet<Name>,
     /// For some namespaces and exchanges, something of a client that their deletion would take along.
     pub(super) foreign_parts: BTreeMap<Name, String>,
+    /// The arguments of each exchange and queue, and the definition of each queue policy, managed or not.
+    pub(super) arguments: BTreeMap<Name, Value>,
     pub(super) queues_by_topic: BTreeMap<Name, QueueOfTopic>,
     /// The namespaces that are the home of a user.
     pub(super) homes: BTreeSet<String>,
@@ -256,6 +258,8 @@ impl Cluster {
                 let described = Described::deserialize(item)?;
                 let name = name_of(kind, &described.name);
                 self.note_creator(&name, marks::is_marked(item));
+                let key = if kind == Kind::QueuePolicy { "definition" } else { "arguments" };
+                self.arguments.insert(name.clone(), item[key].clone());
                 let mut item = item.clone();
                 if let (Kind::Queue, Some(Value::Object(arguments))) = (kind, item.get_mut("arguments")) {
                     arguments.remove(QUEUE_TYPE);

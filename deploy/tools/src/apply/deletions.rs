@@ -7,13 +7,14 @@ use anyhow::{Result, bail, ensure};
 
 use super::cluster::Cluster;
 use super::objects::{Kind, Name, Objects, uses};
-use super::queue_policies;
 use super::settings::PARTITIONS;
 use super::step::{Stage, Step};
+use super::{dependents, queue_policies};
 
 pub(super) fn find(file: &Objects, cluster: &Cluster) -> Result<Vec<Step>> {
     let topics =
         BTreeMap::from_iter(cluster.queues_by_topic.iter().map(|(topic, stored)| (&stored.queue, topic)));
+    let dependents = dependents::by_target(file, cluster);
     let mut steps = Vec::new();
     for (name, values) in cluster.objects.iter().filter(|(name, _)| !file.contains_key(name)) {
         let Some(parent) = name.parent() else { continue };
@@ -40,7 +41,12 @@ pub(super) fn find(file: &Objects, cluster: &Cluster) -> Result<Vec<Step>> {
                 "--prune would delete the {name}, but never deletes its {part}, which `apply` has not created; delete that first"
             );
         }
-        let delete = |stage, path| Step::delete_marked(stage, format!("The {name} is deleted"), path);
+        let delete = |stage, path| {
+            let warning = dependents.get(name).map(|dependent| {
+                format!("The {dependent} passes messages on to the {name}. Without it, they can be lost.")
+            });
+            Step { warning, ..Step::delete_marked(stage, format!("The {name} is deleted"), path) }
+        };
         steps.push(match name.kind {
             Kind::Namespace if cluster.homes.contains(&name.text) => {
                 bail!("--prune would delete the {name}, which is the home of users; delete them first, or add it to the file")

@@ -7,6 +7,7 @@ mod changes;
 mod checks;
 mod cluster;
 mod deletions;
+mod dependents;
 mod export;
 mod file;
 mod marks;

@@ -71,6 +71,10 @@ class Changes(Applying):
         self.on.admin(f"topics create-subscription {topic} -s billing")
         self.on.send(topic, ["a", "b", "c"])
 
+    def channel(self, virtual_host):
+        host, port = self.on.process.told["amqp"].rsplit("/", 1)[-1].split(":")
+        return self.enterContext(pika.BlockingConnection(pika.ConnectionParameters(host, int(port), virtual_host))).channel()
+
     def test_a_mistake_in_the_file_is_named_with_its_line(self):
         rule = 'role = "a", operation = "read", resource = "topic", name = "t"'
         for text, expected in {
@@ -184,6 +188,17 @@ class Changes(Applying):
         on.run("client produce public/guarded/read -m a -m b")
         on.run("client consume public/guarded/read -s s -n 2")
         self.assertRegex(self.apply(text, "--prune").stderr, "(?s)2 stored messages.*add --yes")
+
+    def test_prune_needs_consent_to_delete_the_target_of_a_clients_dead_letters(self):
+        text = "[namespaces.'public/letters']\n"
+        self.applied(f"{text}[exchanges.'public/letters/dlx']\n[queues.'public/letters/dead']")
+        channel = self.channel("letters")
+        channel.queue_declare("work", arguments={"x-dead-letter-exchange": "dlx"})
+        channel.queue_declare("jobs", durable=True, arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"})
+        refusal = self.apply(text, "--prune").stderr
+        self.assertIn("public/letters/work passes messages on to the exchange public/letters/dlx", refusal)
+        self.assertIn("public/letters/jobs passes messages on to the queue public/letters/dead", refusal)
+        self.assertIn("add --yes", refusal)
 
     def test_a_dry_run_has_json_and_an_exit_code_and_says_that_keys_move(self):
         text = "[topics.'public/default/growing']\npartitions = 2\n"
