@@ -169,12 +169,21 @@ impl Cluster {
                 self.homes.insert(namespace.to_string());
                 self.leave_out("users", record["name"].as_str().unwrap_or(key));
             } else if key.starts_with("registry-subjects/") {
-                let name = Name::new(Kind::Namespace, namespace.as_str());
-                self.foreign_parts.insert(name, "subjects in the schema registry".to_owned());
+                self.note_foreign_part(namespace, "subjects in the schema registry".to_owned());
             }
         }
         if export.below(&format!("{SCHEMAS}/{namespace}")).next().is_some() {
             self.leave_out("the schemas of a namespace", namespace);
+        }
+        for (key, _) in export.below(&format!("{SCHEMAS}/{namespace}")) {
+            let local = decode(key.split('/').next().unwrap_or(key)).unwrap_or_default();
+            // The schemas of a topic go with that topic.
+            if !self.objects.contains_key(&Name::new(Kind::Topic, format!("{namespace}/{local}"))) {
+                self.note_foreign_part(
+                    namespace,
+                    format!("schema for {local} (see `admin schemas delete --force`)"),
+                );
+            }
         }
         Ok(())
     }
@@ -199,6 +208,7 @@ impl Cluster {
         for (topic, count) in partitions.iter().filter(|(topic, _)| !topic_list::is_system(topic)) {
             if topic.domain() != Domain::Persistent {
                 self.leave_out("non-persistent topics", topic);
+                self.note_foreign_part(namespace, format!("topic {topic}"));
                 continue;
             }
             let name = Name::of_topic(topic);
@@ -248,7 +258,8 @@ impl Cluster {
     }
 
     fn read_queues(&mut self, rest: &Rest, namespace: &NamespaceName) -> Result<()> {
-        let export: Value = rest.get(&format!("/api/definitions/{}", encode(namespace.as_str())))?;
+        let vhost = encode(namespace.as_str());
+        let export: Value = rest.get(&format!("/api/definitions/{vhost}"))?;
         let list = |name: &str| export[name].as_array().into_iter().flatten();
         let name_of = |kind, name: &str| Name::new(kind, format!("{namespace}/{name}"));
         for (kind, title) in
@@ -295,6 +306,13 @@ impl Cluster {
         }
         if list("parameters").next().is_some() {
             self.leave_out("the operator policies and limits of a virtual host", namespace);
+            self.note_foreign_part(namespace, "operator policies or limits".to_owned());
+        }
+        // An export has no exclusive queues.
+        let queues: Vec<Value> =
+            rest.get(&format!("/api/queues/{vhost}?disable_stats=true&columns=name,exclusive"))?;
+        if let Some(queue) = queues.iter().find(|queue| queue["exclusive"] == true) {
+            self.note_foreign_part(namespace, format!("exclusive queue {}", queue["name"]));
         }
         Ok(())
     }
@@ -354,6 +372,10 @@ impl Cluster {
         if is_marked {
             self.created.insert(name.clone());
         }
+    }
+
+    fn note_foreign_part(&mut self, namespace: &NamespaceName, part: String) {
+        self.foreign_parts.insert(Name::new(Kind::Namespace, namespace.as_str()), part);
     }
 
     fn add_unmanaged(&mut self, name: Name, what: &str) {

@@ -200,6 +200,20 @@ class Changes(Applying):
         self.assertIn("public/letters/jobs passes messages on to the queue public/letters/dead", refusal)
         self.assertIn("add --yes", refusal)
 
+    def test_prune_spares_a_namespace_with_something_that_a_file_cannot_have(self):
+        on = self.on
+        policy = {"pattern": "x", "definition": {"max-length": 5}}
+        schema = {"type": "STRING", "schema": "", "properties": {}}
+        for tenant, add, part in (
+            ("one", lambda: self.channel("one/n").queue_declare("mine", exclusive=True), "exclusive queue"),
+            ("two", lambda: on.call("admin", "PUT", "/api/operator-policies/two%2Fn/p", policy), "operator policies"),
+            ("three", lambda: on.call("admin", "POST", "/admin/v2/schemas/three/n/later/schema", schema), "schema for later"),
+            ("four", lambda: on.admin("topics create non-persistent://four/n/t --partitions 2"), "topic non-persistent"),
+        ):
+            self.applied(f"[tenants.{tenant}]\n[namespaces.'{tenant}/n']")
+            add()
+            self.assertIn(f"never deletes its {part}", self.apply(f"[tenants.{tenant}]", "--prune --yes").stderr)
+
     def test_a_dry_run_has_json_and_an_exit_code_and_says_that_keys_move(self):
         text = "[topics.'public/default/growing']\npartitions = 2\n"
         self.applied(text)
