@@ -165,7 +165,10 @@ impl Object<'_> {
                 "the {name} has {current} partitions, and cannot have fewer; write partitions = {current}"
             );
             let effect = format!("{effect}, so keys move to other partitions");
-            return Ok(Some(Step::post(Stage::Topics, effect, path, partitions.into())));
+            let caution = Some(format!(
+                "The {name} can never have fewer partitions again, and a key's messages can be read out of order."
+            ));
+            return Ok(Some(Step { caution, ..Step::post(Stage::Topics, effect, path, partitions.into()) }));
         }
         if partitions > 0 {
             let body = json!({ PARTITIONS: partitions, "properties": marks::properties() });

@@ -59,6 +59,7 @@ impl Changes {
         for step in &self.steps {
             plan.effects.push(format!("{}.", step.effect));
             plan.warnings.extend(step.warning.clone());
+            plan.warnings.extend(step.caution.clone());
             let Some(call) = &step.planned else { continue };
             let own = call
                 .plan(rest, strict)

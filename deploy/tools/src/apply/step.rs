@@ -47,6 +47,8 @@ pub(super) struct Step {
     pub(super) planned: Option<Call>,
     /// A harm that no broker's plan shows.
     pub(super) warning: Option<String>,
+    /// A harm that the file asks for in so many words. A person confirms it, but a script needs no consent.
+    pub(super) caution: Option<String>,
     /// The status of a refusal which means that the change has been made already.
     pub(super) done_status: Option<u16>,
     /// Whether the step exists only because of `--prune`.
@@ -63,6 +65,7 @@ impl Step {
             call,
             planned: None,
             warning: None,
+            caution: None,
             done_status: None,
             is_removal: false,
             is_marked: false,

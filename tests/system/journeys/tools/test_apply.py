@@ -220,7 +220,7 @@ class Changes(Applying):
         flags = "--dry-run --detailed-exit-code --output json"
         self.assertEqual(self.apply(text, flags).returncode, 0)
         done = self.apply(text.replace("2", "3"), flags)
-        self.assertIn(done.returncode, (4, 5))
+        self.assertEqual((done.returncode, json.loads(done.stdout)["needsConsent"]), (5, False))
         self.assertIn("keys move", json.loads(done.stdout)["effects"][0])
 
     def test_prune_counts_a_queues_messages_and_spares_its_consumers_and_a_streams_retention(self):
