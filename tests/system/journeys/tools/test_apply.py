@@ -214,6 +214,11 @@ class Changes(Applying):
             add()
             self.assertIn(f"never deletes its {part}", self.apply(f"[tenants.{tenant}]", "--prune --yes").stderr)
 
+    def test_a_queue_policy_with_a_ttl_needs_no_consent_for_the_files_own_queues(self):
+        text = "[namespaces.'public/ttl']\n[queues.'public/ttl/q']\n"
+        self.applied(text)
+        self.applied(f"{text}[queue-policies.'public/ttl/p']\npattern = 'q'\ndefinition = {{ message-ttl = 60000 }}")
+
     def test_a_dry_run_has_json_and_an_exit_code_and_says_that_keys_move(self):
         text = "[topics.'public/default/growing']\npartitions = 2\n"
         self.applied(text)
