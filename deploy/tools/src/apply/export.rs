@@ -1,5 +1,6 @@
 //! Writes definitions as TOML. Equal definitions give the same text.
 
+use magnetar_common::text::invisible_character;
 use serde_json::Value;
 
 use super::cluster::Cluster;
@@ -57,9 +58,10 @@ pub(super) fn key(name: &str) -> String {
 fn quoted(text: &str) -> String {
     let mut quoted = String::from('"');
     for letter in text.chars() {
+        let is_hidden = letter.is_control() || invisible_character(letter.encode_utf8(&mut [0; 4])).is_some();
         match letter {
             '"' | '\\' => quoted.extend(['\\', letter]),
-            _ if letter.is_control() => quoted += &format!("\\u{:04X}", u32::from(letter)),
+            _ if is_hidden => quoted += &format!("\\u{:04X}", u32::from(letter)),
             _ => quoted.push(letter),
         }
     }
@@ -74,8 +76,10 @@ mod tests {
 
     #[test]
     fn any_text_reads_back_as_it_was() {
-        let value = json!({"a.b": "\"\\\n\u{7f}\u{1b}é😀", "": [1, -2.5, 1e300, true], "]\n[x": {}});
+        let value =
+            json!({"a.b": "\"\\\n\u{7f}\u{1b}\u{a0}\u{200b}é😀", "": [1, -2.5, 1e300, true], "]\n[x": {}});
         let parsed: toml::Table = format!("value = {}", inline(&value)).parse().unwrap();
         assert_eq!(serde_json::to_value(&parsed["value"]).unwrap(), value);
+        assert_eq!(invisible_character(&inline(&value)), None);
     }
 }

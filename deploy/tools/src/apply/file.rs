@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use magnetar_broker_metadata::access::rules::Rule;
 use magnetar_broker_metadata::definitions::QUEUE_TYPE;
 use magnetar_broker_topic::{check_subscription_name, is_internal_cursor};
+use magnetar_common::text::invisible_character;
 use serde::Deserialize;
 use serde_json::Value;
 use toml::de::{DeTable, DeValue};
@@ -26,6 +27,15 @@ pub(super) fn read(path: &Path) -> Result<Objects> {
         let hint = text_file::invisible_cause(&text, offset).unwrap_or_else(|| hint.to_owned());
         anyhow!("{}: {}; {hint}", place(offset), error.message())
     })?;
+    // A name with such a character looks like another one, so a rule would miss its role.
+    for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.trim_start().starts_with('#')) {
+        if let Some(character) = invisible_character(line) {
+            bail!(
+                "{}, line {number}: the line contains {character}; type it anew, or write an escape such as \\u00A0",
+                path.display()
+            );
+        }
+    }
     let objects = objects(&tables).map_err(|Mistake { path, message }| {
         let keys = Vec::from_iter(path.iter().map(|key| export::key(key)));
         anyhow!("{}: {}: {message}", place(offset_of(&text, &path)), keys.join("."))

@@ -87,6 +87,7 @@ class Changes(Applying):
             "[topics.t]\n[topics.'public/default/t']": "is defined twice",
             "[topics.shop/eu/t]": "line 1",
             "[topics]\npartitions = 2": "needs a header",
+            "[topics.t]\nsubscriptions = ['billing\u200b']": "line 2: the line contains an invisible character (U+200B)",
             "# nothing": "defines nothing",
         }.items():
             done = self.apply(text)
