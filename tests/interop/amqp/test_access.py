@@ -274,6 +274,25 @@ class Administration(Case):
         for body, status in ((None, 400), ({}, 400), ({"name": "a package", "version": "1"}, 400), ({"queues": []}, 200)):
             self.assertEqual(self.on.call("owner", "POST", "/api/definitions", body)[0], status, body)
 
+    def test_an_import_refuses_an_incomplete_or_misdirected_file(self):
+        binding = {"source": "amq.direct", "destination": "q", "destination_type": "qeueu"}
+        quorum = {"metadata": {"default_queue_type": "quorum"}}
+        for path, body, reason in (
+            ("", {"users": [{"name": "ada", "email": "a@b"}]}, "lacks the field 'tags'"),
+            ("", {"queues": [{"name": "q"}, {"queue": "a"}]}, "entry 2 of the list queues lacks the field 'name'"),
+            ("", {"bindings": [{"name": "req"}]}, "lacks the field 'source'"),
+            ("", {"policies": [{"PolicyName": "x"}]}, "lacks the field 'name'"),
+            ("", {"queues": [{"name": "q"}], "bindings": [binding]}, "queue or exchange"),
+            ("", {"queues": [{"name": "q", "vhost": "typo"}]}, "does not exist"),
+            ("", {"rabbitmq_definition_format": "single_virtual_host", "queues": [{"name": "q"}]}, "/api/definitions/VHOST"),
+            ("", {"vhosts": [{"name": "sales"} | quorum]}, "default_queue_type"),
+            ("/sales", {"queues": [{"name": "q"}]} | quorum, "default_queue_type"),
+        ):
+            status, answer = self.on.call("owner", "POST", f"/api/definitions{path}", body)
+            self.assertEqual(status, 400, body)
+            self.assertIn(reason, answer["reason"])
+        self.assertEqual((self.listed("vhosts", "name"), self.listed("queues", "name")), ([("/",)], []))
+
     def test_an_import_refuses_a_user_with_limits(self):
         for query, maximum, status, stored in (("", 0, 400, 404), ("?skip-users=true", 0, 200, 404), ("", -1, 200, 200)):
             users = [{"name": "ann", "password": "long enough", "tags": "", "limits": {"max-connections": maximum}}]

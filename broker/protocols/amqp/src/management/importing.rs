@@ -7,11 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use magnetar_broker_metadata::access::Permission;
 use magnetar_broker_metadata::definitions::{Described, is_declared};
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 use serde_json::json;
 
 use super::imported_settings::{Plan, Skipped};
-use super::{Answer, Answered, Call, objects};
+use super::{Answer, Answered, Call, imported_file, objects};
 use crate::exception::{Code, Exception};
 use crate::host::Host;
 use crate::host::bindings::check_binding;
@@ -21,10 +20,6 @@ use crate::topology::{Destination, Exchange, Queue};
 
 /// The exchange of RabbitMQ's firehose, which Magnetar does not have.
 const TRACE_EXCHANGE: &str = "amq.rabbitmq.trace";
-
-/// The lists that an import reads. A file must have at least one.
-const SECTIONS: [&str; 8] =
-    ["vhosts", "exchanges", "queues", "bindings", "users", "permissions", "policies", "parameters"];
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -38,6 +33,8 @@ struct Definitions {
 /// A virtual host with the objects that a file lists for it.
 struct Imported {
     host: Host,
+    /// Whether the list of virtual hosts or the request's path names it. Only then is it created.
+    is_listed: bool,
     exchanges: Vec<Described>,
     queues: Vec<Described>,
     bindings: Vec<(Destination, Described)>,
@@ -70,6 +67,12 @@ impl Imported {
             if host.amqp.service.store.tenant(tenant).await?.is_none() {
                 return Err(Code::NotFound
                     .because(format_args!("vhost '{}' needs the tenant '{tenant}'", host.name())));
+            }
+            if !self.is_listed {
+                return Err(Code::PreconditionFailed.because(format_args!(
+                    "vhost '{}' does not exist; create it, or add it to the list vhosts",
+                    host.name()
+                )));
             }
         }
         let mut exchanges = BTreeMap::new();
@@ -137,18 +140,13 @@ impl Imported {
 
 impl Call {
     pub(super) async fn import(&self, only_host: Option<&str>) -> Answered {
-        let sections: BTreeMap<String, IgnoredAny> = self.json()?;
-        if !SECTIONS.iter().any(|name| sections.contains_key(*name)) {
-            return Err(Code::PreconditionFailed.because(format_args!(
-                "this is no file of RabbitMQ's definitions, because it has none of the lists {}",
-                SECTIONS.join(", ")
-            )));
-        }
+        imported_file::check(&self.json()?, only_host.is_some())?;
         let mut definitions: Definitions = self.json()?;
         let settings = Box::pin(self.plan_settings(only_host)).await?;
         let host_name =
             |described: &Described| only_host.or(described.vhost.as_deref()).unwrap_or("/").to_owned();
-        let listed = definitions.vhosts.iter().filter(|_| only_host.is_none()).map(|host| host.name.clone());
+        let listed = definitions.vhosts.iter().filter(|_| only_host.is_none());
+        let listed = BTreeSet::from_iter(listed.map(|host| host.name.clone()));
         let used = definitions
             .exchanges
             .iter()
@@ -157,7 +155,7 @@ impl Call {
             .map(host_name);
         let mut hosts = BTreeMap::new();
         let mut host_names = BTreeMap::new();
-        for name in BTreeSet::from_iter(listed.chain(used).chain(settings.hosts())) {
+        for name in BTreeSet::from_iter(listed.iter().cloned().chain(used).chain(settings.hosts())) {
             let namespace = names::namespace_of(&name, &self.home);
             let namespace = namespace.ok_or_else(|| {
                 Code::PreconditionFailed
@@ -167,9 +165,10 @@ impl Call {
                 return Err(Code::PreconditionFailed.because(format_args!("vhosts '{other}' and '{name}' would both be the namespace {namespace}; rename one of them")));
             }
             let host = self.host_of(namespace);
+            let is_listed = only_host.is_some() || listed.contains(&name);
             hosts.insert(
                 name,
-                Imported { host, exchanges: Vec::new(), queues: Vec::new(), bindings: Vec::new() },
+                Imported { host, is_listed, exchanges: Vec::new(), queues: Vec::new(), bindings: Vec::new() },
             );
         }
         let listed = "every virtual host of the file is listed";

@@ -8,6 +8,7 @@ mod bindings;
 mod connections;
 mod definitions;
 mod health;
+mod imported_file;
 mod imported_settings;
 mod importing;
 mod listing;
