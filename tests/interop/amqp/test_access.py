@@ -253,6 +253,7 @@ class Administration(Case):
     def test_an_import_that_fails_at_its_last_object_changes_nothing(self):
         self.channel().queue_declare("taken", durable=True)
         self.on.admin("topics create-partitioned-topic shop/eu/spread -p 2")
+        self.on.admin("scalable-topics create shop/eu/elastic")
         first = {"name": "first", "vhost": "/"}
         binding = {"vhost": "/", "source": "first", "destination": "first", "destination_type": "queue"}
         good = {"vhosts": [{"name": "new"}], "exchanges": [{**first, "type": "headers"}], "queues": [first], "bindings": [binding]}
@@ -260,6 +261,7 @@ class Administration(Case):
             ("queues", {"name": "taken", "vhost": "/", "arguments": {"x-max-length": 1}}),
             ("queues", {**first, "auto_delete": True}),
             ("queues", {"name": "spread", "vhost": "/"}),
+            ("queues", {"name": "elastic", "vhost": "/"}),
             ("bindings", {**binding, "destination": "absent"}),
             ("bindings", {**binding, "vhost": "new"}),
             ("bindings", {**binding, "arguments": {"x-match": "some"}}),
@@ -292,6 +294,13 @@ class Administration(Case):
             self.assertEqual(status, 400, body)
             self.assertIn(reason, answer["reason"])
         self.assertEqual((self.listed("vhosts", "name"), self.listed("queues", "name")), ([("/",)], []))
+
+    def test_an_import_that_exceeds_a_limit_changes_nothing(self):
+        self.on.admin("namespaces set-max-topics-per-namespace shop/eu --max 1")
+        policies = [{"name": f"p{number}", "pattern": "^z", "definition": {"max-length": 1}} for number in range(257)]
+        for body in ({"policies": policies}, {"queues": [{"name": "a"}, {"name": "b"}]}):
+            self.assertEqual(self.on.call("owner", "POST", "/api/definitions", body)[0], 400)
+        self.assertEqual((self.listed("policies", "name"), self.listed("queues", "name")), ([], []))
 
     def test_an_import_refuses_a_user_with_limits(self):
         for query, maximum, status, stored in (("", 0, 400, 404), ("?skip-users=true", 0, 200, 404), ("", -1, 200, 200)):

@@ -95,6 +95,12 @@ impl Host {
                     planned.topic
                 )));
             }
+            if self.amqp.service.store.scalable(&planned.topic).await?.is_some() {
+                return Err(Code::PreconditionFailed.because(format_args!(
+                    "{} is a scalable topic, which cannot be a queue",
+                    planned.topic
+                )));
+            }
             self.check_new_topic(planned).await?;
         }
         Ok(true)

@@ -1,5 +1,6 @@
 //! Stores the policies, the limits and the notes of a virtual host, and enforces the limits.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use magnetar_broker_metadata::access::Permission;
@@ -20,20 +21,33 @@ impl Host {
         name: &str,
         wanted: Option<PolicyRecord>,
     ) -> Result<bool, Exception> {
-        let known =
-            self.amqp.state.topology.read(&self.namespace, |host| host.policies.of_kind(kind).to_vec());
         if let Some(record) = &wanted {
             Policy::new(kind, record.clone()).map_err(|reason| Code::PreconditionFailed.because(reason))?;
             self.amqp.service.access.check_may_store(&self.namespace, "a policy")?;
-            if known.len() >= POLICIES_MAX && known.iter().all(|policy| policy.record.name != name) {
-                return Err(Code::PreconditionFailed
-                    .because(format_args!("a vhost can have at most {POLICIES_MAX} policies")));
-            }
+            self.check_policy_limit(kind, BTreeSet::from([name]))?;
         }
         match kind {
             PolicyKind::Regular => self.replace(name, wanted).await,
             PolicyKind::Operator => self.replace(name, wanted.map(OperatorPolicy)).await,
         }
+    }
+
+    /// Fails if the virtual host has no room for those policies with these names that it lacks.
+    pub(crate) fn check_policy_limit(
+        &self,
+        kind: PolicyKind,
+        mut names: BTreeSet<&str>,
+    ) -> Result<(), Exception> {
+        let known =
+            self.amqp.state.topology.read(&self.namespace, |host| host.policies.of_kind(kind).to_vec());
+        for policy in &known {
+            names.remove(policy.record.name.as_str());
+        }
+        if !names.is_empty() && known.len() + names.len() > POLICIES_MAX {
+            return Err(Code::PreconditionFailed
+                .because(format_args!("a vhost can have at most {POLICIES_MAX} policies")));
+        }
+        Ok(())
     }
 
     async fn replace<T: Record>(&self, name: &str, wanted: Option<T>) -> Result<bool, Exception> {

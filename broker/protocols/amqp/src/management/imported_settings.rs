@@ -1,7 +1,7 @@
 //! Imports the users, permissions, policies and limits from a file of definitions.
 
 use std::cmp::Reverse;
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -53,6 +53,11 @@ impl Plan {
     pub(super) fn queues_max(&self, host: &str) -> Option<Option<u64>> {
         let found = self.limits.iter().rfind(|(limited, name, _)| limited == host && name == "max-queues");
         found.map(|(.., max)| *max)
+    }
+
+    pub(super) fn policy_names(&self, host: &str, kind: PolicyKind) -> BTreeSet<&str> {
+        let own = self.policies.iter().filter(|(of_host, of_kind, _)| of_host == host && *of_kind == kind);
+        own.map(|(.., record)| record.name.as_str()).collect()
     }
 
     pub(super) fn hosts(&self) -> impl Iterator<Item = String> {

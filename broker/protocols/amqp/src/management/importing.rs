@@ -16,7 +16,7 @@ use crate::host::Host;
 use crate::host::bindings::check_binding;
 use crate::host::queues::check_same_queue;
 use crate::names;
-use crate::topology::{Destination, Exchange, Queue};
+use crate::topology::{Destination, Exchange, PolicyKind, Queue};
 
 /// The exchange of RabbitMQ's firehose, which Magnetar does not have.
 const TRACE_EXCHANGE: &str = "amq.rabbitmq.trace";
@@ -56,7 +56,8 @@ impl Imported {
     /// Fails if any object could not be declared. `queues_max` is the limit that the file sets or removes.
     async fn check(&self, queues_max: Option<Option<u64>>) -> Result<(), Exception> {
         let host = &self.host;
-        let exists = host.amqp.service.store.namespace(&host.namespace).await?.is_some();
+        let store = &host.amqp.service.store;
+        let exists = store.namespace(&host.namespace).await?.is_some();
         if exists {
             host.check_member().await?;
             host.amqp.check_virtual_host(&host.namespace).await?;
@@ -64,7 +65,7 @@ impl Imported {
             // An administrator may declare anything in it.
             let tenant = host.namespace.tenant();
             host.check(Permission::Administer(tenant.into())).await?;
-            if host.amqp.service.store.tenant(tenant).await?.is_none() {
+            if store.tenant(tenant).await?.is_none() {
                 return Err(Code::NotFound
                     .because(format_args!("vhost '{}' needs the tenant '{tenant}'", host.name())));
             }
@@ -86,14 +87,20 @@ impl Imported {
         }
         let mut queues = BTreeMap::new();
         let mut new_queues = BTreeSet::new();
+        let mut new_topics = 0;
         for described in &self.queues {
             let record = objects::queue_record(&described.name, described);
             let queue =
                 if exists { host.plan_queue(record).await? } else { Queue::new(&host.namespace, record)? };
-            if !exists || host.check_queue_declaration(&queue).await? {
-                new_queues.insert(&described.name);
+            let is_new = !exists || host.check_queue_declaration(&queue).await?;
+            let is_first = is_new && new_queues.insert(&described.name);
+            if is_first && exists && queue.is_stored() && !store.topic_exists(&queue.topic).await? {
+                new_topics += 1;
             }
             check_same_queue(&queue, queues.entry(&described.name).or_insert_with(|| queue.clone()))?;
+        }
+        if new_topics > 0 {
+            store.check_room(&host.namespace, new_topics).await?;
         }
         let queues_max = queues_max.unwrap_or(host.limits()?.max_queues);
         let count =
@@ -188,6 +195,9 @@ impl Call {
         }
         for (name, imported) in &hosts {
             Box::pin(imported.check(settings.queues_max(name))).await?;
+            for kind in [PolicyKind::Regular, PolicyKind::Operator] {
+                imported.host.check_policy_limit(kind, settings.policy_names(name, kind))?;
+            }
         }
         let skipped = Box::pin(self.apply_import(hosts, settings)).await.map_err(|error| {
             error.code.because(format_args!(
