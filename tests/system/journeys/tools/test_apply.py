@@ -220,6 +220,14 @@ class Changes(Applying):
         self.applied(text)
         self.applied(f"{text}[queue-policies.'public/ttl/p']\npattern = 'q'\ndefinition = {{ message-ttl = 60000 }}")
 
+    def test_prune_spares_the_imported_copies_of_its_objects(self):
+        objects = "[exchanges.'public/source/x']\n[queues.'public/source/q']\nbindings = [{ exchange = 'x' }]\n"
+        objects += "[queue-policies.'public/source/p']\npattern = 'z'\ndefinition = { ha-mode = 'all' }\n"
+        self.applied(f"[namespaces.'public/source']\n[namespaces.'public/copy']\n{objects}")
+        exported = json.loads(self.on.text("/api/definitions/source"))
+        self.assertEqual(self.on.call("admin", "POST", "/api/definitions/copy", exported)[0], 200)
+        self.assertEqual(self.applied("[namespaces.'public/copy']", "--prune"), UNCHANGED)
+
     def test_a_dry_run_has_json_and_an_exit_code_and_says_that_keys_move(self):
         text = "[topics.'public/default/growing']\npartitions = 2\n"
         self.applied(text)

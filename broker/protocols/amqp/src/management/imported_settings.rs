@@ -194,7 +194,7 @@ impl Call {
             .map_err(|error| invalid(format_args!("policy {name}: {error}")));
         let checked =
             described.and_then(|described| described.checked(kind, name.as_str().unwrap_or_default()));
-        checked.map(Some).map_err(|error| {
+        checked.map(|record| Some(PolicyRecord { created_by: None, ..record })).map_err(|error| {
             invalid(format_args!("{}. Change the policy, or add ?skip-policies=true", error.reason))
         })
     }

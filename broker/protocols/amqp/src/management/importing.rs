@@ -149,6 +149,12 @@ impl Call {
     pub(super) async fn import(&self, only_host: Option<&str>) -> Answered {
         imported_file::check(&self.json()?, only_host.is_some())?;
         let mut definitions: Definitions = self.json()?;
+        // `apply` has not created the copies of its objects, so it must not prune them.
+        for described in
+            definitions.exchanges.iter_mut().chain(&mut definitions.queues).chain(&mut definitions.bindings)
+        {
+            described.created_by = None;
+        }
         let settings = Box::pin(self.plan_settings(only_host)).await?;
         let host_name =
             |described: &Described| only_host.or(described.vhost.as_deref()).unwrap_or("/").to_owned();
