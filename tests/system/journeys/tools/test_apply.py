@@ -228,6 +228,15 @@ class Changes(Applying):
         self.assertEqual(self.on.call("admin", "POST", "/api/definitions/copy", exported)[0], 200)
         self.assertEqual(self.applied("[namespaces.'public/copy']", "--prune"), UNCHANGED)
 
+    def test_a_change_that_takes_a_policys_dead_letter_exchange_from_a_queue_needs_consent(self):
+        start = "[namespaces.'public/routed']\n[queues.'public/routed/q']\n"
+        letters = "[queue-policies.'public/routed/dlx']\ndefinition = { dead-letter-exchange = 'amq.fanout' }\npattern = "
+        lazy = "[queue-policies.'public/routed/lazy']\npattern = '.*'\ndefinition = { queue-mode = 'lazy' }\npriority = "
+        self.applied(f"{start}{letters}'^q'")
+        for text in ("", f"{letters}'^other'", f"{letters}'^q'\n{lazy}5"):
+            self.assertRegex(self.apply(start + text, "--prune").stderr, "(?s)routed/q loses its dead-letter exchange.*add --yes")
+        self.applied(f"{start}{letters}'^q'\n{lazy}0")
+
     def test_a_dry_run_has_json_and_an_exit_code_and_says_that_keys_move(self):
         text = "[topics.'public/default/growing']\npartitions = 2\n"
         self.applied(text)
