@@ -56,6 +56,7 @@ impl Action {
     }
 
     /// Makes the form an editor of this value. It is sent only after an edit, and only if the value has not changed meanwhile.
+    /// Properties that were not edited are sent as they were read, also those without a field.
     pub(super) fn editing(self, shown: &impl Serialize) -> Self {
         Action { shown: serde_json::to_string(shown).ok(), ..self }
     }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use magnetar_broker_cluster::calls::routes::topic_path;
-use magnetar_broker_topic::policies::{POLICIES, Unit, scalars};
-use magnetar_common::topic_name::NamespaceName;
+use magnetar_broker_topic::policies::{GRANTS, POLICIES, TOPIC_GRANTS, Unit, scalars};
+use magnetar_common::topic_name::{NamespaceName, TopicName};
 use maud::{Markup, html};
 use serde_json::Value;
 
@@ -76,12 +76,14 @@ fn editors() -> Vec<Editor> {
 
 const QUOTA_SIZE: Amount = Amount::new("Size", ".limitSize", BYTES);
 
+/// The permissions of each role.
+type Grants = BTreeMap<String, Vec<String>>;
+
 /// The topic or namespace that the page is about.
 struct Subject {
     name: String,
     path: String,
-    /// The REST path of a topic's namespace.
-    parent: Option<String>,
+    topic: Option<TopicName>,
 }
 
 pub(super) async fn show(visit: PageRequest) -> Content {
@@ -92,7 +94,7 @@ pub(super) async fn show(visit: PageRequest) -> Content {
             p.muted { "These settings apply to each of " a href=(visit.link("topics", &[("in", name.as_str())])) { "its topics" } " that has none of its own." }
             (changes::of_namespace(&name))
         };
-        (Subject { name: name.to_string(), path: format!("/admin/v2/namespaces/{name}"), parent: None }, head)
+        (Subject { name: name.to_string(), path: format!("/admin/v2/namespaces/{name}"), topic: None }, head)
     } else {
         let topic = visit.topic()?.without_partition();
         let link = visit.link("settings", &[("namespace", topic.namespace().as_str())]);
@@ -101,10 +103,10 @@ pub(super) async fn show(visit: PageRequest) -> Content {
             p.muted { "A policy that is not set here comes from the namespace " a href=(link) { (topic.namespace()) } "." }
             (changes::add_partitions(&topic, visit.partitions(&topic).await?))
         };
-        let parent = Some(format!("/admin/v2/namespaces/{}", topic.namespace()));
-        (Subject { name: topic.local().to_owned(), path: topic_path(&topic), parent }, head)
+        (Subject { name: topic.local().to_owned(), path: topic_path(&topic), topic: Some(topic) }, head)
     };
-    let grants: BTreeMap<String, Vec<String>> = visit.get(&format!("{}/permissions", subject.path)).await?;
+    let grants: Grants = visit.get(&format!("{}/permissions", subject.path)).await?;
+    let own_grants = own_grants(&visit, &subject, &grants).await?;
     Ok(html! {
         (head)
         h2 { "Policies" }
@@ -114,7 +116,7 @@ pub(super) async fn show(visit: PageRequest) -> Content {
             (other_policy(&subject))
         }
         h2 { "Permissions" }
-        (permissions(&subject, &grants))
+        (permissions(&subject, &grants, &own_grants))
     })
 }
 
@@ -135,18 +137,15 @@ fn row(title: &str, state: Option<String>, set: Markup, remove: Option<Action>) 
 }
 
 async fn policy(visit: &PageRequest, subject: &Subject, editor: &Editor) -> Content {
-    let path = editor.paths[usize::from(subject.parent.is_some())];
+    let path = editor.paths[usize::from(subject.topic.is_some())];
     if path.is_empty() {
         return Ok(html! {});
     }
     let url = format!("{}/{path}", subject.path);
     let mut value: Value = visit.get(&url).await?;
     let is_own = !value.is_null();
-    if !is_own
-        && !editor.paths[0].is_empty()
-        && let Some(parent) = &subject.parent
-    {
-        value = visit.get(&format!("{parent}/{}", editor.paths[0])).await?;
+    if !is_own {
+        value = visit.get(&format!("{url}?inherited=true")).await?;
     }
     let fields = html! {
         @for amount in &editor.amounts { (amount.field(&value)) }
@@ -172,8 +171,12 @@ async fn policy(visit: &PageRequest, subject: &Subject, editor: &Editor) -> Cont
 async fn backlog_quota(visit: &PageRequest, subject: &Subject) -> Content {
     let mut quotas: Value = visit.get(&format!("{}/backlogQuotaMap", subject.path)).await?;
     let is_own = quotas["destination_storage"].is_object();
-    if !is_own && let Some(parent) = &subject.parent {
-        quotas = visit.get(&format!("{parent}/backlogQuotaMap")).await?;
+    if !is_own {
+        quotas = visit.get(&format!("{}/backlogQuotaMap?inherited=true", subject.path)).await?;
+    }
+    // Pulsar's tools repeat the size under this name, which would contradict an edited size.
+    if let Some(Value::Object(quota)) = quotas.get_mut("destination_storage") {
+        quota.remove("limit");
     }
     let quota = &quotas["destination_storage"];
     let chosen = quota["policy"].as_str().unwrap_or_default();
@@ -198,7 +201,7 @@ async fn backlog_quota(visit: &PageRequest, subject: &Subject) -> Content {
 fn other_policy(subject: &Subject) -> Markup {
     let paths = POLICIES
         .iter()
-        .map(|policy| if subject.parent.is_some() { policy.topic_path } else { policy.namespace_path });
+        .map(|policy| if subject.topic.is_some() { policy.topic_path } else { policy.namespace_path });
     let mut choices = Vec::from_iter(paths.filter(|path| !path.is_empty()).map(|path| (path, path)));
     choices.sort_unstable();
     let fields = html! {
@@ -215,7 +218,16 @@ fn other_policy(subject: &Subject) -> Markup {
     html! { details name="policy" { summary { span { "Any other policy" } } (action.built_by("policy").form("Save", fields)) } }
 }
 
-fn permissions(subject: &Subject, grants: &BTreeMap<String, Vec<String>>) -> Markup {
+/// Returns the grants that are stored for the subject itself. A topic's `grants` include those of its namespace.
+async fn own_grants(visit: &PageRequest, subject: &Subject, grants: &Grants) -> Result<Grants, PageError> {
+    let Some(topic) = &subject.topic else { return Ok(grants.clone()) };
+    let policies: Value = visit.get(&format!("/admin/v2/namespaces/{}", topic.namespace())).await?;
+    let stored = policies[GRANTS][TOPIC_GRANTS][topic.whole().as_str()].clone();
+    let own: Option<Grants> = serde_json::from_value(stored).map_err(PageError::bad_gateway)?;
+    Ok(own.unwrap_or_default())
+}
+
+fn permissions(subject: &Subject, grants: &Grants, own_grants: &Grants) -> Markup {
     let url = format!("{}/permissions", subject.path);
     let grant =
         Action::new("Grant permissions", "POST", format!("{url}/{{role}}"), "The permissions were granted.");
@@ -229,6 +241,6 @@ fn permissions(subject: &Subject, grants: &BTreeMap<String, Vec<String>>) -> Mar
                 }
             }
         }
-        div.actions { (grant.editing(grants).built_by("grant").folded("Grant", fields)) }
+        div.actions { (grant.editing(own_grants).built_by("grant").folded("Grant", fields)) }
     }
 }

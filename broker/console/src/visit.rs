@@ -38,7 +38,7 @@ impl PageError {
         PageError { status: StatusCode::BAD_REQUEST, reason: reason.to_string() }
     }
 
-    fn bad_gateway(reason: impl ToString) -> Self {
+    pub(super) fn bad_gateway(reason: impl ToString) -> Self {
         PageError { status: StatusCode::BAD_GATEWAY, reason: reason.to_string() }
     }
 }

@@ -38,6 +38,7 @@ const FLAGS: &[&str] = &[
     "force",
     "hex",
     "includeSystemTopic",
+    "inherited",
     "local",
     "metadata",
     "migrated",

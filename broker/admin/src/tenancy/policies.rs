@@ -61,7 +61,10 @@ pub(crate) fn topic_routes() -> Routes {
 
 fn policy_routes(path: &str) -> Routes {
     Routes::new()
-        .route(&format!("{path}/backlogQuotaMap"), get(TenantAdmin, backlog_quotas).query(&["applied"]))
+        .route(
+            &format!("{path}/backlogQuotaMap"),
+            get(TenantAdmin, backlog_quotas).query(&["applied", "inherited"]),
+        )
         .route(
             &format!("{path}/backlogQuota"),
             post(TenantAdmin, set_backlog_quota)
@@ -74,7 +77,7 @@ fn policy_routes(path: &str) -> Routes {
         .route(
             &format!("{path}/{{policy}}"),
             get(TenantAdmin, read)
-                .query(&["applied"])
+                .query(&["applied", "inherited"])
                 .post(TenantAdmin, write)
                 .planned(plan::policies::write)
                 .put(TenantAdmin, write)
@@ -145,6 +148,25 @@ impl Level {
                 Ok(node.store.topic_policies(topic).await?.and_then(|mut record| record.remove(property)))
             }
         }
+    }
+
+    /// Returns this level's own value of a property. With `inherited=true`, returns the value that a topic's namespace or the
+    /// brokers' dynamic settings have set, without Magnetar's defaults.
+    async fn requested_value(
+        &self,
+        node: &Node,
+        property: &str,
+        params: &Params,
+    ) -> AdminResult<Option<Value>> {
+        if !params.flag("inherited") {
+            return self.value(node, property).await;
+        }
+        let mut above = match self {
+            Level::Namespace(_) => Policies::default(),
+            Level::Topic(topic) => targets::policies(node, topic.namespace()).await?,
+        };
+        node.store.broker_settings().await?.complete(&mut above, &node.config.cluster);
+        property_in(node, above, property)
     }
 
     /// Returns the value to report for an unset policy for which Pulsar's tools always expect a response
@@ -285,7 +307,7 @@ impl Edit {
 }
 
 /// Returns a policy's value. With `applied=true`, returns the effective value for a topic: its own, its
-/// namespace's, or the brokers' default.
+/// namespace's, or the brokers' default. With `inherited=true`, returns only what is set above this level.
 async fn read(
     service: Service,
     level: Level,
@@ -297,7 +319,7 @@ async fn read(
         return Ok(or_no_content(level.unset(&path)));
     }
     let property = level.find(&path)?.property;
-    let mut value = level.value(&service, property).await?;
+    let mut value = level.requested_value(&service, property, &params).await?;
     if is_applied && value.as_ref().is_none_or(|value| value == "UNDEFINED") {
         match &level {
             Level::Topic(topic) => value = applied::topic_default(&service, topic, property).await?,
@@ -444,7 +466,7 @@ async fn backlog_quotas(
     level: Level,
     params: Params,
 ) -> AdminResult<JsonOf<BTreeMap<String, Map<String, Value>>>> {
-    let own = level.value(&service, BACKLOG_QUOTAS).await?.unwrap_or_else(|| json!({}));
+    let own = level.requested_value(&service, BACKLOG_QUOTAS, &params).await?.unwrap_or_else(|| json!({}));
     match &level {
         Level::Topic(topic) if params.flag("applied") => {
             Ok(JsonOf::new(applied::backlog_quotas(&service, topic.namespace(), own).await?))

@@ -189,13 +189,35 @@ function failureOf(response, outcome) {
   return outcome.messagePublishResults?.[0].errorMsg;
 }
 
+const valuesOf = (form) => Object.fromEntries([...form.querySelectorAll("[name]")].map((field) => [field.name, valueOf(field)]));
+
+// Returns the values that differ from those with which the form was rendered.
+function editsOf(form) {
+  const rendered = form.cloneNode(true);
+  rendered.reset();
+  const before = valuesOf(rendered);
+  return Object.fromEntries(Object.entries(valuesOf(form)).filter(([name, value]) => value !== before[name]));
+}
+
+function propertiesOf(values) {
+  const fields = Object.entries(values).filter(([name]) => name.startsWith("."));
+  return Object.fromEntries(fields.map(([name, value]) => [name.slice(1), value]));
+}
+
+// Returns the JSON body of a form. The REST API replaces a whole value, so an editor applies its edits to the value that it has read.
+function bodyOf(form, values) {
+  if ("." in values) return JSON.stringify(values["."]);
+  const properties = propertiesOf(values);
+  if (!Object.keys(properties).length) return undefined;
+  return JSON.stringify({ ...properties, ...JSON.parse(form.dataset.shown ?? "null"), ...propertiesOf(editsOf(form)) });
+}
+
 // Builds the REST call of a form. broker/admin/src/console/action.rs describes the names of its fields.
 function callOf(form) {
-  const values = Object.fromEntries([...form.querySelectorAll("[name]")].map((field) => [field.name, valueOf(field)]));
+  const values = valuesOf(form);
   const fill = (url) => url?.replace(/\{(\w+)\}/g, (_, name) => encodeURIComponent(values[name]));
   const url = fill(form.dataset.url);
-  const properties = Object.entries(values).filter(([name]) => name.startsWith("."));
-  const body = properties.length ? JSON.stringify(values["."] ?? Object.fromEntries(properties.map(([name, value]) => [name.slice(1), value]))) : undefined;
+  const body = bodyOf(form, values);
   const built = { url, body, next: fill(form.dataset.next) ?? location.href, ...builders[form.dataset.builder]?.(values, url, form.dataset.shown) };
   // The browser would resolve such a name, and call the path of something else.
   if (/\/(\.|%2e){1,2}(\/|\?|$)/i.test(built.url)) fail("A name that consists of dots cannot be used here; use the command line.");
@@ -223,10 +245,10 @@ async function conflictOf(form) {
 }
 
 async function act(form) {
-  // Empty fields would turn a policy that is not set into an unlimited one.
-  if ("shown" in form.dataset && !form.querySelector("[data-changed]")) return showNotice("Nothing was edited, so nothing was saved.");
   let built;
   try {
+    // Empty fields would turn a policy that is not set into an unlimited one.
+    if ("shown" in form.dataset && !Object.keys(editsOf(form)).length) fail("Nothing was edited, so nothing was saved.");
     built = callOf(form);
   } catch (error) {
     return showNotice(error.message);

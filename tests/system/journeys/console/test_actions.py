@@ -226,6 +226,48 @@ class Actions(unittest.TestCase):
         expect(self.notice).to_contain_text("has changed meanwhile")
         self.assertEqual(on.admin("namespaces get-retention shop/forms"), {"retentionTimeInMinutes": 60, "retentionSizeInMB": 1024})
 
+    def test_a_form_whose_values_are_as_shown_saves_nothing(self):
+        self.on.admin("namespaces create shop/erased")
+        self.open("settings", namespace="shop/erased")
+        button = self.fill("Retention of acknowledged messages", {"Time": "1", "Unit of Time": ["hours"]}, None)
+        self.main.locator("[name='.retentionTimeInMinutes']").fill("")
+        button.click()
+        expect(self.notice).to_have_text("Nothing was edited, so nothing was saved.")
+
+    def test_a_form_keeps_the_fields_that_it_does_not_show(self):
+        path = "/admin/v2/namespaces/shop/hidden/dispatchRate"
+        rate = {"dispatchThrottlingRateInMsg": 10, "dispatchThrottlingRateInByte": -1, "ratePeriodInSecond": 1, "relativeToPublishRate": True}
+        self.on.admin("namespaces create shop/hidden")
+        self.on.text(path, rate)
+        self.open("settings", namespace="shop/hidden")
+        self.fill("Dispatch rate", {"Messages": "20"}, None).click()
+        expect(self.notice).to_have_text("The policy was saved.")
+        self.assertEqual(json.loads(self.on.text(path)), rate | {"dispatchThrottlingRateInMsg": 20})
+
+    def test_a_form_keeps_what_is_inherited_from_the_brokers(self):
+        on = self.on
+        on.admin("namespaces create shop/heir")
+        on.admin("topics create shop/heir/t")
+        for name, value in (("defaultRetentionTimeInMinutes", 43200), ("defaultRetentionSizeInMB", 5120)):
+            on.admin(f"brokers update-dynamic-config -c {name} -v {value}")
+            self.addCleanup(on.admin, f"brokers delete-dynamic-config -c {name}")
+        for subject, path in (({"topic": "shop/heir/t"}, "persistent/shop/heir/t"), ({"namespace": "shop/heir"}, "namespaces/shop/heir")):
+            self.open("settings", **subject)
+            self.fill("Retention of acknowledged messages", {"Size per partition": "10"}, None).click()
+            expect(self.notice).to_have_text("The policy was saved.")
+            self.assertEqual(json.loads(on.text(f"/admin/v2/{path}/retention")), {"retentionTimeInMinutes": 43200, "retentionSizeInMB": 10240})
+
+    def test_a_grant_on_a_topic_does_not_copy_those_of_the_namespace(self):
+        on = self.on
+        on.admin("namespaces create shop/granted")
+        on.admin("topics create shop/granted/t")
+        on.text("/admin/v2/namespaces/shop/granted/permissions/app", ["consume"])
+        self.open("settings", topic="shop/granted/t")
+        self.fill("Grant permissions", {"Role": "app", "produce": True}, None).click()
+        expect(self.notice).to_have_text("The permissions were granted.")
+        on.admin("namespaces revoke-permission shop/granted --role app")
+        self.assertEqual(json.loads(on.text("/admin/v2/persistent/shop/granted/t/permissions")), {"app": ["produce"]})
+
     def test_a_harmful_setting_shows_its_plan_and_declining_changes_nothing(self):
         on, topic = self.on, "shop/eu/planned"
         on.admin(f"topics create-subscription {topic} -s billing")
