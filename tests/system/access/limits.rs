@@ -105,7 +105,7 @@ fn unread_topic_lists_do_not_delay_other_tenants() -> Result<()> {
 #[test]
 fn throttled_messages_take_no_capacity_from_another_tenant() -> Result<()> {
     let broker = Secured::start_with(Secrets::new()?, "standalone --bookies 1 --memory 128MiB")?;
-    broker.admin("superuser", "tenants set-limits rival --byte-publish-rate 1")?;
+    broker.admin("superuser", "tenants set-limits rival --byte-publish-rate 1B")?;
     let publish = |role, topic: &str| {
         let mut connection = broker.connect(role)?;
         connection.create_producer(1, topic)?;

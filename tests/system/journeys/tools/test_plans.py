@@ -116,6 +116,22 @@ class Plans(unittest.TestCase):
                 self.assertIn(part, done.stderr)
             self.assertEqual(on.admin("namespaces get-retention public/kafka")["retentionTimeInMinutes"], minutes)
 
+    def test_a_script_must_consent_to_a_rate_or_a_limit_without_a_unit(self):
+        for command in (
+            "namespaces set-publish-rate public/default --byte-publish-rate",
+            "namespaces set-dispatch-rate public/default --byte-dispatch-rate",
+            "namespaces set-auto-scale-policy public/default --split-bytes-rate-in",
+            "namespaces set-auto-scale-policy public/default --merge-window",
+            "tenants set-limits public --max-storage-bytes",
+            "tenants set-limits public --max-metadata-bytes",
+            "clusters set-limits --byte-publish-rate",
+            "resourcegroups create bare --byte-dispatch-rate",
+        ):
+            with self.subTest(command):
+                done = self.on.attempt(f"admin {command} 500")
+                self.assertIn(f"{command.split()[-1]} 500 has no unit", done.stderr)
+                self.assertEqual(done.returncode, 1)
+
     def test_a_script_needs_consent_for_a_side_effect_but_not_for_a_deletion(self):
         on = self.on
         on.admin("namespaces create public/scripted")

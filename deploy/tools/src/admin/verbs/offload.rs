@@ -71,7 +71,7 @@ pub(super) const TOPIC_VERBS: &[Verb] = &[
                 "size-threshold",
                 Some('s'),
                 "Size of the newest closed ledgers that are not offloaded, e.g. 10G [default: 0]",
-            ),
+            ).size(),
         ],
         "Start to offload a topic's closed ledgers",
     )

@@ -13,7 +13,7 @@ pub(super) const APPLIED: Arg =
 const MESSAGE_RATE: Arg =
     option("msg-dispatch-rate", None, "Maximum messages per second [default: no limit]");
 const BYTE_RATE: Arg =
-    option("byte-dispatch-rate", None, "Maximum bytes per second, e.g. 10M [default: no limit]");
+    option("byte-dispatch-rate", None, "Maximum bytes per second, e.g. 10M [default: no limit]").size();
 pub(super) const REMOVE_HELP: &str = "Remove this policy, so that the broker's default applies";
 pub(super) const REMOVE_FROM_TOPIC_HELP: &str = "Remove this policy, so that the namespace's applies";
 

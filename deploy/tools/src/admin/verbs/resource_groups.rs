@@ -10,7 +10,6 @@ use crate::admin::verb::{Arg, Values, Verb, delete, get, option, positional, put
 
 const GROUP: Arg = positional("group", "Name of the resource group");
 
-const STORAGE: &str = "max-storage-bytes";
 /// The configurable limits, each as (option name, JSON field, help text).
 #[rustfmt::skip]
 pub const LIMITS: [(&str, &str, &str); 17] = [
@@ -30,15 +29,23 @@ pub const LIMITS: [(&str, &str, &str); 17] = [
     ("max-exchanges", "maxExchangesPerTenant", "Maximum number of AMQP exchanges per tenant; 0 or -1 restores the default"),
     ("max-bindings", "maxBindingsPerTenant", "Maximum number of AMQP bindings per tenant; 0 or -1 restores the default"),
     ("max-metadata-bytes", "maxMetadataBytesPerTenant", "Maximum size of a tenant's stored schemas, exchanges, queues, bindings and group settings; 0 or -1 restores the default"),
-    (STORAGE, "maxStorageBytes", "Maximum size of all copies of a tenant's messages on the bookies, such as 500G; 0 or -1 means no limit"),
+    ("max-storage-bytes", "maxStorageBytes", "Maximum size of all copies of a tenant's messages on the bookies, such as 500G; 0 or -1 means no limit"),
 ];
 const ARGS: &[Arg] = &limits_of(GROUP);
+
+const fn is_size(option: &str) -> bool {
+    matches!(
+        option.as_bytes(),
+        b"byte-publish-rate" | b"byte-dispatch-rate" | b"max-metadata-bytes" | b"max-storage-bytes"
+    )
+}
 
 const fn limits_of(owner: Arg) -> [Arg; LIMITS.len() + 1] {
     let mut args = [owner; _];
     let mut at = 0;
     while at < LIMITS.len() {
-        args[at + 1] = option(LIMITS[at].0, None, LIMITS[at].2);
+        let limit = option(LIMITS[at].0, None, LIMITS[at].2);
+        args[at + 1] = if is_size(limit.name) { limit.size() } else { limit };
         at += 1;
     }
     args
@@ -47,12 +54,8 @@ const fn limits_of(owner: Arg) -> [Arg; LIMITS.len() + 1] {
 fn limits(values: &Values) -> Result<Option<Value>> {
     let given = LIMITS.iter().filter(|(option, ..)| values.find(option).is_some());
     let limits = given.map(|(option, property, _)| {
-        let is_size = option.contains("byte") && values.count(option).is_err();
-        let limit = if is_size || *option == STORAGE {
-            convert::bytes(values.get(option)?)?
-        } else {
-            values.count(option)?
-        };
+        let limit =
+            if is_size(option) { convert::bytes(values.get(option)?)? } else { values.count(option)? };
         Ok(((*property).to_owned(), limit.into()))
     });
     Ok(Some(Value::Object(limits.collect::<Result<Map<_, _>>>()?)))

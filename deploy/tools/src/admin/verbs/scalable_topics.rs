@@ -23,12 +23,25 @@ fn properties(values: &Values) -> Result<Option<Value>> {
     Ok(Some(values.all("property").into_iter().map(pair).collect::<Result<Map<_, _>>>()?.into()))
 }
 
+/// Gives an argument the unit that its value parser assumes.
+macro_rules! with_unit {
+    (count, $arg:expr) => {
+        $arg
+    };
+    (seconds, $arg:expr) => {
+        $arg.duration()
+    };
+    (bytes, $arg:expr) => {
+        $arg.size()
+    };
+}
+
 /// Defines the arguments and request body of `set-auto-scale-policy`. A row is `option name, JSON field,
 /// value parser, help text`.
 macro_rules! auto_scale {
-    ($( $name:literal, $field:literal, $read:expr, $help:literal; )*) => {
+    ($( $name:literal, $field:literal, $read:ident, $help:literal; )*) => {
         const fn auto_scale_args(of: Arg) -> [Arg; 2 + [$($name),*].len()] {
-            [of, flag("disable", None, "Disable automatic splits and merges; manual ones remain possible"), $(option($name, None, $help)),*]
+            [of, flag("disable", None, "Disable automatic splits and merges; manual ones remain possible"), $(with_unit!($read, option($name, None, $help))),*]
         }
 
         fn auto_scale(values: &Values) -> Result<Option<Value>> {
