@@ -1,6 +1,7 @@
 //! Chooses the partition for a key as each family of clients does, and recognises which of them writes to a topic.
 
-use std::collections::HashMap;
+use std::cmp::Reverse;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use magnetar_proto_base::checksum::crc32;
 use magnetar_proto_pulsar::message::decode_base64;
 use parking_lot::Mutex;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::browse::UnpackedEntry;
 use crate::http::error::{AdminError, AdminResult};
@@ -31,6 +32,8 @@ const SAMPLED_ENTRIES: usize = 8;
 const ENTRY_BYTES_MAX: u32 = 1 << 20;
 const SAMPLED_KEYS: usize = 16;
 const KEY_BYTES_MAX: usize = 1_024;
+/// Number of the newest different keys of a sample that decide on the partitioner.
+const DECIDING_KEYS: usize = 32;
 
 /// Time for which a recognised partitioner is used without a new sample, and the number of topics that are remembered.
 const RECOGNISED_LIFETIME: Duration = Duration::from_secs(10);
@@ -54,15 +57,32 @@ pub(crate) enum Partitioner {
     Fnv1a,
     /// RocketMQ's `SelectMessageQueueByHash`.
     Rocketmq,
+    /// The default of Pulsar's C++ and Python clients, if they were built with a current Boost for 64 bits.
+    Boost,
 }
 
-const NAMED: [(&str, Partitioner); 6] = [
+/// The key of a stored message.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct StoredKey {
+    key: Vec<u8>,
+    stored_ms: u64,
+}
+
+/// A key and the partition that its producer has chosen.
+struct Sample {
+    key: Vec<u8>,
+    stored_ms: u64,
+    partition: u32,
+}
+
+const NAMED: [(&str, Partitioner); 7] = [
     ("murmur3", Partitioner::Murmur3),
     ("java", Partitioner::Java),
     ("murmur2", Partitioner::Murmur2),
     ("crc32", Partitioner::Crc32),
     ("fnv1a", Partitioner::Fnv1a),
     ("rocketmq", Partitioner::Rocketmq),
+    ("boost", Partitioner::Boost),
 ];
 
 impl Partitioner {
@@ -90,15 +110,42 @@ impl Partitioner {
     }
 
     pub(crate) fn partition(self, key: &[u8], partitions: u32) -> u32 {
-        let hash = match self {
+        self.hash(key) % partitions
+    }
+
+    fn hash(self, key: &[u8]) -> u32 {
+        match self {
             Partitioner::Murmur3 => key_hash(key),
             Partitioner::Java => java_hash(key) & POSITIVE,
             Partitioner::Murmur2 => murmur2(key) & POSITIVE,
             Partitioner::Crc32 => crc32(key),
             Partitioner::Fnv1a => fnv1a(key).cast_signed().unsigned_abs(),
             Partitioner::Rocketmq => java_hash(key).cast_signed().unsigned_abs(),
-        };
-        hash % partitions
+            Partitioner::Boost => boost_hash(key) as u32 & POSITIVE,
+        }
+    }
+
+    /// Returns the number of samples that are in the partition that this partitioner chooses.
+    fn matches(self, samples: &[Sample], partitions: u32) -> usize {
+        samples.iter().filter(|sample| self.partition(&sample.key, partitions) == sample.partition).count()
+    }
+
+    /// Works like [`Self::matches`], but assumes that the topic had fewer partitions up to some moment. The samples must
+    /// begin with the newest.
+    fn matches_with_growth(self, samples: &[Sample], partitions: u32) -> usize {
+        let hashes = Vec::from_iter(samples.iter().map(|sample| self.hash(&sample.key)));
+        let mut most = 0;
+        for earlier in 1..partitions {
+            let mut without_growth = 0;
+            let mut with_growth = 0;
+            for (sample, hash) in samples.iter().zip(&hashes) {
+                without_growth += usize::from(hash % partitions == sample.partition);
+                with_growth =
+                    without_growth.max(with_growth + usize::from(hash % earlier == sample.partition));
+            }
+            most = most.max(with_growth);
+        }
+        most
     }
 }
 
@@ -137,24 +184,27 @@ async fn detect(
     }
     let mut samples = Vec::new();
     for partition in targets::used(service, topic).await?.into_iter().take(SAMPLED_PARTITIONS) {
-        let keys: Vec<Vec<u8>> = at_owner(service, &partition, Work::Keys).await?;
-        samples.extend(keys.into_iter().map(|key| (key, partition.partition())));
-    }
-    let matches = |partitioner: Partitioner| {
-        samples.iter().filter(|(key, found)| Some(partitioner.partition(key, partitions)) == *found).count()
-    };
-    let is_of_kafka =
-        service.store.topic_policies(topic).await?.is_some_and(|own| own.contains_key(OWN_PROPERTY));
-    let mut best = if is_of_kafka { Partitioner::Murmur2 } else { Partitioner::Murmur3 };
-    for (_, candidate) in NAMED {
-        // Keys that an unknown hash has placed fit each candidate by chance, and must not make the choice waver.
-        if matches(candidate) > matches(best) && 4 * matches(candidate) >= 3 * samples.len() {
-            best = candidate;
+        let Some(number) = partition.partition() else { continue };
+        let keys: Vec<StoredKey> = at_owner(service, &partition, Work::Keys).await?;
+        for StoredKey { key, stored_ms } in keys {
+            samples.push(Sample { key, stored_ms, partition: number });
         }
     }
+    let samples = newest(samples);
+    let is_of_kafka =
+        service.store.topic_policies(topic).await?.is_some_and(|own| own.contains_key(OWN_PROPERTY));
+    let usual = if is_of_kafka { Partitioner::Murmur2 } else { Partitioner::Murmur3 };
+    let Some(best) = recognise(&samples, partitions, usual) else {
+        let names = NAMED.map(|(name, _)| name).join(", ");
+        return Err(AdminError::precondition(format!(
+            "no known hash explains the partitions of the newest keys of {topic}; publish to one of its \
+             partitions, or name a hash with --partitioner or the query parameter partitioner: {names}"
+        )));
+    };
     // A choice that the sample does not single out may be wrong for the next key, so it is not remembered.
-    let is_clear = NAMED.iter().all(|(_, other)| *other == best || matches(*other) < samples.len())
-        || samples.len() >= SAMPLED_ENTRIES;
+    let is_clear =
+        NAMED.iter().all(|(_, other)| *other == best || other.matches(&samples, partitions) < samples.len())
+            || samples.len() >= SAMPLED_ENTRIES;
     if is_clear {
         let mut recognised = recognised.lock();
         if recognised.len() >= RECOGNISED_MAX {
@@ -165,8 +215,28 @@ async fn detect(
     Ok(best)
 }
 
+/// Returns the newest sample of each of the newest keys, beginning with the newest.
+fn newest(mut samples: Vec<Sample>) -> Vec<Sample> {
+    samples.sort_by_key(|sample| Reverse(sample.stored_ms));
+    let mut seen = HashSet::new();
+    samples.retain(|sample| seen.insert(sample.key.clone()));
+    samples.truncate(DECIDING_KEYS);
+    samples
+}
+
+/// Returns the partitioner that explains the most samples, if those are three quarters of all. A tie goes to `usual`.
+fn recognise(samples: &[Sample], partitions: u32, usual: Partitioner) -> Option<Partitioner> {
+    let best_by = |matches: fn(Partitioner, &[Sample], u32) -> usize| {
+        let scores = NAMED.map(|(_, candidate)| (candidate, matches(candidate, samples, partitions)));
+        let (best, score) =
+            scores.into_iter().min_by_key(|(candidate, score)| (Reverse(*score), *candidate != usual))?;
+        (4 * score >= 3 * samples.len()).then_some(best)
+    };
+    best_by(Partitioner::matches).or_else(|| best_by(Partitioner::matches_with_growth))
+}
+
 /// Returns the keys of some of a partition's newest messages.
-pub(crate) async fn newest_keys(partition: &Handle) -> AdminResult<Vec<Vec<u8>>> {
+pub(crate) async fn newest_keys(partition: &Handle) -> AdminResult<Vec<StoredKey>> {
     let history = partition.history(None).await?;
     let mut keys = Vec::new();
     let mut position = history.end();
@@ -177,6 +247,7 @@ pub(crate) async fn newest_keys(partition: &Handle) -> AdminResult<Vec<Vec<u8>>>
         if entry.summary.uncompressed_size > ENTRY_BYTES_MAX {
             continue;
         }
+        let stored_ms = entry.time_ms();
         for converted in history.convert(&[entry]).await? {
             for part in UnpackedEntry::new(&converted.bytes).parts().take(SAMPLED_KEYS - keys.len()) {
                 let Some(text) =
@@ -185,9 +256,11 @@ pub(crate) async fn newest_keys(partition: &Handle) -> AdminResult<Vec<Vec<u8>>>
                     continue;
                 };
                 if part.metadata.partition_key_b64_encoded() {
-                    keys.extend(decode_base64(text.as_bytes()).map(|key| key.to_vec()));
+                    keys.extend(
+                        decode_base64(text.as_bytes()).map(|key| StoredKey { key: key.to_vec(), stored_ms }),
+                    );
                 } else {
-                    keys.push(text.clone().into_bytes());
+                    keys.push(StoredKey { key: text.clone().into_bytes(), stored_ms });
                 }
             }
         }
@@ -208,6 +281,25 @@ fn java_hash(key: &[u8]) -> u32 {
 
 fn fnv1a(key: &[u8]) -> u32 {
     key.iter().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193))
+}
+
+/// Computes Boost's hash of a string.
+fn boost_hash(key: &[u8]) -> u64 {
+    const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
+    let mix = |value: u64| {
+        let product = u128::from(value) * u128::from(STEP.wrapping_mul(STEP));
+        (product ^ (product >> 64)) as u64
+    };
+    let (words, rest) = key.as_chunks::<8>();
+    let mut last = [0; 8];
+    last[..rest.len()].copy_from_slice(rest);
+    let mut offset = mix(STEP);
+    let mut hash = offset ^ key.len() as u64;
+    for word in words.iter().chain([&last]) {
+        offset = offset.wrapping_add(STEP);
+        hash ^= mix(u64::from_le_bytes(*word).wrapping_add(offset));
+    }
+    mix(hash.wrapping_add(offset))
 }
 
 /// Computes MurmurHash2 with Kafka's seed.

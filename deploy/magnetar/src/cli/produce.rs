@@ -46,7 +46,7 @@ pub(super) struct Args {
     #[arg(short, long)]
     key: Option<String>,
     /// Hash that chooses the key's partition: auto for that of the topic's producers, or murmur3, java, murmur2, crc32,
-    /// fnv1a or rocketmq. All but murmur3 use the REST API [default: auto]
+    /// fnv1a, rocketmq or boost. All but murmur3 use the REST API [default: auto]
     #[arg(long, value_name = "NAME", requires = "key")]
     partitioner: Option<String>,
     #[command(flatten)]

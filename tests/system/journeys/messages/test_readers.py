@@ -281,6 +281,36 @@ class Readers(unittest.TestCase):
         on.admin("topics create-partitioned-topic non-persistent://public/default/fleeting -p 2")
         on.text("/topics/non-persistent/public/default/fleeting?partitioner=auto", {"messages": messages})
 
+    def places(self, topic, payload):
+        return {(message["key"], message["id"].split(":")[2]) for message in self.on.browse(topic) if message["payload"] == payload}
+
+    def publish_keys(self, topic, keys):
+        self.on.text(f"/topics/persistent/public/default/{topic}", {"messages": [{"key": key, "payload": "rest"} for key in keys]})
+
+    def test_a_published_key_goes_to_the_partition_that_the_python_client_chooses(self):
+        self.on.admin("topics create-partitioned-topic boosted -p 7")
+        keys = [f"{number}-é-a-rather-long-key"[: number + 1] for number in range(20)]
+        producer = self.on.client.create_producer("boosted")
+        for key in keys:
+            producer.send(b"client", partition_key=key)
+        self.publish_keys("boosted", keys)
+        self.assertEqual(self.places("boosted", "rest"), self.places("boosted", "client"))
+
+    def test_the_hash_of_the_producers_is_recognised_after_partitions_were_added(self):
+        keys = [f"key-{number}" for number in range(30)]
+        self.on.admin("topics create-partitioned-topic grown -p 3")
+        self.produce("grown", [{"key": key, "value": "client"} for key in keys])
+        self.on.admin("topics update-partitioned-topic grown -p 4")
+        self.publish_keys("grown", keys)
+        self.assertEqual(self.places("grown", "rest"), {(key, str(zlib.crc32(key.encode()) % 4)) for key in keys})
+
+    def test_a_key_is_refused_if_no_known_hash_explains_the_stored_keys(self):
+        self.create("routed")
+        self.produce("routed", [{"key": f"key-{number}", "value": "client", "partition": number // 4} for number in range(32)])
+        refused = self.on.attempt("client produce routed -k key-1 -m command")
+        self.assertIn("no known hash", refused.stderr)
+        self.on.run("client produce routed -k key-1 -m command --partitioner crc32")
+
     def test_a_compacted_topic_shows_its_cleanup_policy_and_no_retention(self):
         self.create("prices", **{"cleanup.policy": "compact"})
         self.produce("prices", [{"key": "tea", "value": "2", "partition": 1}])
