@@ -21,7 +21,7 @@ const MARK_BYTES: usize = 28;
 
 impl Disk {
     /// Returns the highest sequence number that is known to have been synced. Blocks on disk I/O.
-    pub(super) fn read_synced_mark(&self) -> Option<u64> {
+    pub(crate) fn read_synced_mark(&self) -> Option<u64> {
         let read = |dir: &Path| {
             let mut bytes = [0; MARK_BYTES];
             self.storage.open_read_only(&dir.join(FILE_NAME)).ok()?.read_exact_at(&mut bytes, 0).ok()?;

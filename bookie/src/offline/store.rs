@@ -10,6 +10,7 @@ use magnetar_common::storage::{DirLock, Storage};
 use super::read_only::ReadOnly;
 use super::{Dirs, OfflineError};
 use crate::checkpoint::{self, Checkpoint, LogRow};
+use crate::engine::Disk;
 use crate::entry_log::format;
 use crate::files;
 use crate::identity::{self, DataDir, Identity, IdentityError, InstanceId, LOCK};
@@ -129,11 +130,28 @@ impl Store {
     pub(super) fn walk_journal(&self, visit: &mut dyn FnMut(&SegmentFile, WalkEvent)) -> io::Result<()> {
         let dir = &self.dirs.journal_dir;
         let files = list(&*self.storage, dir)?;
-        let visit = &mut |file: &SegmentFile, event| {
+        let newest = files.iter().filter(|file| !file.is_free).max_by_key(|file| file.id).cloned();
+        let mut last = self.replay_from().map(|from| from.sequence);
+        let follow = &mut |file: &SegmentFile, event| {
+            if let WalkEvent::Record { place, .. } = &event {
+                last = last.max(Some(place.sequence));
+            }
             visit(file, event);
             Ok::<(), Infallible>(())
         };
-        let Ok(()) = walk(&*self.storage, dir, files, self.instance, self.replay_from(), visit);
+        let Ok(()) = walk(&*self.storage, dir, files, self.instance, self.replay_from(), follow);
+        let disk = Disk {
+            storage: Arc::clone(&self.storage),
+            journal_dir: dir.clone(),
+            ledger_dirs: self.dirs.ledger_dirs.clone(),
+            instance: self.instance,
+        };
+        // Only the mark in the ledger directories shows that the journal's end was cut off.
+        if let (Some(newest), Some(last), Some(synced)) = (newest, last, disk.read_synced_mark())
+            && last < synced
+        {
+            visit(&newest, WalkEvent::Gap { missing: (last + 1, synced) });
+        }
         Ok(())
     }
 }

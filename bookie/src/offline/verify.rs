@@ -207,7 +207,9 @@ pub(super) fn segment_finding(file: &SegmentFile, event: WalkEvent) -> Option<Fi
             Finding::new(Severity::Note, FindingKind::TornTail, &file.path, detail).at(offset, bytes)
         }
         WalkEvent::Gap { missing: (first, last) } => {
-            let detail = format!("journal records {first} to {last} are missing before this segment");
+            let detail = format!(
+                "journal records {first} to {last} are missing from this segment or the one before it"
+            );
             let mut finding = damage(FindingKind::JournalRecord, detail);
             finding.sequences = Some((first, last));
             finding

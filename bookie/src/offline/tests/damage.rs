@@ -176,3 +176,23 @@ fn a_whole_page_of_zeros_in_the_journal_is_a_hole_and_not_its_end() {
     let running = open(&storage).unwrap();
     assert!(running.engine.mode().borrow().is_read_only(), "replay also detects the hole");
 }
+
+#[test]
+fn a_journal_that_ends_before_its_synced_mark_is_damaged() {
+    let storage = store();
+    let running = open(&storage).unwrap();
+    running.batch(|turn| turn.add(add(1, ENTRY_COUNT)).unwrap());
+    let before = files(&storage);
+    running.batch(|turn| turn.add(add(1, ENTRY_COUNT + 1)).unwrap());
+    running.engine.mark_synced();
+    running.engine.abandon();
+    drop(running);
+    let storage = storage.crash(Unsynced::Kept);
+    let is_damaged = || verified(&storage).0.iter().any(|found| found.what == FindingKind::JournalRecord);
+    assert!(!is_damaged());
+    let shared: Arc<dyn Storage> = Arc::new(storage.clone());
+    for (path, bytes) in before.iter().filter(|(path, _)| path.starts_with(JOURNAL)) {
+        crate::testing::overwrite(&shared, path, bytes);
+    }
+    assert!(is_damaged());
+}
