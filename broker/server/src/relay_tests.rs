@@ -138,8 +138,12 @@ impl TwoBrokers {
 
     async fn producer(&self) -> TestProducer {
         let (sender, events) = mpsc::unbounded_channel();
-        let opened =
-            Producer::open(&self.brokers[0].service().messaging, &self.topic, ProducerOptions::default(), sender);
+        let opened = Producer::open(
+            &self.brokers[0].service().messaging,
+            &self.topic,
+            ProducerOptions::default(),
+            sender,
+        );
         TestProducer { producer: opened.await.expect("a producer"), events }
     }
 
@@ -152,7 +156,9 @@ impl TwoBrokers {
             initial_position: InitialPosition::Earliest,
             is_durable: true,
         };
-        Consumer::subscribe(&self.brokers[0].service().messaging, &self.topic, options).await.expect("a consumer")
+        Consumer::subscribe(&self.brokers[0].service().messaging, &self.topic, options)
+            .await
+            .expect("a consumer")
     }
 
     /// Returns the numbers of all stored messages up to and including the position `last`.
