@@ -90,7 +90,7 @@ fn no_module_of_core_uses_one_above_it() {
         let place =
             ORDER.iter().position(|known| *known == module).expect("every module has a place in the order");
         let source = source(&path);
-        for used in source.split("crate::").skip(1).filter_map(|rest| rest.split([':', ';']).next()) {
+        for used in source.split("crate::").skip(1).filter_map(|rest| rest.split([':', ';', ')']).next()) {
             assert!(ORDER[..=place].contains(&used), "{} uses {used}", path.display());
         }
     }

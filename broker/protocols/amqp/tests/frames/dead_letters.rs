@@ -76,7 +76,8 @@ fn a_forged_dead_letter_is_not_replayed_into_another_tenant() {
     let headers = json!({ "REAL_TOPIC": "persistent://shop/eu/t", "REAL_SUBSCRIPTION": "amqp" });
     channel.publish(&Publication { key: "dead", body: "forged", headers, ..Default::default() });
     let replayed = broker.on_topic("POST", "dead/subscription/amqp/replayDeadLetters");
-    assert_eq!(replayed, json!({ "entries": 0, "left": 1 }));
+    assert_eq!((&replayed["entries"], &replayed["left"]), (&json!(0), &json!(1)));
+    assert!(replayed["reason"].as_str().unwrap().contains("belongs to another tenant"), "{replayed}");
 }
 
 #[test]
