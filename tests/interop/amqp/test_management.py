@@ -133,6 +133,9 @@ class Management(unittest.TestCase):
             (message,) = self.api("POST", "queues/{}/q/get", {"count": 1, "ackmode": "ack_requeue_true", "truncate": bytes_max})
             self.assertEqual((message["payload"], message["payload_bytes"]), (payload, 5))
 
+    def test_every_part_of_a_path_is_decoded_or_refused(self):
+        self.assertEqual([self.send("GET", path).status for path in ("cluster%2Dname", "exchanges/{}/K%F6ln")], [200, 400])
+
     def test_head_works_like_get_and_a_wrong_method_is_told_the_right_ones(self):
         self.assertEqual([self.send("HEAD", f"exchanges/{{}}/{name}").status for name in ("amq.topic", "missing")], [200, 404])
         response = self.send("POST", "queues/{}/q")

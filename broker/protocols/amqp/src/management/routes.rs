@@ -191,8 +191,13 @@ pub fn management_routes() -> Vec<(&'static str, &'static str)> {
 }
 
 pub(super) async fn dispatch(call: &Call, method: &str, path: &str) -> Answered {
-    let path = path.trim_end_matches('/');
-    let Ok(found) = ROUTER.at(path) else {
+    let parts: Option<Vec<String>> = path.trim_end_matches('/').split('/').map(decode_part).collect();
+    let parts =
+        parts.ok_or_else(|| Code::PreconditionFailed.because("a name in the path is not valid UTF-8"))?;
+    // The router compares literally, so only what it would misread stays encoded.
+    let path =
+        Vec::from_iter(parts.iter().map(|part| part.replace('%', "%25").replace('/', "%2F"))).join("/");
+    let Ok(found) = ROUTER.at(&path) else {
         return Err(Code::NotFound.because(
             "Magnetar does not have this part of RabbitMQ's management API; see the manual's page on AMQP",
         ));
@@ -201,18 +206,19 @@ pub(super) async fn dispatch(call: &Call, method: &str, path: &str) -> Answered 
         let methods = Vec::from_iter(found.value.iter().map(|route| route.method));
         return Ok(Answer::OtherMethods(methods.join(", ")));
     };
-    let parameters = Parameters::from_iter(found.params.iter().map(|(name, part)| (name, decode_part(part))));
+    let restore = |part: &str| part.replace("%2F", "/").replace("%25", "%");
+    let parameters = Parameters::from_iter(found.params.iter().map(|(name, part)| (name, restore(part))));
     let answer = (route.handler)(call, &parameters);
     if !route.is_audited {
         return answer.await;
     }
-    let parts = Vec::from_iter(path[PREFIX.len()..].split('/').map(decode_part));
-    call.audited(&format!("{method} {}", parts.join(" ")), answer).await
+    let words = &parts[PREFIX.matches('/').count()..];
+    call.audited(&format!("{method} {}", words.join(" ")), answer).await
 }
 
 /// Decodes a part of a path, where, unlike in a query, a plus sign stands for itself.
-fn decode_part(part: &str) -> String {
-    decode(&part.replace('+', "%2B")).unwrap_or_default()
+fn decode_part(part: &str) -> Option<String> {
+    decode(&part.replace('+', "%2B"))
 }
 
 fn exchange(path: &Parameters) -> &str {
