@@ -288,6 +288,8 @@ class Samples(unittest.TestCase):
             on.text(f"{TOPICS}/tagged-partition-0/trim", {})
             return len(on.payloads("tagged"))
 
-        self.assertEqual(left_after_a_trim(), 6)
+        wait_for(lambda: on.admin("topics stats tagged-partition-0")["kafka"]["startOffset"] == 10)
+        (group,) = on.admin("topics stats tagged-partition-0")["subscriptions"].values()
+        self.assertEqual((group["msgBacklog"], left_after_a_trim()), (6, 6))
         client.commit("tagged", 10)
         wait_for(lambda: left_after_a_trim() == 0)

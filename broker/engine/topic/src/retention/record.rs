@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use magnetar_broker_log::managed_ledger::{LedgerList, MarkDelete};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -117,6 +118,11 @@ pub struct TopicRecord {
 }
 
 impl TopicRecord {
+    /// Returns whether the message after this place is from before the migration.
+    pub(crate) fn is_migrated_after(&self, position: MarkDelete, ledgers: &LedgerList) -> bool {
+        self.migrated_below.is_some_and(|boundary| ledgers.next_after(position).ledger_id.0 < boundary)
+    }
+
     /// Decodes a stored record. One that cannot be read has the role [`Role::Unknown`].
     pub fn decode(bytes: &[u8]) -> TopicRecord {
         match serde_json::from_slice::<TopicRecord>(bytes) {

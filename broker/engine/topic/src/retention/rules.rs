@@ -27,13 +27,6 @@ pub struct Facts<'a> {
 }
 
 impl Facts<'_> {
-    /// Returns whether the message after this place is from before the migration.
-    fn is_migrated_after(&self, position: MarkDelete) -> bool {
-        self.record
-            .migrated_below
-            .is_some_and(|boundary| self.ledgers.next_after(position).ledger_id.0 < boundary)
-    }
-
     fn is_compacted(&self) -> bool {
         self.compacted_through.is_some()
             || self.policies.compacts()
@@ -212,7 +205,9 @@ fn held_after(reader: &Reader, facts: &Facts<'_>) -> Option<MarkDelete> {
         }
         // The log's retention removes no key here. A key that does expire moves the group past it.
         ReaderKind::ShareGroup | ReaderKind::RocketMqGroup if is_compacted => Some(position),
-        ReaderKind::ShareGroup | ReaderKind::RocketMqGroup if facts.is_migrated_after(position) => {
+        ReaderKind::ShareGroup | ReaderKind::RocketMqGroup
+            if facts.record.is_migrated_after(position, facts.ledgers) =>
+        {
             Some(position)
         }
         ReaderKind::ShareGroup

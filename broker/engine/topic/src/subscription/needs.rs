@@ -32,15 +32,28 @@ impl Subscriptions {
         self.by_name.values().any(|subscription| subscription.durability.is_none())
     }
 
-    /// Moves the groups past the entries up to `last`, which the retention or a deletion of records has removed.
-    pub(crate) fn skip_groups_through(&mut self, last: Position, is_compacted: bool, state: &TopicState) {
-        let is_behind = |subscription: &&Subscription| {
-            subscription.reader_kind(state).is_group_with_cursor()
-                && !subscription.cursor.mark_delete().covers(last)
-        };
-        let behind = self.by_name.values().filter(is_behind).map(|subscription| subscription.name.clone());
+    /// Moves the groups past the entries that the retention or a deletion of records has removed. The retention does not
+    /// move a group that holds its backlog from before the migration.
+    pub(crate) fn skip_groups_through(
+        &mut self,
+        expired: Option<Position>,
+        deleted: Option<Position>,
+        is_compacted: bool,
+        state: &TopicState,
+    ) {
         let list = state.log.ledgers();
-        for name in Vec::from_iter(behind) {
+        let mut behind = Vec::new();
+        for subscription in self.by_name.values() {
+            let mark = subscription.cursor.mark_delete();
+            let last = expired.filter(|_| !state.record.is_migrated_after(mark, list)).max(deleted);
+            if let Some(last) = last
+                && !mark.covers(last)
+                && subscription.reader_kind(state).is_group_with_cursor()
+            {
+                behind.push((subscription.name.clone(), last));
+            }
+        }
+        for (name, last) in behind {
             let Some(subscription) = self.by_name.get_mut(&name) else { continue };
             if is_compacted && !subscription.is_used() {
                 subscription.cursor.wait_before_all(true, list);

@@ -484,9 +484,8 @@ impl Topic {
         let is_compacted = self.compaction.is_some() || self.state.policies.compacts();
         let keeps_keys = is_compacted && !self.state.policies.cleanup.expires_compacted;
         let expired = self.upkeep.cleaning.expired.filter(|_| !keeps_keys).map(|last| last.position);
-        if let Some(last) = expired.max(self.last_deleted_record()) {
-            self.subscriptions.skip_groups_through(last, is_compacted, &self.state);
-        }
+        let deleted = self.last_deleted_record();
+        self.subscriptions.skip_groups_through(expired, deleted, is_compacted, &self.state);
     }
 
     /// Hides the entries that are known to have expired or to be replaced by the compacted ledger.
