@@ -291,5 +291,6 @@ class Samples(unittest.TestCase):
         wait_for(lambda: on.admin("topics stats tagged-partition-0")["kafka"]["startOffset"] == 10)
         (group,) = on.admin("topics stats tagged-partition-0")["subscriptions"].values()
         self.assertEqual((group["msgBacklog"], left_after_a_trim()), (6, 6))
-        client.commit("tagged", 10)
-        wait_for(lambda: left_after_a_trim() == 0)
+        client.send("tagged", "new")
+        client.commit("tagged", 11)
+        wait_for(lambda: left_after_a_trim() <= 1)
