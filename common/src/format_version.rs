@@ -26,8 +26,10 @@ impl FormatVersion {
     pub const FIRST: Self = Self(1);
     /// The version of the previous release, once it is finalised. No server of this release runs with a lower one.
     pub const PREVIOUS: Self = Self(5);
+    /// The version that adds XA transactions, and the JMS destinations that have a log of their own.
+    pub const WHOLE_JMS: Self = Self(6);
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self(5);
+    pub const NEWEST: Self = Self::WHOLE_JMS;
 
     /// Returns the version as a number.
     pub const fn number(self) -> u32 {
