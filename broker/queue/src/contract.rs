@@ -152,9 +152,26 @@ pub(crate) struct Publish {
     /// Whether the entry may use the reserve of a storage quota. The command carries that between brokers.
     #[serde(skip)]
     pub is_dead_letter: bool,
+    #[serde(default)]
+    pub attempt: Attempt,
+}
+
+/// What a publisher knows about earlier attempts to store a message.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Attempt {
+    /// The message has no id of its own, so an equal one is another message.
+    #[default]
+    Anonymous,
+    First,
+    /// The message may be stored already, and is then not stored again.
+    Repeated,
 }
 
 impl Publish {
+    pub(crate) fn of(entry: Bytes) -> Publish {
+        Publish { number: 0, entry, claim: None, is_dead_letter: false, attempt: Attempt::Anonymous }
+    }
+
     pub(crate) fn to_command(&self) -> Command {
         if self.is_dead_letter { Command::DeadLetter(self.clone()) } else { Command::Publish(self.clone()) }
     }

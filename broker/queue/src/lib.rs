@@ -44,7 +44,8 @@ pub use self::calls::announcement;
 pub use self::catalog::{Changes, Declaration, QueueProvider, permission_to, queue_of, topic_of};
 pub use self::commits::Commit;
 pub use self::contract::{
-    ConsumerSpec, Counts, Delivery, Lease, LinkId, Message, Outcome, Reply, Request, Settlement, StreamOffset,
+    Attempt, ConsumerSpec, Counts, Delivery, Lease, LinkId, Message, Outcome, Reply, Request, Settlement,
+    StreamOffset,
 };
 pub use self::definition::{
     DeadLetterTarget, Home, JMS_DEAD_LETTER_QUEUE, Overflow, Queue, QueueKind, Settings,

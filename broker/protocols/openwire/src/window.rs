@@ -30,6 +30,9 @@ pub(crate) enum Unmatched {
     Unknown,
     /// The range has more messages than the client has counted, so the application may not have seen all.
     TooMany(usize),
+    /// The first message was dispatched after the last one. The client has sorted its messages, so the range does not say
+    /// which of them the application has seen.
+    Reversed,
 }
 
 /// Returns the hash of the part of an id that the producer has chosen.
@@ -91,7 +94,8 @@ impl<T> Window<T> {
             usize::try_from(ack.count).unwrap_or(0).max(1)
         };
         let named_first = ack.first.as_ref().filter(|_| count > 1).and_then(|id| self.find(id));
-        let first = match named_first.filter(|first| *first <= last) {
+        let first = match named_first {
+            Some(first) if first > last => return Err(Unmatched::Reversed),
             Some(first) => first,
             None => {
                 self.by_sequence.range(..=last).rev().take(count).last().map_or(last, |(first, _)| *first)
@@ -141,6 +145,11 @@ mod tests {
         assert_eq!(taken(id(2, 12), id(4, 14), 3), Ok(vec![2, 3, 4]));
         assert_eq!(taken(None, id(4, 14), 2), Ok(vec![3, 4]));
         assert_eq!(taken(id(1, 11), id(4, 14), 2), Err(Unmatched::TooMany(4)));
+    }
+
+    #[test]
+    fn a_reversed_range_covers_nothing() {
+        assert_eq!(taken(id(3, 13), id(2, 12), 2), Err(Unmatched::Reversed));
     }
 
     #[test]

@@ -12,6 +12,7 @@ struct Client {
     wire: Wire,
     /// The messages that have arrived while the client waited for something else.
     inbox: Vec<Message>,
+    has_failover: bool,
 }
 
 fn queue(name: &str) -> Option<Destination> {
@@ -50,7 +51,8 @@ fn acknowledgement(kind: u8, message: &Message) -> MessageAck {
 
 impl Client {
     fn offering(broker: &TestBroker, version: i32, options: Map) -> Client {
-        let mut client = Client { wire: broker.connect(Port::OpenWire), inbox: Vec::new() };
+        let mut client =
+            Client { wire: broker.connect(Port::OpenWire), inbox: Vec::new(), has_failover: false };
         client.put(&Frame::Offer(Offer { version, options }));
         client
     }
@@ -61,6 +63,7 @@ impl Client {
             id,
             client_id: Some(client_id.into()),
             is_reconnect: true,
+            is_fault_tolerant: self.has_failover,
             ..Default::default()
         };
         // A failover client sends this before it logs in again.
@@ -70,6 +73,13 @@ impl Client {
 
     fn open(broker: &TestBroker, name: &str) -> Client {
         let mut client = Client::offering(broker, VERSION_MAX, Map::default());
+        client.login(name, name).unwrap();
+        client
+    }
+
+    fn fail_over(broker: &TestBroker, name: &str) -> Client {
+        let mut client = Client::offering(broker, VERSION_MAX, Map::default());
+        client.has_failover = true;
         client.login(name, name).unwrap();
         client
     }
@@ -117,7 +127,7 @@ impl Client {
         let info = ConsumerInfo {
             id: consumer(number),
             destination: queue(name),
-            prefetch: 10,
+            prefetch: 1_000,
             ..Default::default()
         };
         self.call(Command::ConsumerInfo(info)).unwrap();
@@ -258,4 +268,61 @@ fn a_commit_and_a_dead_letter_survive_a_crash() {
     client.transact(TransactionInfo::COMMIT_ONE_PHASE).unwrap();
     broker.kill_and_restart();
     assert_eq!(["in", "out", "ActiveMQ.DLQ"].map(|name| backlog(&broker, name)), [[3], [9], [2]]);
+}
+
+#[test]
+fn a_response_that_a_failover_client_replays_is_ignored() {
+    let broker = TestBroker::start();
+    let mut client = Client::fail_over(&broker, "ID:a");
+    client.put(&Frame::Command(Head::default(), Command::Response(Response { request: 0 })));
+    client.send("orders", 1);
+    assert_eq!(backlog(&broker, "orders"), [1]);
+}
+
+#[test]
+fn a_resent_message_is_stored_once_also_after_a_crash() {
+    for has_crashed in [false, true] {
+        let broker = TestBroker::start();
+        let mut first = Client::open(&broker, "ID:a");
+        for number in 1..=100 {
+            first.send("orders", number);
+        }
+        if has_crashed {
+            broker.kill_and_restart();
+        }
+        let mut client = Client::fail_over(&broker, "ID:a");
+        for number in [1, 60, 100, 101, 101] {
+            client.send("orders", number);
+        }
+        assert_eq!(backlog(&broker, "orders"), Vec::from_iter(1..=101));
+    }
+}
+
+#[test]
+fn messages_with_one_id_and_different_contents_are_all_stored() {
+    let broker = TestBroker::start();
+    let mut client = Client::fail_over(&broker, "ID:a");
+    for subscriber in ["billing", "shipping"] {
+        let mut copy = message("orders", 1);
+        copy.fields.correlation_id = Some(subscriber.into());
+        client.call(Command::Message(copy)).unwrap();
+    }
+    assert_eq!(backlog(&broker, "orders"), [1, 1]);
+}
+
+#[test]
+fn a_message_that_a_crash_has_left_in_doubt_does_not_count_against_the_clients_limit() {
+    let broker = TestBroker::start();
+    let mut client = Client::open(&broker, "ID:a");
+    client.consume(&broker, 1, "orders");
+    client.send("orders", 1);
+    broker.kill_and_restart();
+    let [message] = &Client::open(&broker, "ID:b").consume(&broker, 1, "orders")[..] else {
+        panic!("one message")
+    };
+    let properties = Map::decode(message.fields.properties.clone().unwrap()).unwrap();
+    assert_eq!(
+        (message.fields.redelivery_count, properties.get("redeliveryDelay")),
+        (1, Some(&Value::Long(0)))
+    );
 }

@@ -29,7 +29,7 @@ impl Contract for Calls {
     // Released brokers know the tunnel under these names.
     const NAME: &str = "amqp";
     const ANNOUNCEMENT: &str = "magnetar.amqp";
-    const LAYOUT: u8 = 4;
+    const LAYOUT: u8 = 5;
     type Request = Request;
     type Command = Command;
     type Event = Answer;

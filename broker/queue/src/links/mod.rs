@@ -1,7 +1,7 @@
 //! Connects one client to its queues, on whichever brokers they run, and follows them when they move.
 //!
 //! A link keeps each publish until its outcome is known, and resends the open ones in order after a move. A planned move
-//! stores each message once. After a crash or a broken tunnel, a message can be stored twice.
+//! stores each message once. After a crash or a broken tunnel, a message without an id can be stored twice.
 //!
 //! A link also knows the messages that its client holds, and claims them from the queue's next owner. It repeats the
 //! acknowledgements and rejections that the earlier owner may not have seen, and adds the client's consumers again.
@@ -26,8 +26,8 @@ use self::attaching::{Attachment, attach};
 use self::consumers::Consumer;
 use crate::QueueLayer;
 use crate::contract::{
-    Closed, Command, Delivery, Event, Lease, LinkId, Outcome, Place, Publish, Reply, Request, Resumption,
-    Settlement, Sink,
+    Attempt, Closed, Command, Delivery, Event, Lease, LinkId, Outcome, Place, Publish, Reply, Request,
+    Resumption, Settlement, Sink,
 };
 use crate::definition::Queue;
 use crate::error::{ErrorCode, QueueError};
@@ -258,13 +258,18 @@ impl<T> Links<T> {
 
     /// Publishes an entry. Exactly one [`LinkEvent::Published`] with `note` follows.
     pub fn publish(&mut self, queue: &Arc<Queue>, entry: Bytes, claim: Option<Box<Claim>>, note: T) {
-        self.send_publish(queue, Publish { number: 0, entry, claim, is_dead_letter: false }, note);
+        self.send_publish(queue, Publish { claim, ..Publish::of(entry) }, note);
+    }
+
+    /// Publishes like [`Self::publish`] outside a transaction. The queue stores a message that has an id only once.
+    pub fn publish_once(&mut self, queue: &Arc<Queue>, entry: Bytes, attempt: Attempt, note: T) {
+        self.send_publish(queue, Publish { attempt, ..Publish::of(entry) }, note);
     }
 
     /// Publishes like [`Self::publish`], and may use the reserve of a storage quota.
     pub(crate) fn publish_dead_letter(&mut self, queue: &Arc<Queue>, entry: Bytes, note: T) {
         let is_dead_letter = !self.layer.service.storage.quotas.limits().borrow().is_empty();
-        self.send_publish(queue, Publish { number: 0, entry, claim: None, is_dead_letter }, note);
+        self.send_publish(queue, Publish { is_dead_letter, ..Publish::of(entry) }, note);
     }
 
     fn send_publish(&mut self, queue: &Arc<Queue>, mut publish: Publish, note: T) {
@@ -463,6 +468,11 @@ impl<T> Links<T> {
         } else if link.has_work() || !link.unconfirmed.is_empty() {
             link.id =
                 self.open(&link.queue, outage.backoff.after_failure(), link.resumption(self.name, self.form));
+            for (publish, _) in link.publishes.values_mut() {
+                if publish.attempt == Attempt::First {
+                    publish.attempt = Attempt::Repeated;
+                }
+            }
             link.outage = Some(outage);
             self.by_queue.insert(queue, link);
         }

@@ -10,6 +10,7 @@ mod log;
 mod paging;
 mod publishing;
 mod requests;
+mod resends;
 mod stream;
 mod subscribing;
 mod task;

@@ -57,6 +57,11 @@ impl Task {
         self.rate.count(|| self.layer.service.clock.now());
         let Some(client) = self.clients.get_mut(&id) else { return };
         client.unconfirmed += 1;
+        self.compare(id, publish);
+    }
+
+    /// Writes a message that is no repetition, unless the length limit may refuse it.
+    pub(super) fn accept(&mut self, id: ClientId, publish: Publish) {
         let settings = &self.queue.settings;
         // A policy may have removed the limit while earlier messages wait for it.
         if (settings.has_length_limit() && settings.overflow != Overflow::DropHead)
@@ -131,6 +136,9 @@ impl Task {
     }
 
     pub(super) fn report(&mut self, client: ClientId, number: u64, outcome: Outcome) {
+        if let Some(resends) = &mut self.resends {
+            resends.note_outcome(client, number, &outcome);
+        }
         if let Some(client) = self.clients.get_mut(&client) {
             client.unconfirmed -= 1;
             client.sink.send(Event::Published { number, outcome });

@@ -3,6 +3,7 @@
 //! A client expects a request to see the messages that it has published before, so the request waits until the topic has
 //! confirmed those. Most requests then wait for the engine, without holding up the queue's other clients.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -12,6 +13,7 @@ use magnetar_broker_topic::{Acks, PullTerms, Pulled, QueueCommand, QueueStatus};
 use tokio::sync::oneshot;
 
 use super::paging::PageWrite;
+use super::resends::Fingerprint;
 use super::stream::StreamConsumer;
 use super::task::Task;
 use super::{ClientId, Closed, ConsumerSpec, Counts, Event, Outcome, Reply, Request, browsing};
@@ -33,6 +35,10 @@ pub(super) enum Answer {
     Paged(Box<PageWrite>),
     Acknowledged(ClientId, Vec<u64>, Result<(), TransactionError>),
     OfSchedules(ClientId, Result<(), QueueError>),
+    /// The fingerprints of the log's newest messages, unless they could not be read.
+    Fingerprints(Option<VecDeque<Fingerprint>>),
+    /// The time for comparing messages may be over.
+    ComparingTime,
 }
 
 /// The reason why the queue has asked for its status.
@@ -188,6 +194,8 @@ impl Task {
             }
             Answer::Status(Purpose::Review, status) => self.review(status)?,
             Answer::OfSchedules(client, done) => self.reply(client, done.map(|()| Reply::Done)),
+            Answer::Fingerprints(newest) => self.on_fingerprints(newest),
+            Answer::ComparingTime => self.end_comparing_if_due(),
             Answer::Paged(write) => self.on_paged(*write),
             Answer::Refused(client, number) => self.report(client, number, Outcome::Dropped),
             Answer::Pulled(client, Pulled { messages, left }) => {

@@ -20,6 +20,7 @@ use super::log::Log;
 use super::paging::Paging;
 use super::publishing::PublishRate;
 use super::requests::{Answer, Purpose};
+use super::resends::Resends;
 use super::stream::StreamConsumer;
 use super::{ClientId, Closed, Command, Event, Input, Publish, Request, Sink};
 use crate::QueueLayer;
@@ -78,6 +79,8 @@ pub(super) struct Task {
     /// The messages that the length limit may refuse, and whether the queue has asked for its length.
     pub(super) admitting: VecDeque<(ClientId, Publish)>,
     pub(super) is_admitting: bool,
+    /// The comparison of new messages with stored ones, for a while after a publisher has failed over.
+    pub(super) resends: Option<Box<Resends>>,
     pub(super) rate: PublishRate,
     /// The time of the last consumer, get or declaration.
     pub(super) used_at: Duration,
@@ -153,6 +156,7 @@ impl Task {
             answers: FuturesUnordered::new(),
             admitting: VecDeque::new(),
             is_admitting: false,
+            resends: None,
             rate: PublishRate::new(now),
             used_at: now,
             awaited_clients,
@@ -171,6 +175,7 @@ impl Task {
         let mut closed = FuturesUnordered::from_iter([topic.closed()]);
         loop {
             self.take_what_has_arrived(inbox).await?;
+            self.compare_waiting();
             if !self.requests.is_empty() || self.delete_at.is_some() {
                 Box::pin(self.delete_if_due()).await?;
                 Box::pin(self.begin_requests()).await?;

@@ -86,6 +86,11 @@ impl Connection<'_> {
             }
             // The message came over an earlier connection, and its queue has it back.
             Err(Unmatched::Unknown) => {}
+            Err(Unmatched::Reversed) => {
+                let reason = "an acknowledgement's range is not in the order of dispatch; turn \
+                    `messagePrioritySupported` off, or acknowledge single messages";
+                return Err(Code::Refused.because(reason).into());
+            }
             Err(Unmatched::TooMany(covered)) => {
                 let reason =
                     format!("an acknowledgement counts {} messages, but its range has {covered}", ack.count);

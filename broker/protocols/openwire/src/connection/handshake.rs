@@ -34,6 +34,8 @@ pub(super) struct Client {
     pub(super) client_id: String,
     /// Whether the client connects again by itself, and then repeats its open commands.
     pub(super) has_failover: bool,
+    /// The time at which the client has connected again, unless this is its first connection.
+    pub(super) returned_at: Option<Duration>,
     _permit: Permit,
 }
 
@@ -82,8 +84,8 @@ pub(super) async fn open(
     loop {
         let (head, info) = match next_frame(transport).await? {
             Frame::Command(head, Command::ConnectionInfo(info)) => (head, info),
-            // A failover client sends this first when it connects again.
-            Frame::Command(_, Command::ConnectionControl(_)) => continue,
+            // A failover client sends these when it connects again.
+            Frame::Command(_, Command::ConnectionControl(_) | Command::Response(_)) => continue,
             Frame::Command(_, Command::Shutdown) => return Err(Failure::Closed),
             Frame::Command(Head { needs_response, .. }, Command::KeepAlive) => {
                 if needs_response && transport.socket.unsent_bytes() == 0 {
@@ -164,6 +166,7 @@ async fn log_in(
         owner,
         client_id,
         has_failover: info.is_fault_tolerant,
+        returned_at: info.is_reconnect.then(|| broker.service.clock.now()),
         _permit: permit,
     };
     Ok((client, registered))

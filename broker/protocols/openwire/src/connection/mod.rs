@@ -371,6 +371,8 @@ impl<'a> Connection<'a> {
             Command::RemoveSubscriptionInfo(info) => Box::pin(self.unsubscribe(info)).await?,
             Command::RemoveInfo(info) => self.on_removal(head, info)?,
             Command::SessionInfo(_) | Command::ConnectionControl(_) => {}
+            // A failover client replays one of these in place of each open request that it has restored already.
+            Command::Response(_) => return Ok(()),
             Command::KeepAlive => {
                 if head.needs_response {
                     self.transport.send(Command::KeepAlive);

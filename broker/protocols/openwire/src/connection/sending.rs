@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use magnetar_broker_core::client::check_entry_size;
 use magnetar_broker_core::session::{Payer, Permit, Received, UNCHARGED_BYTES};
 use magnetar_broker_metadata::access::{Permission, Scope};
 use magnetar_broker_queue::schedules::{self, Scheduling};
-use magnetar_broker_queue::{Outcome, Queue, Role};
+use magnetar_broker_queue::{Attempt, Outcome, Queue, Role};
 use magnetar_broker_topic::accounts::{Account, Charge, Purpose};
 use magnetar_broker_topic::dispatch::key_hash;
 use magnetar_broker_topic::meters::Oversized;
-use magnetar_broker_topic::transactions::Claim;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_openwire::commands::{Head, ProducerAck, ProducerInfo};
 use magnetar_proto_openwire::ids::Destination;
@@ -36,6 +36,8 @@ const CLIENT_MESSAGE_BYTES: usize = 1_024;
 /// Maximum number of destinations for which a connection keeps its permission.
 const TARGETS_MAX: usize = 1_024;
 const PRODUCERS_MAX: usize = 20_000;
+/// Time after a failover in which a client's messages may be repetitions.
+const RESENDING_TIME: Duration = Duration::from_secs(30);
 
 /// A producer's session, and its number there.
 type ProducerKey = (i64, i64);
@@ -318,6 +320,7 @@ impl Connection<'_> {
     pub(super) async fn on_message(&mut self, head: Head, message: Message, received: Received) -> Handled {
         let window_ack = self.sending.window_ack_for(head, &message.fields);
         let transaction = message.fields.transaction.clone();
+        let attempt = self.attempt_of(&message.fields);
         let mut prepared = self.prepare(message).await;
         if let Some(id) = transaction {
             prepared = self.add_send_to(&id, prepared).map(|()| Default::default());
@@ -344,28 +347,34 @@ impl Connection<'_> {
                 outcome =
                     outcome.and(Box::pin(self.turn(false, std::future::pending::<()>())).await.map(drop));
             }
-            self.send_copy(entry, queue, Some(number), None);
+            let copy = self.count_copy(entry, queue, Some(number));
+            self.links.publish_once(queue, entry.clone(), attempt, copy);
         }
         outcome
     }
 
-    pub(super) fn send_copy(
-        &mut self,
-        entry: &Bytes,
-        queue: &Arc<Queue>,
-        send: Option<u64>,
-        claim: Option<&Claim>,
-    ) {
+    /// Returns whether a message may have been sent before. A failover client resends after it has connected again, and a
+    /// program that forwards the messages of other producers may do so at any time.
+    fn attempt_of(&self, fields: &MessageFields) -> Attempt {
+        let client = &self.client;
+        let producer = fields.id.as_ref().and_then(|id| id.producer.as_ref()?.connection.as_deref());
+        let is_forwarded = || producer != Some(&client.connection_id);
+        let has_just_returned =
+            || client.returned_at.is_some_and(|at| self.broker.service.clock.now() < at + RESENDING_TIME);
+        if client.has_failover && (is_forwarded() || has_just_returned()) {
+            Attempt::Repeated
+        } else {
+            Attempt::First
+        }
+    }
+
+    /// Counts a copy that is about to be published, and returns the note about it.
+    pub(super) fn count_copy(&mut self, entry: &Bytes, queue: &Queue, send: Option<u64>) -> SentCopy {
         let cost = COPY_BYTES + entry.len();
         self.sending.window_bytes += cost;
         self.sending.commit_copies += usize::from(send.is_none());
         let is_optional = !queue.is_stored() && queue.name().contains(CONSUMER_SEPARATOR);
-        self.links.publish(
-            queue,
-            entry.clone(),
-            claim.cloned().map(Box::new),
-            SentCopy { send, cost, is_optional },
-        );
+        SentCopy { send, cost, is_optional }
     }
 
     pub(super) fn on_published(&mut self, copy: SentCopy, outcome: Outcome) {

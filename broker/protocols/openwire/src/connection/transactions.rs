@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use magnetar_broker_metadata::namespace::internal_topics::is_internal;
-use magnetar_broker_queue::{Commit, Queue, REQUEST_TIMEOUT, Request, Settlement};
+use magnetar_broker_queue::{Attempt, Commit, Queue, REQUEST_TIMEOUT, Request, Settlement};
 use magnetar_broker_topic::transactions::Claim;
 use magnetar_proto_openwire::commands::{Head, TransactionInfo};
 use magnetar_proto_openwire::ids::TransactionId;
@@ -250,7 +250,11 @@ impl Connection<'_> {
         for (entry, queue) in sends.iter().filter(|(_, queue)| queue.is_stored() == are_stored) {
             // Each copy for another broker takes memory there.
             self.await_copies(|sending| sending.commit_copies == 0 || !sending.is_window_full()).await?;
-            self.send_copy(entry, queue, None, claim);
+            let copy = self.count_copy(entry, queue, None);
+            match claim {
+                Some(claim) => self.links.publish(queue, entry.clone(), Some(Box::new(claim.clone())), copy),
+                None => self.links.publish_once(queue, entry.clone(), Attempt::First, copy),
+            }
         }
         self.await_copies(|sending| sending.commit_copies == 0).await?;
         self.sending.commit_failure.take().map_or(Ok(()), |error| Err(error.into()))

@@ -18,6 +18,7 @@ use crate::world::{sleep, within};
 const MESSAGES: u64 = 60;
 const GROUPS: u64 = 3;
 const INPUT: &str = "jms-input";
+const RESENT: &str = "jms-resent";
 /// Each transaction writes to this queue and to this topic. The second queue is a subscription of the topic.
 const LEFT: &str = "jms-left";
 const RIGHT_TOPIC: &str = "VirtualTopic.right";
@@ -49,7 +50,7 @@ impl<'a> Jms<'a> {
         Client::new(self.context, self.namespace)
     }
 
-    /// Sends the numbers one after the other, each until it is confirmed.
+    /// Sends the numbers one after the other, each until it is confirmed. Some confirmations are lost.
     async fn send_numbers(self, destination: &Destination) {
         let mut client = self.client();
         let mut number = 0;
@@ -58,9 +59,13 @@ impl<'a> Jms<'a> {
                 let mut connection = client.connect().await?;
                 while number < MESSAGES {
                     let group = Some(format!("group-{}", number % GROUPS));
-                    connection
-                        .send(MessageFields { group, ..message_to(destination, &number.to_string()) })
-                        .await?;
+                    let message = MessageFields { group, ..message_to(destination, &number.to_string()) };
+                    let send = connection.send_as(number.cast_signed(), message);
+                    if self.dice.percent(5) {
+                        within(self.dice.millis(0..=20), send).await.transpose()?;
+                        return Err(std::io::Error::other("the connection was lost").into());
+                    }
+                    send.await?;
                     number += 1;
                     sleep(self.dice.millis(0..=600)).await;
                 }
@@ -138,6 +143,21 @@ impl<'a> Jms<'a> {
             _ = join_all([self.work(&transactions), self.work(&transactions)]) => {}
         }
         transactions
+    }
+
+    /// Sends messages that nobody takes before [`Self::check_resends`].
+    pub(super) async fn resend(self) {
+        self.send_numbers(&queue(RESENT)).await;
+    }
+
+    /// A message is stored once, however often and through whichever brokers it was sent.
+    pub(super) async fn check_resends(self) -> usize {
+        assert_eq!(
+            self.drain(RESENT).await,
+            Vec::from_iter(0..MESSAGES as usize),
+            "each message is stored once"
+        );
+        MESSAGES as usize
     }
 
     /// Returns the numbers in a queue, in their order. The cluster must be healthy.

@@ -9,7 +9,7 @@ mod schedules;
 
 use std::time::Duration;
 
-use futures::future::{join, join4, join5};
+use futures::future::{join, join3, join5};
 use serde_json::Value;
 
 use self::jms::Jms;
@@ -47,18 +47,28 @@ pub(crate) async fn run(context: &Context, dice: &Dice) -> String {
         jms.subscribe_durably(),
         jms.schedule(),
     );
-    let ((selected, grouped, transactions, subscribed, scheduled), ()) =
-        join(turbulent, disturb(context, dice, has_crashes)).await;
+    let ((selected, grouped, transactions, subscribed, scheduled), (), ()) =
+        join3(turbulent, jms.resend(), disturb(context, dice, has_crashes)).await;
     sleep(context.plan.cluster.lease + Duration::from_secs(30)).await;
     let scripted = async {
         options::take_all(queue(SCRIPTED, "claimed")).await
             + options::delay_retries(queue(SCRIPTED, "retried")).await
     };
     let browsed = options::browse(queue(TURBULENT, "browsed"), is_durable);
-    let (scripted, browsed, copied, released) =
-        join4(scripted, browsed, jms.check_pipeline(transactions), jms.check_schedules(scheduled)).await;
-    let of_jms =
-        subscribed + copied + released + jms.request_and_reply().await + jms.pass_refusing_target().await;
+    let (scripted, browsed, copied, released, resent) = join5(
+        scripted,
+        browsed,
+        jms.check_pipeline(transactions),
+        jms.check_schedules(scheduled),
+        jms.check_resends(),
+    )
+    .await;
+    let of_jms = subscribed
+        + resent
+        + copied
+        + released
+        + jms.request_and_reply().await
+        + jms.pass_refusing_target().await;
     let (passed, filled) = join(jms.pass_oversized_message(), jms.fill_short_queue()).await;
     let of_jms = of_jms + passed + filled;
     let paged = memory::page_out(queue(TURBULENT, "paged")).await;

@@ -169,11 +169,16 @@ impl Connection {
     }
 
     /// Returns when the message is confirmed. A message of a transaction gets no confirmation.
-    pub(crate) async fn send(&mut self, mut fields: MessageFields) -> Result<(), Retry> {
+    pub(crate) async fn send(&mut self, fields: MessageFields) -> Result<(), Retry> {
         self.last_number += 1;
+        self.send_as(self.last_number, fields).await
+    }
+
+    /// Sends like [`Self::send`], with the number in the message's id. A resent message has that of its first attempt.
+    pub(crate) async fn send_as(&mut self, number: i64, mut fields: MessageFields) -> Result<(), Retry> {
         fields.producer = Some(ProducerId { connection: Some(self.id.clone()), value: 1, session: 1 });
         let producer = fields.producer.clone();
-        fields.id = Some(MessageId { producer, producer_sequence: self.last_number, ..Default::default() });
+        fields.id = Some(MessageId { producer, producer_sequence: number, ..Default::default() });
         let is_in_transaction = fields.transaction.is_some();
         let command = Command::Message(Box::new(Message { kind: MessageKind::Text, fields }));
         if is_in_transaction {
