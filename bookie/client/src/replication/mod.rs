@@ -19,7 +19,6 @@ pub mod jobs;
 pub mod loss;
 pub(crate) mod metrics;
 pub mod names;
-mod once;
 pub mod plan;
 pub(crate) mod queue;
 pub mod readmission;
@@ -33,7 +32,6 @@ mod worker;
 
 pub use self::damage_report::DamageReporter;
 pub use self::metrics::Metrics;
-pub use self::once::copy_marked;
 pub use self::status::{Status, set_paused, status};
 
 use self::audit::AuditSettings;
