@@ -11,12 +11,13 @@ use anyhow::{Context, Result};
 
 /// Returns the CPU time of all threads of a process, in user and system mode.
 pub fn cpu_seconds(pid: u32) -> Result<f64> {
-    cpu_seconds_in(&format!("/proc/{pid}/stat"))
-}
-
-/// Returns the CPU time of the calling thread, in user and system mode.
-pub fn thread_cpu_seconds() -> Result<f64> {
-    cpu_seconds_in("/proc/thread-self/stat")
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    // The times are fields 14 and 15. Counting starts after the process name, because the name may contain
+    // spaces.
+    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect::<Vec<_>>();
+    let ticks = |index: usize| fields.get(index).and_then(|field| field.parse::<u64>().ok());
+    let total = ticks(11).zip(ticks(12)).map(|(user, system)| user + system);
+    Ok(total.context("times in /proc/PID/stat")? as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
 
 /// Returns the CPU time of the live threads whose name does not start with `excluded_prefix`. The resolution is a
@@ -42,16 +43,6 @@ fn scheduled_seconds(path: &Path) -> Result<f64> {
     let stat = fs::read_to_string(path)?;
     let nanoseconds = stat.split(' ').next().and_then(|field| field.parse::<u64>().ok());
     Ok(nanoseconds.context("a time in schedstat")? as f64 / 1e9)
-}
-
-fn cpu_seconds_in(path: &str) -> Result<f64> {
-    let stat = fs::read_to_string(path)?;
-    // The times are fields 14 and 15. Counting starts after the process name, because the name may contain
-    // spaces.
-    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect::<Vec<_>>();
-    let ticks = |index: usize| fields.get(index).and_then(|field| field.parse::<u64>().ok());
-    let total = ticks(11).zip(ticks(12)).map(|(user, system)| user + system);
-    Ok(total.context("times in /proc/PID/stat")? as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
 
 /// Returns the resident memory of a process in MB (10^6 bytes).
