@@ -19,26 +19,20 @@ import org.apache.rocketmq.client.apis.producer.*;
 /**
  * Scenarios for RocketMQ's gRPC API. Topics and groups are created over remoting, because gRPC has no administration.
  *
- * <p>Usage: java -cp JARS Grpc.java ENDPOINT NAMESERVER [SCENARIO...]
+ * <p>Usage: java -cp CLASSES:JARS Grpc ENDPOINT NAMESERVER [SCENARIO...]
  *
  * <p>The optional system properties are tls, accessKey, secretKey, securityToken, and timeout (the seconds that each
  * wait may take). Set rocketmq.log.root to keep the client's logs.
  */
-public class Grpc {
-    static final long TIMEOUT_MS = Long.getLong("timeout", 30) * 1000;
+public class Grpc extends Scenario {
     static final Duration SHORT = Duration.ofSeconds(2);
     static final Duration LONG = Duration.ofSeconds(120);
-    static final String RUN = Long.toString(new Random().nextLong() >>> 24, 36);
     static ClientServiceProvider provider;
     static ClientConfiguration configuration;
     static String nameServer;
 
-    interface Scenario {
-        void run(Grpc test) throws Exception;
-    }
-
-    static Map<String, Scenario> scenarios() {
-        Map<String, Scenario> all = new LinkedHashMap<>();
+    static Map<String, Steps<Grpc>> scenarios() {
+        Map<String, Steps<Grpc>> all = new LinkedHashMap<>();
         all.put("normal", Grpc::normal);
         all.put("invisible", Grpc::invisible);
         all.put("change-invisible", Grpc::changeInvisible);
@@ -50,12 +44,8 @@ public class Grpc {
         return all;
     }
 
-    final String topic;
-    final String group;
-
     Grpc(String name) {
-        topic = "grpc-" + name + "-" + RUN;
-        group = "group-" + topic;
+        super("grpc-" + name);
     }
 
     void normal() throws Exception {
@@ -306,48 +296,9 @@ public class Grpc {
         return messages.stream().map(Grpc::body).toList();
     }
 
-    static void await(String what, Callable<Boolean> condition) throws Exception {
-        long deadline = System.nanoTime() + TIMEOUT_MS * 1_000_000;
-        while (!condition.call()) {
-            check(System.nanoTime() < deadline, "timed out waiting for " + what);
-            Thread.sleep(100);
-        }
-    }
-
-    static void check(boolean condition, String failure) {
-        if (!condition) throw new AssertionError(failure);
-    }
-
-    static void equal(Object expected, Object actual, String what) {
-        check(Objects.equals(expected, actual), what + ": expected " + expected + ", got " + actual);
-    }
-
-    static void sameItems(Collection<String> expected, Collection<String> actual, String what) {
-        equal(expected.stream().sorted().toList(), actual.stream().sorted().toList(), what);
-    }
-
-    static boolean run(String name, Scenario scenario) {
-        long start = System.nanoTime();
-        try {
-            scenario.run(new Grpc(name));
-            System.out.printf("ok   %s (%.1f s)%n", name, (System.nanoTime() - start) / 1e9);
-            return true;
-        } catch (Throwable error) {
-            String lines = Arrays.stream(error.getStackTrace()).filter(frame -> frame.getClassName().startsWith("Grpc"))
-                    .map(frame -> "" + frame.getLineNumber()).collect(Collectors.joining(", "));
-            String cause = error.getCause() == null ? "" : "; caused by " + error.getCause();
-            System.out.printf("FAIL %s: %s (lines %s)%n", name, (error + cause).replace('\n', ' '), lines);
-            return false;
-        }
-    }
-
     public static void main(String[] args) throws Exception {
-        Map<String, Scenario> all = scenarios();
-        List<String> names = args.length > 2 ? List.of(args).subList(2, args.length) : List.copyOf(all.keySet());
-        if (args.length < 2 || !all.keySet().containsAll(names)) {
-            System.err.println("usage: Grpc ENDPOINT NAMESERVER [SCENARIO...]; the scenarios are " + all.keySet());
-            System.exit(2);
-        }
+        Map<String, Steps<Grpc>> all = scenarios();
+        List<String> names = selected(args, 2, all.keySet(), "Grpc ENDPOINT NAMESERVER");
         nameServer = args[1];
         Path scratch = Files.createTempDirectory("rocketmq-client");
         System.setProperty("rocketmq.log.root", System.getProperty("rocketmq.log.root", scratch.toString()));
@@ -362,14 +313,8 @@ public class Grpc {
         }
         configuration = builder.build();
 
-        ExecutorService threads = Executors.newCachedThreadPool();
-        List<Future<Boolean>> results = new ArrayList<>();
-        for (String name : names) results.add(threads.submit(() -> run(name, all.get(name))));
-        boolean passed = true;
-        for (Future<Boolean> result : results) passed &= result.get();
-        try (Stream<Path> files = Files.walk(scratch)) {
-            files.sorted(Comparator.reverseOrder()).forEach(file -> file.toFile().delete());
-        }
+        boolean passed = runAll(names, all, Grpc::new);
+        deleteFolder(scratch);
         // The clients are not closed, because closing a push consumer waits for the end of its long poll.
         Runtime.getRuntime().halt(passed ? 0 : 1);
     }

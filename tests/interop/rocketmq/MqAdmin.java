@@ -4,8 +4,6 @@ import java.io.*;
 import java.nio.file.*;
 import java.util.*;
 import java.util.regex.*;
-import java.util.stream.Stream;
-import org.apache.rocketmq.acl.common.*;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.*;
 import org.apache.rocketmq.remoting.RPCHook;
@@ -14,7 +12,7 @@ import org.apache.rocketmq.tools.command.MQAdminStartup;
 /**
  * Runs mqadmin's verbs and checks their output. All verbs run in one JVM, which saves a second or two for each.
  *
- * <p>Usage: java -cp JARS MqAdmin.java NAMESERVER. The optional system properties are accessKey, secretKey,
+ * <p>Usage: java -cp CLASSES:JARS MqAdmin NAMESERVER. The optional system properties are accessKey, secretKey,
  * securityToken, timeout in seconds, and verbose, which prints the output of every verb.
  */
 public class MqAdmin {
@@ -127,20 +125,14 @@ public class MqAdmin {
         System.setProperty("rocketmq.home.dir", scratch.toString());
         System.setProperty("rocketmq.log.root", scratch.toString());
         System.setProperty("user.home", scratch.toString());
-        String key = System.getProperty("accessKey");
-        String token = System.getProperty("securityToken");
-        if (key != null || token != null) {
-            credentials = new AclClientRPCHook(new SessionCredentials(key == null ? "token" : key, System.getProperty("secretKey", "unused"), token));
-        }
+        credentials = RemotingScenario.credentials();
         try {
             verbs();
         } catch (Exception error) {
             OUT.println("FAIL " + error);
             passed = false;
         }
-        try (Stream<Path> files = Files.walk(scratch)) {
-            files.sorted(Comparator.reverseOrder()).forEach(file -> file.toFile().delete());
-        }
+        Scenario.deleteFolder(scratch);
         System.exit(passed ? 0 : 1);
     }
 }

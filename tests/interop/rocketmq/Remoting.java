@@ -4,8 +4,6 @@ import java.nio.file.*;
 import java.util.*;
 import java.util.concurrent.*;
 import java.util.stream.*;
-import org.apache.rocketmq.acl.common.*;
-import org.apache.rocketmq.client.ClientConfig;
 import org.apache.rocketmq.client.consumer.*;
 import org.apache.rocketmq.client.consumer.listener.*;
 import org.apache.rocketmq.client.consumer.store.ReadOffsetType;
@@ -16,33 +14,21 @@ import org.apache.rocketmq.common.MQVersion;
 import org.apache.rocketmq.common.TopicConfig;
 import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.*;
-import org.apache.rocketmq.remoting.RPCHook;
-import org.apache.rocketmq.tools.admin.DefaultMQAdminExt;
 
 /**
  * Scenarios for RocketMQ's remoting protocol, for the Java clients 4.9 and 5.x.
  *
- * <p>Usage: java -cp JARS Remoting.java NAMESERVER [SCENARIO...]
+ * <p>Usage: java -cp CLASSES:JARS Remoting NAMESERVER [SCENARIO...]
  *
  * <p>The optional system properties are accessKey, secretKey, securityToken, and timeout (the seconds that each wait
  * may take). Set rocketmq.log.root to keep the client's logs.
  */
 @SuppressWarnings({"deprecation", "unchecked", "rawtypes"})
-public class Remoting {
-    static final long TIMEOUT_MS = Long.getLong("timeout", 18) * 1000;
-    static final int REQUEST_TIMEOUT_MS = 10_000;
-    static final String RUN = Long.toString(new Random().nextLong() >>> 24, 36);
-    static String nameServer;
-    static DefaultMQAdminExt admin;
-    static DefaultMQProducer producer;
+public class Remoting extends RemotingScenario {
     static DefaultMQPullConsumer reader;
 
-    interface Scenario {
-        void run(Remoting test) throws Exception;
-    }
-
-    static Map<String, Scenario> scenarios() {
-        Map<String, Scenario> all = new LinkedHashMap<>();
+    static Map<String, Steps<Remoting>> scenarios() {
+        Map<String, Steps<Remoting>> all = new LinkedHashMap<>();
         all.put("send", Remoting::send);
         all.put("compressed", Remoting::compressed);
         all.put("create-by-use", Remoting::createByUse);
@@ -63,13 +49,8 @@ public class Remoting {
         return all;
     }
 
-    final String topic;
-    final String group;
-    final Deque<Runnable> cleanup = new ArrayDeque<>();
-
     Remoting(String name) {
-        topic = name + "-" + RUN;
-        group = "group-" + topic;
+        super(name);
     }
 
     /** Every way of sending appends to the chosen queue, and the reported offsets are those that a pull returns. */
@@ -584,90 +565,16 @@ public class Remoting {
         return IntStream.range(from, to).mapToObj(i -> prefix + i).toList();
     }
 
-    static void await(String what, Callable<Boolean> condition) throws Exception {
-        long deadline = System.nanoTime() + TIMEOUT_MS * 1_000_000;
-        while (!condition.call()) {
-            check(System.nanoTime() < deadline, "timed out waiting for " + what);
-            Thread.sleep(100);
-        }
-    }
-
-    static void check(boolean condition, String failure) {
-        if (!condition) throw new AssertionError(failure);
-    }
-
-    static void equal(Object expected, Object actual, String what) {
-        check(Objects.equals(expected, actual), what + ": expected " + expected + ", got " + actual);
-    }
-
-    static void sameItems(Collection<String> expected, Collection<String> actual, String what) {
-        equal(expected.stream().sorted().toList(), actual.stream().sorted().toList(), what);
-    }
-
-    static RPCHook credentials() {
-        String key = System.getProperty("accessKey");
-        String token = System.getProperty("securityToken");
-        if (key == null && token == null) return null;
-        return new AclClientRPCHook(new SessionCredentials(key == null ? "token" : key, System.getProperty("secretKey", "unused"), token));
-    }
-
-    static <C extends ClientConfig> C configure(C client) {
-        client.setNamesrvAddr(nameServer);
-        client.setInstanceName(UUID.randomUUID().toString());
-        client.setMqClientApiTimeout(REQUEST_TIMEOUT_MS);
-        return client;
-    }
-
-    static boolean run(String name, Scenario scenario) {
-        long start = System.nanoTime();
-        Remoting test = new Remoting(name);
-        try {
-            scenario.run(test);
-            System.out.printf("ok   %s (%.1f s)%n", name, (System.nanoTime() - start) / 1e9);
-            return true;
-        } catch (Throwable error) {
-            String lines = Arrays.stream(error.getStackTrace()).filter(frame -> frame.getClassName().startsWith("Remoting"))
-                    .map(frame -> "" + frame.getLineNumber()).collect(Collectors.joining(", "));
-            String cause = error.getCause() == null ? "" : "; caused by " + error.getCause();
-            System.out.printf("FAIL %s: %s (lines %s)%n", name, (error + cause).replace('\n', ' '), lines);
-            return false;
-        } finally {
-            test.cleanup.forEach(Runnable::run);
-        }
-    }
-
     public static void main(String[] args) throws Exception {
-        Map<String, Scenario> all = scenarios();
-        List<String> names = args.length > 1 ? List.of(args).subList(1, args.length) : List.copyOf(all.keySet());
-        if (args.length == 0 || !all.keySet().containsAll(names)) {
-            System.err.println("usage: Remoting NAMESERVER [SCENARIO...]; the scenarios are " + all.keySet());
-            System.exit(2);
-        }
-        nameServer = args[0];
+        Map<String, Steps<Remoting>> all = scenarios();
+        List<String> names = selected(args, 1, all.keySet(), "Remoting NAMESERVER");
         Path scratch = Files.createTempDirectory("rocketmq-client");
-        // A client without a name server address would ask a public host for one.
-        System.setProperty("rocketmq.namesrv.domain", "127.0.0.1:1");
-        System.setProperty("rocketmq.client.localOffsetStoreDir", scratch.toString());
-        String logs = System.getProperty("rocketmq.log.root", scratch.toString());
-        System.setProperty("rocketmq.log.root", logs);
-        System.setProperty("rocketmq.client.logRoot", logs);
-
-        admin = configure(new DefaultMQAdminExt(credentials(), REQUEST_TIMEOUT_MS));
-        admin.start();
-        producer = configure(new DefaultMQProducer("producer-" + RUN, credentials()));
-        producer.setSendMsgTimeout(REQUEST_TIMEOUT_MS);
-        producer.start();
+        connect(args[0], scratch);
         reader = configure(new DefaultMQPullConsumer("reader-" + RUN, credentials()));
         reader.start();
 
-        ExecutorService threads = Executors.newCachedThreadPool();
-        List<Future<Boolean>> results = new ArrayList<>();
-        for (String name : names) results.add(threads.submit(() -> run(name, all.get(name))));
-        boolean passed = true;
-        for (Future<Boolean> result : results) passed &= result.get();
-        try (Stream<Path> files = Files.walk(scratch)) {
-            files.sorted(Comparator.reverseOrder()).forEach(file -> file.toFile().delete());
-        }
+        boolean passed = runAll(names, all, Remoting::new);
+        deleteFolder(scratch);
         System.exit(passed ? 0 : 1);
     }
 }

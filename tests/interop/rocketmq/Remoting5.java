@@ -4,8 +4,6 @@ import java.nio.file.*;
 import java.util.*;
 import java.util.concurrent.*;
 import java.util.stream.*;
-import org.apache.rocketmq.acl.common.*;
-import org.apache.rocketmq.client.ClientConfig;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.*;
 import org.apache.rocketmq.client.exception.MQClientException;
@@ -13,38 +11,21 @@ import org.apache.rocketmq.client.producer.*;
 import org.apache.rocketmq.common.TopicConfig;
 import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.*;
-import org.apache.rocketmq.remoting.RPCHook;
-import org.apache.rocketmq.tools.admin.DefaultMQAdminExt;
 
 /**
  * Scenarios for the parts of RocketMQ's remoting protocol that only the 5.x Java client has.
  *
- * <p>Usage: java -cp JARS Remoting5.java NAMESERVER [SCENARIO...]. The system properties are those of Remoting.java.
+ * <p>Usage: java -cp CLASSES:JARS Remoting5 NAMESERVER [SCENARIO...]. The system properties are those of Remoting.java.
  */
 @SuppressWarnings("deprecation")
-public class Remoting5 {
-    static final long TIMEOUT_MS = Long.getLong("timeout", 25) * 1000;
-    static final int REQUEST_TIMEOUT_MS = 10_000;
-    static final String RUN = Long.toString(new Random().nextLong() >>> 24, 36);
-    static String nameServer;
-    static DefaultMQAdminExt admin;
-    static DefaultMQProducer producer;
-
-    interface Scenario {
-        void run(Remoting5 test) throws Exception;
-    }
-
-    static final Map<String, Scenario> SCENARIOS = new TreeMap<>(Map.of(
+public class Remoting5 extends RemotingScenario {
+    static final Map<String, Steps<Remoting5>> SCENARIOS = new TreeMap<>(Map.of(
             "recall", Remoting5::recall, "rewind", Remoting5::rewind, "pop", Remoting5::pop, "pop-retry", Remoting5::popRetry));
 
-    final String topic;
-    final String group;
     final List<String> received = new CopyOnWriteArrayList<>();
-    final List<DefaultMQPushConsumer> consumers = new ArrayList<>();
 
     Remoting5(String name) {
-        topic = name + "-" + RUN;
-        group = "group-" + topic;
+        super(name);
     }
 
     /** The recalled message is due first, so it would have arrived before the other one. */
@@ -132,7 +113,7 @@ public class Remoting5 {
             received.add(attempt);
             return attempt.equals("flaky 0") ? ConsumeConcurrentlyStatus.RECONSUME_LATER : ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
         });
-        consumers.add(consumer);
+        cleanup.add(consumer::shutdown);
         consumer.start();
         var rebalance = consumer.getDefaultMQPushConsumerImpl().getRebalanceImpl();
         var queues = mode == MessageRequestMode.POP ? rebalance.getPopProcessQueueTable() : rebalance.getProcessQueueTable();
@@ -143,81 +124,13 @@ public class Remoting5 {
         return new Message(topic, tag, body.getBytes(UTF_8));
     }
 
-    static void await(String what, Callable<Boolean> condition) throws Exception {
-        long deadline = System.nanoTime() + TIMEOUT_MS * 1_000_000;
-        while (!condition.call()) {
-            check(System.nanoTime() < deadline, "timed out waiting for " + what);
-            Thread.sleep(100);
-        }
-    }
-
-    static void check(boolean condition, String failure) {
-        if (!condition) throw new AssertionError(failure);
-    }
-
-    static void equal(Object expected, Object actual, String what) {
-        check(Objects.equals(expected, actual), what + ": expected " + expected + ", got " + actual);
-    }
-
-    static RPCHook credentials() {
-        String key = System.getProperty("accessKey");
-        String token = System.getProperty("securityToken");
-        if (key == null && token == null) return null;
-        return new AclClientRPCHook(new SessionCredentials(key == null ? "token" : key, System.getProperty("secretKey", "unused"), token));
-    }
-
-    static <C extends ClientConfig> C configure(C client) {
-        client.setNamesrvAddr(nameServer);
-        client.setInstanceName(UUID.randomUUID().toString());
-        client.setMqClientApiTimeout(REQUEST_TIMEOUT_MS);
-        return client;
-    }
-
-    static boolean run(String name, Scenario scenario) {
-        long start = System.nanoTime();
-        Remoting5 test = new Remoting5(name);
-        try {
-            scenario.run(test);
-            System.out.printf("ok   %s (%.1f s)%n", name, (System.nanoTime() - start) / 1e9);
-            return true;
-        } catch (Throwable error) {
-            String lines = Arrays.stream(error.getStackTrace()).filter(frame -> frame.getClassName().startsWith("Remoting"))
-                    .map(frame -> "" + frame.getLineNumber()).collect(Collectors.joining(", "));
-            String cause = error.getCause() == null ? "" : "; caused by " + error.getCause();
-            System.out.printf("FAIL %s: %s (lines %s)%n", name, (error + cause).replace('\n', ' '), lines);
-            return false;
-        } finally {
-            test.consumers.forEach(DefaultMQPushConsumer::shutdown);
-        }
-    }
-
     public static void main(String[] args) throws Exception {
-        List<String> names = args.length > 1 ? List.of(args).subList(1, args.length) : List.copyOf(SCENARIOS.keySet());
-        if (args.length == 0 || !SCENARIOS.keySet().containsAll(names)) {
-            System.err.println("usage: Remoting5 NAMESERVER [SCENARIO...]; the scenarios are " + SCENARIOS.keySet());
-            System.exit(2);
-        }
-        nameServer = args[0];
+        List<String> names = selected(args, 1, SCENARIOS.keySet(), "Remoting5 NAMESERVER");
         Path scratch = Files.createTempDirectory("rocketmq-client");
-        // A client without a name server address would ask a public host for one.
-        System.setProperty("rocketmq.namesrv.domain", "127.0.0.1:1");
-        String logs = System.getProperty("rocketmq.log.root", scratch.toString());
-        System.setProperty("rocketmq.log.root", logs);
+        connect(args[0], scratch);
 
-        admin = configure(new DefaultMQAdminExt(credentials(), REQUEST_TIMEOUT_MS));
-        admin.start();
-        producer = configure(new DefaultMQProducer("producer-" + RUN, credentials()));
-        producer.setSendMsgTimeout(REQUEST_TIMEOUT_MS);
-        producer.start();
-
-        ExecutorService threads = Executors.newCachedThreadPool();
-        List<Future<Boolean>> results = new ArrayList<>();
-        for (String name : names) results.add(threads.submit(() -> run(name, SCENARIOS.get(name))));
-        boolean passed = true;
-        for (Future<Boolean> result : results) passed &= result.get();
-        try (Stream<Path> files = Files.walk(scratch)) {
-            files.sorted(Comparator.reverseOrder()).forEach(file -> file.toFile().delete());
-        }
+        boolean passed = runAll(names, SCENARIOS, Remoting5::new);
+        deleteFolder(scratch);
         System.exit(passed ? 0 : 1);
     }
 }

@@ -158,4 +158,6 @@ class Programs(unittest.TestCase):
         # A client without a name server's address would ask a public host for one.
         settings = f"-Drocketmq.namesrv.domain=127.0.0.1:1 -Djava.net.preferIPv4Stack=true -Duser.home={self.on.folder} -Dtimeout={SOON}"
         path = f"{os.environ['MAGNETAR_ROCKETMQ']}/{jars}/dependency/*"
-        self.passes("java", f"-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx384m {settings} {flags} -cp {path} {HERE / source} {line}")
+        self.on.run(f"-J-XX:TieredStopAtLevel=1 -J-XX:+UseSerialGC -proc:none -d classes -cp {path} -sourcepath {HERE} {HERE / source}", program="javac")
+        main = source.removesuffix(".java")
+        self.passes("java", f"-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Xmx384m {settings} {flags} -cp classes:{path} {main} {line}")
