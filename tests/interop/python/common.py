@@ -38,13 +38,17 @@ class Redirects(urllib.request.HTTPRedirectHandler):
 urllib.request.install_opener(urllib.request.build_opener(Redirects))
 
 
-def admin(method, name, rest, body=None):
-    """Asks the admin REST about a topic; `rest` comes after the topic's path."""
-    url = HTTP_URL + "/admin/v2/" + name.replace("://", "/") + rest
+def call(method, path, body=None):
+    """Sends a request to the admin REST, and returns the parsed response."""
     data = None if body is None else json.dumps(body).encode()
-    with urllib.request.urlopen(urllib.request.Request(url, data, method=method)) as answer:
+    with urllib.request.urlopen(urllib.request.Request(HTTP_URL + path, data, method=method)) as answer:
         text = answer.read()
     return json.loads(text) if text else None
+
+
+def admin(method, name, rest, body=None):
+    """Asks the admin REST about a topic; `rest` comes after the topic's path."""
+    return call(method, "/admin/v2/" + name.replace("://", "/") + rest, body)
 
 
 def backlog(name, subscription):

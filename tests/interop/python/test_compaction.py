@@ -1,27 +1,15 @@
 """Compaction as clients see it: readers and table views over what is left."""
 
-import json
-import time
-import urllib.request
-
 import pulsar
-from common import Case, HTTP_URL, TIMEOUT_MS, topic
-
-
-def path(name):
-    return HTTP_URL + "/admin/v2/" + name.replace("://", "/") + "/compaction"
+from common import Case, TIMEOUT_MS, admin, topic
+from waiting import wait_for
 
 
 def compact(name):
-    urllib.request.urlopen(urllib.request.Request(path(name), method="PUT")).close()
-    give_up = time.monotonic() + TIMEOUT_MS / 1000
-    while time.monotonic() < give_up:
-        with urllib.request.urlopen(path(name)) as answer:
-            status = json.load(answer)
-        if status["status"] != "RUNNING":
-            assert status["status"] == "SUCCESS", status
-            return
-    raise AssertionError("the compaction does not end")
+    admin("PUT", name, "/compaction")
+    wait_for(lambda: admin("GET", name, "/compaction")["status"] != "RUNNING", lambda: "the compaction ends", TIMEOUT_MS / 1000)
+    status = admin("GET", name, "/compaction")
+    assert status["status"] == "SUCCESS", status
 
 
 class Compaction(Case):
@@ -81,8 +69,6 @@ class Compaction(Case):
         table.for_each(lambda key, value: entries.update({key: bytes(value).decode()}))
         self.assertEqual(entries, {"a": "2", "c": "1"})
         self.publish(name, [("b", "3")])
-        give_up = time.monotonic() + TIMEOUT_MS / 1000
-        while table.get("b") is None and time.monotonic() < give_up:
-            pass
+        wait_for(lambda: table.get("b") is not None, seconds=TIMEOUT_MS / 1000)
         self.assertEqual(bytes(table.get("b")).decode(), "3")
         table.close()

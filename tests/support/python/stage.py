@@ -46,8 +46,8 @@ def metric(text, pattern):
     return sum(float(value) for value in re.findall(rf"^{pattern}\S* (\S+)$", text, re.MULTILINE))
 
 
-def scrape(process):
-    with urllib.request.urlopen(process.told["http"] + "/metrics", timeout=SOON) as response:
+def scrape(process, path="/metrics"):
+    with urllib.request.urlopen(process.told["http"] + path, timeout=SOON) as response:
         return response.read().decode()
 
 

@@ -9,6 +9,7 @@ import urllib.error
 import urllib.request
 
 import certificates
+import channels
 import confluent_kafka as rdkafka
 import pika
 from stage import SOON, Stage, full_run_only, wait_for
@@ -66,14 +67,6 @@ class Site(Stage):
         producer.produce(topic, b"x", on_delivery=lambda error, _: errors.append(error and error.name()))
         producer.flush(SOON)
         return errors[0]
-
-
-def is_closed(connection):
-    try:
-        connection.process_data_events(0.1)
-    except pika.exceptions.AMQPConnectionError:
-        return True
-    return False
 
 
 class Certificates(unittest.TestCase):
@@ -137,8 +130,8 @@ class Certificates(unittest.TestCase):
         for name, files in (("first", "partner.pem first.crl"), ("second", "partner.pem first.crl second.crl"), ("guest", "second.crl")):
             on.trust("ca.pem", *files.split())
             ended = connections.pop(name)
-            wait_for(lambda ended=ended: is_closed(ended))
-            self.assertEqual([other for other, connection in connections.items() if is_closed(connection)], [])
+            wait_for(lambda ended=ended: channels.is_closed(ended))
+            self.assertEqual([other for other, connection in connections.items() if channels.is_closed(connection)], [])
             self.assertRaises(OSError, on.status, name, "/admin/v2/tenants")
 
     def test_a_list_counts_with_a_renewed_key_and_another_encoding_of_the_name(self):

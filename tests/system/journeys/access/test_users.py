@@ -9,6 +9,7 @@ import tarfile
 import unittest
 import urllib.request
 
+import channels
 import confluent_kafka as rdkafka
 import pika
 import pulsar
@@ -25,14 +26,6 @@ EVERYTHING = {"configure": ".*", "write": ".*", "read": ".*"}
 
 def amqp(process, user, password=None):
     return pika.BlockingConnection(pika.URLParameters(f"amqp://{user}:{password or password_of(user)}@{process.told['amqp']}"))
-
-
-def is_closed(connection):
-    try:
-        connection.process_data_events(0.1)
-    except pika.exceptions.AMQPConnectionError:
-        return True
-    return False
 
 
 def set_key(on, user):
@@ -400,11 +393,11 @@ class Users(unittest.TestCase):
         (listed,) = on.admin("connections list --protocol amqp")["items"]
         self.assertEqual((listed["user"], listed["broker"]), ("clerk", other.told["http"]))
         on.admin(f"connections close {listed['id']}")
-        wait_for(lambda: is_closed(connection))
+        wait_for(lambda: channels.is_closed(connection))
         for change in ("users update clerk --role clerk --administrator", "users update clerk --no-administrator", f"rules remove public/default {rule['id']}"):
             connection = amqp(other, "clerk")
             on.admin(change)
-            wait_for(lambda connection=connection: is_closed(connection), lambda change=change: change)
+            wait_for(lambda connection=connection: channels.is_closed(connection), lambda change=change: change)
         with self.assertRaises(pika.exceptions.AMQPConnectionError):
             amqp(other, "clerk")
         self.assertIn("clerk", on.run("admin access refusals"))

@@ -8,6 +8,7 @@ import time
 import unittest
 import urllib.parse
 
+import channels
 import confluent_kafka as rdkafka
 import pika
 from confluent_kafka.admin import AdminClient, NewTopic
@@ -69,10 +70,7 @@ class Pages(unittest.TestCase):
         expect(self.page.get_by_role("heading", level=1)).to_contain_text(heading)
 
     def channel(self):
-        connection = self.enterContext(pika.BlockingConnection(pika.URLParameters(f"amqp://{self.on.process.told['amqp']}")))
-        channel = connection.channel()
-        channel.confirm_delivery()
-        return channel
+        return channels.confirming(self.enterContext(channels.connect(self.on)))
 
     def listed_consumers(self, topic):
         """Returns a topic's number of consumers in the console's list, and in the total of `topics list --sort`."""

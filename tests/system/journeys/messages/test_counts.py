@@ -6,7 +6,7 @@ import re
 import time
 import unittest
 
-import pika
+import channels
 import pulsar
 import records
 from stage import Stage, clock_set_back_to, receive, wait_for
@@ -100,7 +100,7 @@ class Counts(unittest.TestCase):
 
     def test_a_queue_counts_the_messages_of_its_batches(self):
         on = self.on
-        connection = pika.BlockingConnection(pika.URLParameters("amqp://" + on.process.told["amqp"].removeprefix("amqp://")))
+        connection = channels.connect(on)
         self.addCleanup(connection.close)
         channel = connection.channel()
         channel.queue_declare("jobs", durable=True)

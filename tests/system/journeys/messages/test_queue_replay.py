@@ -2,7 +2,7 @@
 
 import unittest
 
-import pika
+import channels
 from stage import Stage, wait_for
 
 
@@ -12,8 +12,7 @@ class QueueReplay(unittest.TestCase):
         cls.on = cls.enterClassContext(Stage()).broker("standalone --amqp-port 0")
 
     def setUp(self):
-        parameters = pika.URLParameters(f"amqp://{self.on.process.told['amqp']}")
-        self.channel = self.enterContext(pika.BlockingConnection(parameters)).channel()
+        self.channel = self.enterContext(channels.connect(self.on)).channel()
         self.channel.confirm_delivery()
 
     def ready(self, queue):

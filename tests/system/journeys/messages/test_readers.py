@@ -5,6 +5,7 @@ import signal
 import unittest
 import zlib
 
+import channels
 import confluent_kafka as rdkafka
 import pika
 import pulsar
@@ -59,10 +60,7 @@ class Readers(unittest.TestCase):
         return done.stderr
 
     def channel(self):
-        connection = self.enterContext(pika.BlockingConnection(pika.URLParameters(f"amqp://{self.on.process.told['amqp']}")))
-        channel = connection.channel()
-        channel.confirm_delivery()
-        return channel
+        return channels.confirming(self.enterContext(channels.connect(self.on)))
 
     def test_a_kafka_group_is_previewed_reset_and_deleted_but_not_under_its_members(self):
         on = self.on

@@ -2,8 +2,8 @@
 
 import unittest
 
+import channels
 import confluent_kafka as rdkafka
-import pika
 import records
 from stage import SOON, TOPICS, Stage, full_run_only, metric, receive, wait_for
 
@@ -92,7 +92,7 @@ class Unread(unittest.TestCase):
 
     def test_an_empty_queue_is_not_deleted_as_inactive(self):
         on = self.on
-        with pika.BlockingConnection(pika.URLParameters(f"amqp://{on.process.told['amqp']}")) as connection:
+        with channels.connect(on) as connection:
             connection.channel().queue_declare("jobs", durable=True)
         on.admin("topics create other")
         on.admin("namespaces set-inactive-topic-policies public/default -t 1s -m delete_when_subscriptions_caught_up")

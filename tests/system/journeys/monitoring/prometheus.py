@@ -8,7 +8,6 @@ import urllib.error
 import urllib.parse
 import urllib.request
 
-import pika
 import yaml
 from stage import ROOT, SOON, wait_for
 
@@ -29,18 +28,6 @@ def quick_rules(waits=False):
 
     rules = RULES if waits else re.sub(r" +for: .*\n", "", RULES)
     return re.sub(r"\b(\d+)([mh])\b", shorten, rules)
-
-
-def kafka_settings(on):
-    return {"bootstrap.servers": on.process.told["kafka"], "log_level": 0}
-
-
-def amqp_channel(on):
-    host, port = on.process.told["amqp"].removeprefix("amqp://").split(":")
-    connection = pika.BlockingConnection(pika.ConnectionParameters(host, int(port), heartbeat=0))
-    channel = connection.channel()
-    channel.confirm_delivery()
-    return channel
 
 
 class Prometheus:

@@ -14,17 +14,12 @@ import signal
 import time
 import unittest
 
+import channels
 import confluent_kafka as rdkafka
+import records
 import yaml
 from certificates import self_signed
-from monitoring.prometheus import (
-    LISTENERS,
-    RULES,
-    Prometheus,
-    amqp_channel,
-    kafka_settings,
-    quick_rules,
-)
+from monitoring.prometheus import LISTENERS, RULES, Prometheus, quick_rules
 from stage import BINARY, IS_FULL, ROOT, SOON, TOPICS, Stage, wait_for
 
 ALERTS = {rule["alert"].removeprefix("Magnetar"): rule for group in yaml.safe_load(RULES)["groups"] for rule in group["rules"]}
@@ -115,18 +110,18 @@ class Scenarios:
     @causes("OldTransaction", "OldBacklog", "KafkaGroupStalled", "KafkaLagGrowing", "QueueWithoutConsumers", "UnroutableMessages", "TopicsOverQuota", "StorageQuota")
     def clients_misbehave(self):
         on = self.on
-        producer = rdkafka.Producer(kafka_settings(on) | {"transactional.id": "stuck", "transaction.timeout.ms": 900_000})
+        producer = rdkafka.Producer(records.settings(on) | {"transactional.id": "stuck", "transaction.timeout.ms": 900_000})
         producer.init_transactions(SOON)
         producer.begin_transaction()
         producer.produce("undecided", b"x")
         producer.flush(SOON)
-        fast = rdkafka.Producer(kafka_settings(on))
+        fast = rdkafka.Producer(records.settings(on))
         for topic in ["lagging"] + ["flooded"] * 11_000:
             fast.produce(topic, b"x")
         fast.flush(SOON)
-        stuck, slow = (rdkafka.Consumer(kafka_settings(on) | {"group.id": group}) for group in ("stuck", "slow"))
+        stuck, slow = (rdkafka.Consumer(records.settings(on) | {"group.id": group}) for group in ("stuck", "slow"))
         stuck.commit(offsets=[rdkafka.TopicPartition("lagging", 0, 0)], asynchronous=False)
-        channel = amqp_channel(on)
+        channel = channels.confirming(channels.connect(on))
         channel.queue_declare("forgotten", durable=True)
         channel.basic_publish("", "forgotten", "x")
         on.admin("topics create-subscription full -s s")

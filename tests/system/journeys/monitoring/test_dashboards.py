@@ -5,15 +5,10 @@ import math
 import os
 import unittest
 
+import channels
 import confluent_kafka as rdkafka
-from monitoring.prometheus import (
-    LISTENERS,
-    SHIPPED,
-    Prometheus,
-    amqp_channel,
-    kafka_settings,
-    quick_rules,
-)
+import records
+from monitoring.prometheus import LISTENERS, SHIPPED, Prometheus, quick_rules
 from stage import IS_FULL, SOON, TOPICS, Stage, receive, wait_for
 
 CLUSTER_ONLY = "Only the bookies of a cluster export this metric."
@@ -29,11 +24,11 @@ class Traffic:
         self.consumer = on.client.subscribe("events", "s")
         self.producer = on.client.create_producer("events")
         on.admin("topics create-partitioned-topic orders -p 4")
-        self.kafka_producer = rdkafka.Producer(kafka_settings(on))
-        self.group = rdkafka.Consumer(kafka_settings(on) | {"group.id": "billing", "auto.offset.reset": "earliest"})
+        self.kafka_producer = rdkafka.Producer(records.settings(on))
+        self.group = rdkafka.Consumer(records.settings(on) | {"group.id": "billing", "auto.offset.reset": "earliest"})
         on.callback(self.group.close)
         self.group.subscribe(["orders"])
-        self.channel = amqp_channel(on)
+        self.channel = channels.confirming(channels.connect(on))
         self.channel.queue_declare("jobs", durable=True)
         self.channel.queue_declare("history", durable=True, arguments={"x-queue-type": "stream"})
         self.channel.basic_publish("", "history", "a stream needs no consumer")

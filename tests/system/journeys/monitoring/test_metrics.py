@@ -5,31 +5,22 @@ The test of a mixed cluster gets release 6abd530 as test_upgrade.py does.
 
 import re
 import unittest
-import urllib.request
 
+import channels
 import confluent_kafka as rdkafka
-from monitoring.prometheus import (
-    LISTENERS,
-    Prometheus,
-    amqp_channel,
-    kafka_settings,
-)
-from stage import BINARY, IS_FULL, SOON, Stage, wait_for
+import records
+from monitoring.prometheus import LISTENERS, Prometheus
+from stage import BINARY, IS_FULL, SOON, Stage, scrape, wait_for
 
 PATHS = ("/metrics/summary", "/metrics/")
 DEFAULT = "persistent://public/default/"
-
-
-def page(broker, path):
-    with urllib.request.urlopen(broker.told["http"] + path, timeout=SOON) as response:
-        return response.read().decode()
 
 
 def series(brokers, path, name, *labels):
     """Returns the values of some labels and of the metric itself, for each of its series at any of the brokers."""
     found = []
     for broker in brokers:
-        for pairs, value in re.findall(rf"^{name}\{{(.*)\}} (\S+)$", page(broker, path), re.MULTILINE):
+        for pairs, value in re.findall(rf"^{name}\{{(.*)\}} (\S+)$", scrape(broker, path), re.MULTILINE):
             own = dict(re.findall(r'(\w+)="(.*?)"', pairs))
             # Only /metrics/ has the broker's own cursors.
             if own.get("subscription") != "__compaction":
@@ -43,14 +34,14 @@ def expect(brokers, name, labels, expected, paths=PATHS):
 
 
 def commit(on, group, topic, offsets):
-    consumer = rdkafka.Consumer(kafka_settings(on) | {"group.id": group})
+    consumer = rdkafka.Consumer(records.settings(on) | {"group.id": group})
     consumer.commit(offsets=[rdkafka.TopicPartition(topic, *position) for position in offsets.items()], asynchronous=False)
     consumer.close()
 
 
 def produce(on, topic, counts):
     on.admin(f"topics create-partitioned-topic {topic} -p {len(counts)}")
-    producer = rdkafka.Producer(kafka_settings(on))
+    producer = rdkafka.Producer(records.settings(on))
     for partition, count in enumerate(counts):
         for _ in range(count):
             producer.produce(topic, b"x", partition=partition)
@@ -130,7 +121,7 @@ class Metrics(unittest.TestCase):
 
     def test_a_backlog_keeps_its_metrics_after_a_restart_without_clients(self):
         on = self.on.broker(f"standalone {LISTENERS}")
-        channel = amqp_channel(on)
+        channel = channels.confirming(channels.connect(on))
         for queue, kind, length in (("jobs", "classic", 30), ("empty", "quorum", 0), ("history", "stream", 7)):
             channel.queue_declare(queue, durable=True, arguments={"x-queue-type": kind})
             for _ in range(length):
@@ -150,7 +141,7 @@ class Metrics(unittest.TestCase):
             expect(brokers, "rabbitmq_queue_consumers", ["queue"], [(queue, 0) for queue, _ in lengths])
             expect(brokers, "kafka_consumergroup_lag", ["topic"], [("t", 5)])
             self.assertIn(("jobs", "amqp", 29), series(brokers, PATHS[0], "pulsar_subscription_back_log", "topic", "subscription"))
-            self.assertNotIn("/jobs", "".join(re.findall("pulsar_producers_count.*", page(on.process, "/metrics/"))), "a scrape loads no topic")
+            self.assertNotIn("/jobs", "".join(re.findall("pulsar_producers_count.*", scrape(on.process, "/metrics/"))), "a scrape loads no topic")
             # Another client loads the topic, but not the queue.
             on.admin("topics stats jobs")
             expect(brokers, "rabbitmq_queue_messages", ["queue"], lengths)
@@ -160,7 +151,7 @@ class Metrics(unittest.TestCase):
         produce(on, "t", range(1, 31))
         for group in range(7):
             commit(on, f"g{group}", "t", dict.fromkeys(range(30), 0))
-        channel = amqp_channel(on)
+        channel = channels.confirming(channels.connect(on))
         for number in range(210):
             channel.queue_declare(f"q{number}", durable=True)
         channel.queue_declare("in-memory", exclusive=True)
@@ -182,7 +173,7 @@ class Metrics(unittest.TestCase):
         on.send(topic, "x")
         produce(on, "t", [2])
         commit(on, topic, "t", {0: 1})
-        channel = amqp_channel(on)
+        channel = channels.confirming(channels.connect(on))
         channel.queue_declare(name, durable=True)
         channel.basic_publish("", name, "x")
         for prometheus in prometheuses:

@@ -8,6 +8,7 @@ import unittest
 
 import confluent_kafka as rdkafka
 import pulsar
+import records
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import (
     ExportTraceServiceRequest,
 )
@@ -20,12 +21,8 @@ def traceparent(number, flags="01"):
     return f"00-{number:032x}-{PRODUCER_SPAN}-{flags}"
 
 
-def kafka_settings(on):
-    return {"bootstrap.servers": on.process.told["kafka"]}
-
-
 def read_with_kafka(on, topic, count):
-    consumer = rdkafka.Consumer(kafka_settings(on) | {"group.id": "reader", "enable.auto.commit": False})
+    consumer = rdkafka.Consumer(records.settings(on) | {"group.id": "reader", "enable.auto.commit": False})
     consumer.assign([rdkafka.TopicPartition(topic, 0, 0)])
     assert len(consumer.consume(count, SOON)) == count
     consumer.close()
@@ -55,7 +52,7 @@ class Monitoring(unittest.TestCase):
         read_with_kafka(on, "t", 6)
         self.assertRaises(pulsar.ConsumerBusy, on.client.subscribe, "t", "s")
         on.open(f"{TOPICS}/missing/stats")
-        rdkafka.Consumer(kafka_settings(on) | {"group.id": "g"}).list_topics("missing", SOON)
+        rdkafka.Consumer(records.settings(on) | {"group.id": "g"}).list_topics("missing", SOON)
         for path in ("/metrics/", "/metrics/summary"):
             text = on.text(path)
             counts = [metric(text, f"magnetar_{kind}_latency_seconds_count") for kind in ("publish", "delivery")]
@@ -75,11 +72,11 @@ class Monitoring(unittest.TestCase):
         wait_for(lambda: len(on.admin("brokers list standalone")) == 2)
         on.admin("namespaces set-retention public/default --time -1 --size -1")
         on.admin("topics create-partitioned-topic t -p 16")
-        producer = rdkafka.Producer(kafka_settings(on))
+        producer = rdkafka.Producer(records.settings(on))
         for number in range(160):
             producer.produce("t", b"x", partition=number % 16)
         self.assertEqual(producer.flush(SOON), 0)
-        consumer = rdkafka.Consumer(kafka_settings(on) | {"group.id": "g"})
+        consumer = rdkafka.Consumer(records.settings(on) | {"group.id": "g"})
         for offset in (4, 7):
             consumer.commit(offsets=[rdkafka.TopicPartition("t", number, offset) for number in range(16)], asynchronous=False)
             lag = 16 * (10 - offset)
@@ -112,7 +109,7 @@ class Monitoring(unittest.TestCase):
         consumers = [on.client.subscribe("t", "alone"), on.client.subscribe("t", "shared", pulsar.ConsumerType.Shared)]
         parents = [traceparent(1), traceparent(9, "00"), "nonsense", traceparent(2)]
         on.send("t", "abcd", lambda n: {"properties": {"traceparent": parents[n]}}, batch=4, compression_type=pulsar.CompressionType.LZ4)
-        producer = rdkafka.Producer(kafka_settings(on))
+        producer = rdkafka.Producer(records.settings(on))
         producer.produce("t", b"e", headers={"traceparent": traceparent(3)})
         producer.flush(SOON)
         for consumer in consumers:

@@ -10,6 +10,7 @@ import json
 import sys
 import tarfile
 
+import channels
 import confluent_kafka as rdkafka
 import pika
 import pulsar
@@ -54,10 +55,7 @@ def unpack(release, folder):
 
 
 def amqp_channel(on):
-    connection = on.enter_context(pika.BlockingConnection(pika.URLParameters(f"amqp://{on.process.told['amqp']}?heartbeat=0")))
-    channel = connection.channel()
-    channel.confirm_delivery()
-    return channel
+    return channels.confirming(on.enter_context(channels.connect(on)))
 
 
 def subscribe(on, topic, subscription, **options):

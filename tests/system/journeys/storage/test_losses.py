@@ -4,6 +4,7 @@ import re
 import shutil
 import unittest
 
+import channels
 import confluent_kafka as rdkafka
 import pika
 import pulsar
@@ -49,8 +50,7 @@ class Standalone(unittest.TestCase):
         return preview
 
     def channel(self):
-        host, port = self.on.process.told["amqp"].removeprefix("amqp://").split(":")
-        return pika.BlockingConnection(pika.ConnectionParameters(host, int(port))).channel()
+        return channels.connect(self.on).channel()
 
     def test_the_readers_of_every_protocol_pass_an_accepted_gap_and_kafka_keeps_its_offsets(self):
         on = self.on

@@ -4,8 +4,8 @@ import queue
 import sys
 import unittest
 
+import channels
 import confluent_kafka as rdkafka
-import pika
 import pulsar
 import records
 from stage import ROOT, SOON, Stage, metric, receive, scrape, wait_for
@@ -80,7 +80,7 @@ class Quotas(unittest.TestCase):
         self.assertEqual({results.get(timeout=SOON) for _ in received}, {pulsar.Result.Ok})
 
     def amqp_channel(self):
-        connection = self.enterContext(pika.BlockingConnection(pika.URLParameters(f"amqp://{self.on.process.told['amqp']}")))
+        connection = self.enterContext(channels.connect(self.on))
         # The connection closes only when its messages are stored.
         self.addCleanup(self.on.admin, "namespaces remove-storage-quota public/default")
         return connection.channel()

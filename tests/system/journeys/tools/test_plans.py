@@ -7,6 +7,7 @@ import shlex
 import subprocess
 import unittest
 
+import channels
 import confluent_kafka as rdkafka
 import pika
 import pulsar
@@ -236,7 +237,7 @@ class Plans(unittest.TestCase):
         self.assertEqual((self.on_terminal(f"{line} --yes", "")[0], self.lag("asked")), (0, 0))
 
     def test_a_queues_messages_are_counted_before_a_purge(self):
-        connection = self.enterContext(pika.BlockingConnection(pika.URLParameters(f"amqp://{self.on.process.told['amqp']}")))
+        connection = self.enterContext(channels.connect(self.on))
         channel = connection.channel()
         channel.confirm_delivery()
         channel.queue_declare("jobs", durable=True)
@@ -254,7 +255,7 @@ class Plans(unittest.TestCase):
         self.assertEqual([self.loses(f"queues {verb} reminders") for verb in ("purge", "delete")], [1, 1])
 
     def test_a_purge_does_not_count_the_dead_letters_that_wait_for_their_target(self):
-        channel = self.enterContext(pika.BlockingConnection(pika.URLParameters(f"amqp://{self.on.process.told['amqp']}"))).channel()
+        channel = self.enterContext(channels.connect(self.on)).channel()
         channel.confirm_delivery()
         channel.queue_declare("strict", durable=True, arguments={
             "x-queue-type": "quorum", "x-overflow": "reject-publish", "x-dead-letter-strategy": "at-least-once",
