@@ -19,7 +19,7 @@ use magnetar_proto_pulsar::api::command_subscribe::SubType;
 use magnetar_tests::raw::{Connection, metadata};
 use std::sync::Barrier;
 
-use super::{WINDOW, address, bare, receipt};
+use super::{WINDOW, address, bare};
 use crate::server::Server;
 
 const FEW: usize = 1;
@@ -140,7 +140,7 @@ fn publish(producer: &mut Connection, messages: std::ops::Range<u64>, payload: &
             producer.publish_all(1, burst.clone().map(|number| (metadata(number), payload)))?;
             sent = burst.end;
         } else {
-            receipt(producer)?;
+            producer.expect_receipt()?;
             acknowledged += 1;
         }
     }

@@ -12,8 +12,6 @@ mod memory;
 mod sharing;
 
 use anyhow::{Context, Result, bail};
-use magnetar_proto_pulsar::Command;
-use magnetar_tests::raw::Connection;
 
 use crate::load::Load;
 use crate::server::{self, Server};
@@ -75,9 +73,4 @@ fn keep_up(binary: &std::path::Path, server: &Server) -> Result<()> {
 
 fn address(server: &Server) -> &str {
     server.service_url().trim_start_matches("pulsar://")
-}
-
-/// Waits for the next send receipt.
-fn receipt(connection: &mut Connection) -> Result<()> {
-    connection.expect(|frame| matches!(frame.command, Command::SendReceipt(_)).then_some(()))
 }

@@ -8,7 +8,7 @@ use magnetar_tests::raw::{Connection, metadata};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use super::{WINDOW, address, receipt};
+use super::{WINDOW, address};
 use crate::server::Server;
 
 const MESSAGES: u64 = 300_000;
@@ -104,7 +104,7 @@ fn measure(server: &Server, kind: SubType, messages: u64, phase: &str) -> Result
                 sent = burst.end;
                 continue;
             }
-            receipt(&mut producer)?;
+            producer.expect_receipt()?;
             acknowledged += 1;
         }
         magnetar_tests::wait::until("all messages", std::time::Duration::from_secs(60), || {

@@ -8,14 +8,14 @@ mod ledger;
 mod sigkill;
 mod sigterm;
 
+use magnetar_tests::{env_number, sample_or_full};
+
 /// The number of different amounts of work after which a process is killed.
 const STEPS: u64 = 20;
 
 /// Returns how often each process is killed. MAGNETAR_CHAOS_ROUNDS overrides the number.
 fn rounds() -> u64 {
-    let configured = std::env::var("MAGNETAR_CHAOS_ROUNDS").ok();
-    let default = magnetar_tests::sample_or_full(8, STEPS);
-    configured.map_or(default, |text| text.parse().expect("MAGNETAR_CHAOS_ROUNDS is a number"))
+    env_number("MAGNETAR_CHAOS_ROUNDS", sample_or_full(8, STEPS))
 }
 
 /// Returns the amount of work of a round, below [`STEPS`]. A run with fewer rounds covers the same range in larger steps.

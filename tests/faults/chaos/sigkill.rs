@@ -153,7 +153,7 @@ fn read_back(address: &str, topic: &str, subscription: &str, marker: u64, histor
     connection.create_producer(1, topic)?;
     history.record(sent(marker));
     connection.publish(1, 0, &marker.to_be_bytes())?;
-    connection.expect(|frame| matches!(frame.command, Command::SendReceipt(_)).then_some(()))?;
+    connection.expect_receipt()?;
     let session = history.session(READ_BACK);
     connection.subscribe(1, topic, subscription, SubType::Exclusive)?;
     read_up_to(connection, session, marker, history).map(drop)

@@ -98,7 +98,6 @@ impl Drop for CustomStandalone {
 
 /// Publishes one message as producer 1, and waits for its receipt.
 pub(crate) fn publish_one(client: &mut Connection) -> Result<()> {
-    use magnetar_proto_pulsar::Command;
     client.publish(1, 0, b"stored")?;
-    client.expect(|frame| matches!(frame.command, Command::SendReceipt(_)).then_some(()))
+    client.expect_receipt()
 }

@@ -15,12 +15,6 @@ use std::time::Duration;
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns how often the disk is filled. `MAGNETAR_FULL_DISKS` overrides the number.
-fn rounds() -> u32 {
-    let configured = std::env::var("MAGNETAR_FULL_DISKS").ok();
-    configured.map_or(2, |text| text.parse().expect("MAGNETAR_FULL_DISKS is a number"))
-}
-
 #[test]
 fn a_standalone_makes_topics_again_soon_after_its_disk_was_full() -> Result<()> {
     match disk::enter()? {
@@ -64,7 +58,7 @@ async fn fill_repeatedly() -> Result<()> {
     let topic = "persistent://public/default/open";
     let clock = Arc::new(SystemClock::default());
     let publisher = Publisher::start(clock.clone(), vec![standalone.broker_address()], topic.into(), 100);
-    for round in 0..rounds() {
+    for round in 0..disk::fill_rounds() {
         let before = publisher.receipts();
         wait::until("messages are accepted", RECOVERY_TIMEOUT, || {
             (publisher.receipts() > before + 20).then_some(())

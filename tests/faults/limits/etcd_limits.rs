@@ -12,7 +12,7 @@ mod watches;
 use anyhow::Result;
 use magnetar_common::clock::SystemClock;
 use magnetar_common::metadata::{EtcdConfig, EtcdStore, WatchEvent};
-use magnetar_tests::etcd::{Etcd, program};
+use magnetar_tests::etcd::{Etcd, program_or_skip};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,13 +21,10 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts a single-member etcd with `flags`. Prints the reason and returns `None` if etcd is unavailable.
 fn etcd(test: &str, flags: &[String]) -> Result<Option<Etcd>> {
-    match program() {
-        Ok(program) => Etcd::start_with(program, "http", flags).map(Some),
-        Err(reason) => {
-            println!("SKIPPED limits/{test}: {reason}");
-            Ok(None)
-        }
-    }
+    let Some(program) = program_or_skip(&format!("limits/{test}")) else {
+        return Ok(None);
+    };
+    Etcd::start_with(program, "http", flags).map(Some)
 }
 
 fn clock() -> Arc<SystemClock> {
@@ -41,14 +38,6 @@ async fn store(url: &str) -> Result<EtcdStore> {
 /// Connects a raw etcd client that bypasses the store.
 async fn raw(etcd: &Etcd) -> Result<etcd_client::Client> {
     Ok(etcd_client::Client::connect([etcd.address()], None).await?)
-}
-
-/// Awaits `future`, and panics with the description `what` if it times out.
-async fn within_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
-    match tokio::time::timeout(STEP_TIMEOUT, future).await {
-        Ok(outcome) => outcome,
-        Err(_) => panic!("timed out after {STEP_TIMEOUT:?} waiting for: {what}"),
-    }
 }
 
 /// Formats a watch event as a short string for comparisons.

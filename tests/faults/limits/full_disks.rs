@@ -29,11 +29,6 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// Time without an acknowledged add after which the bookie counts as blocked by the full disk.
 const QUIET: Duration = Duration::from_secs(1);
 
-fn rounds() -> u32 {
-    let configured = std::env::var("MAGNETAR_FULL_DISKS").ok();
-    configured.map_or(2, |text| text.parse().expect("MAGNETAR_FULL_DISKS is a number"))
-}
-
 fn payload(entry: u64) -> Vec<u8> {
     entry.to_be_bytes().into_iter().cycle().take(PAYLOAD_BYTES).collect()
 }
@@ -149,7 +144,7 @@ fn a_bookie_outlives_a_disk_that_others_fill_and_empty() -> Result<()> {
     let home = tempfile::tempdir()?;
     let disk = Disk::mount(&home.path().join("disk"), 256, 2000)?;
     with_bookie(home.path(), &disk.root().join("journal"), &disk.root().join("ledgers"), |bookie, writer| {
-        for round in 0..rounds() {
+        for round in 0..disk::fill_rounds() {
             disk.fill()?;
             writer.wait_until_blocked();
             if round % 2 == 1 {
@@ -182,7 +177,7 @@ fn a_bookie_outlives_a_full_disk_of_entry_logs_beside_a_journal_with_space() -> 
     ];
     let [journal, ledgers] = disks.each_ref().map(Disk::root);
     with_bookie(home.path(), &journal.join("journal"), &ledgers.join("ledgers"), |_, writer| {
-        for round in 0..rounds() {
+        for round in 0..disk::fill_rounds() {
             // The two disks are filled alternately, because either one alone must block writes.
             let full = &disks[(round as usize + 1) % disks.len()];
             full.fill()?;

@@ -26,7 +26,7 @@ fn publish(server: &Standalone, numbers: std::ops::Range<u64>) -> Result<()> {
     connection.create_producer(1, TOPIC)?;
     for number in numbers {
         connection.publish(1, number, &number.to_be_bytes())?;
-        connection.expect(|frame| matches!(frame.command, Frame::SendReceipt(_)).then_some(()))?;
+        connection.expect_receipt()?;
     }
     Ok(())
 }
@@ -150,12 +150,8 @@ fn tool(words: &str, etcd: &Etcd) -> Result<(bool, String)> {
 /// With three replicas on three bookies there is no spare bookie to re-replicate to.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_of_three_bookies_loses_its_disk_in_turn_and_no_message_is_lost() -> Result<()> {
-    let program = match etcd::program() {
-        Ok(program) => program,
-        Err(reason) => {
-            println!("SKIPPED limits/lost_disks: {reason}");
-            return Ok(());
-        }
+    let Some(program) = etcd::program_or_skip("limits/lost_disks") else {
+        return Ok(());
     };
     let layout = Layout { bookie_flags: &["--session-timeout", "3"], ..Layout::local(1) };
     let mut cluster = Cluster::start(program, &layout)?;
@@ -200,12 +196,8 @@ async fn each_of_three_bookies_loses_its_disk_in_turn_and_no_message_is_lost() -
 
 #[test]
 fn a_mistyped_bookie_or_cluster_name_is_reported() -> Result<()> {
-    let program = match etcd::program() {
-        Ok(program) => program,
-        Err(reason) => {
-            println!("SKIPPED limits/lost_disks: {reason}");
-            return Ok(());
-        }
+    let Some(program) = etcd::program_or_skip("limits/lost_disks") else {
+        return Ok(());
     };
     let empty_etcd = Etcd::start(program.clone())?;
     for verb in ["forget a", "drain a", "drain a --cancel", "readmit a", "under-replicated"] {

@@ -19,16 +19,11 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(90);
 /// Starts a cluster whose leases are long enough to survive a slow disk. Prints the reason and returns `None`
 /// if etcd is unavailable.
 fn cluster(brokers: usize) -> Result<Option<Cluster>> {
-    match etcd::program() {
-        Ok(program) => {
-            let layout = Layout { broker_flags: &["--lease", "30"], ..Layout::local(brokers) };
-            Cluster::start(program, &layout).map(Some)
-        }
-        Err(reason) => {
-            println!("SKIPPED limits/outside: {reason}");
-            Ok(None)
-        }
-    }
+    let Some(program) = etcd::program_or_skip("limits/outside") else {
+        return Ok(None);
+    };
+    let layout = Layout { broker_flags: &["--lease", "30"], ..Layout::local(brokers) };
+    Cluster::start(program, &layout).map(Some)
 }
 
 /// Returns an external URL of `broker`, which differs from the address that it advertises.

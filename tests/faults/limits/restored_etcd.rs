@@ -1,36 +1,20 @@
 //! Tests an etcd that is restored from an older backup while the bookies keep all later data, so that ledger
 //! ids are allocated a second time.
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use magnetar_proto_pulsar::api::{MessageIdData, command_subscribe::SubType};
 use magnetar_proto_pulsar::{Command, entry};
-use magnetar_tests::cluster::Broker;
+use magnetar_tests::cluster::{Broker, start_bookie};
 use magnetar_tests::etcd::{self, Etcd};
-use magnetar_tests::process::free_ports;
 use magnetar_tests::raw::Connection;
-use magnetar_tests::role::Role;
 use magnetar_tests::site::Site;
 use magnetar_tests::{checker, wait};
-use std::path::Path;
 use std::time::Duration;
 
 const TOPICS: usize = 3;
 const SUBSCRIPTION: &str = "s";
 /// Timeout for a failover. A killed broker owns its topics until its lease expires.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
-
-fn start_bookie(etcd: &Etcd, dir: &Path) -> Result<Role> {
-    let ports = free_ports()?;
-    let words = format!(
-        "bookie --metadata {} --journal-dir {} --ledger-dir {} --bind 127.0.0.1 --port {} --http-port {}",
-        etcd.url(),
-        dir.join("journal").display(),
-        dir.join("ledgers").display(),
-        ports.0,
-        ports.1
-    );
-    Role::start(words.split(' '))
-}
 
 /// Connects to the topic's owner, retrying the lookup during a failover.
 async fn connected(broker: &Broker, topic: &str) -> Result<Connection> {
@@ -64,7 +48,7 @@ async fn use_topic(broker: &Broker, topic: &str, count: u64) -> Result<()> {
     connection.create_producer(1, topic)?;
     for number in 0..count {
         connection.publish(1, number, &payload(topic, number))?;
-        connection.expect(|frame| matches!(frame.command, Command::SendReceipt(_)).then_some(()))?;
+        connection.expect_receipt()?;
     }
     connection.flow(1, 1000)?;
     let received = (0..count).map(|_| Ok(message(&mut connection)?.0)).collect::<Result<Vec<_>>>()?;
@@ -92,24 +76,21 @@ async fn stored(broker: &Broker, topic: &str) -> Result<Vec<Vec<u8>>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn topics_made_after_a_restore_of_etcd_hold_their_own_messages_and_no_others() -> Result<()> {
-    let program = match etcd::program() {
-        Ok(program) => program,
-        Err(reason) => {
-            println!("SKIPPED limits restored_etcd: {reason}");
-            return Ok(());
-        }
+    let Some(program) = etcd::program_or_skip("limits restored_etcd") else {
+        return Ok(());
     };
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("etcd");
     let backup = dir.path().join("backup");
     // This `--data-dir` overrides the default one, because etcd uses the last occurrence of a flag.
     let mut etcd = Etcd::start_with(program, "http", &[format!("--data-dir={}", data.display())])?;
-    let bookies = (0..3).map(|number| start_bookie(&etcd, &dir.path().join(number.to_string())));
+    let bookies =
+        (0..3).map(|number| start_bookie(&Site::local(), &etcd, &dir.path().join(number.to_string()), &[]));
     let _bookies = bookies.collect::<Result<Vec<_>>>()?;
     let mut broker = Broker::start(&Site::local(), &etcd, &[])?;
     use_topic(&broker, "persistent://public/default/first", 2).await?;
     etcd.kill()?;
-    copy(&data, &backup)?;
+    etcd::copy_data(&data, &backup)?;
     etcd.restart()?;
     for topic in 0..TOPICS {
         use_topic(&broker, &format!("persistent://public/default/lost-{topic}"), 9).await?;
@@ -118,7 +99,7 @@ async fn topics_made_after_a_restore_of_etcd_hold_their_own_messages_and_no_othe
     broker.role.kill()?;
     etcd.kill()?;
     std::fs::remove_dir_all(&data)?;
-    copy(&backup, &data)?;
+    etcd::copy_data(&backup, &data)?;
     etcd.restart()?;
     let mut broker = Broker::start(&Site::local(), &etcd, &[])?;
     let topics = (0..TOPICS).map(|topic| format!("persistent://public/default/new-{topic}"));
@@ -143,11 +124,5 @@ async fn topics_made_after_a_restore_of_etcd_hold_their_own_messages_and_no_othe
     }
     let first = "persistent://public/default/first";
     assert_eq!(stored(&broker, first).await?, [payload(first, 0), payload(first, 1)]);
-    Ok(())
-}
-
-fn copy(from: &Path, to: &Path) -> Result<()> {
-    let status = std::process::Command::new("cp").arg("-a").args([from, to]).status().context("run cp")?;
-    anyhow::ensure!(status.success(), "cp: {status}");
     Ok(())
 }

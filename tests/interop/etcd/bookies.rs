@@ -1,6 +1,6 @@
 //! Tests `magnetar bookie` processes that share an etcd, using Magnetar's ledger client.
 
-use super::support::{etcd, ran, raw, store, until, within_timeout};
+use super::support::{etcd, ran, raw, store, until};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use magnetar_common::metadata::{MetadataStore, SharedMetadata};
@@ -10,6 +10,7 @@ use magnetar_proto_base::ids::EntryId;
 use magnetar_tests::etcd::Etcd;
 use magnetar_tests::process::free_ports;
 use magnetar_tests::role::{Role, failed_start};
+use magnetar_tests::wait::within_timeout;
 use std::collections::BTreeMap;
 use std::net::TcpStream;
 use std::path::Path;

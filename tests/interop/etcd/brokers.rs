@@ -2,9 +2,9 @@
 
 use super::support::{STEP_TIMEOUT, ran};
 use anyhow::{Context, Result, ensure};
-use magnetar_proto_pulsar::Command;
 use magnetar_tests::checker::owner;
 use magnetar_tests::cluster::{Broker, Cluster, Layout};
+use magnetar_tests::etcd::program_or_skip;
 use magnetar_tests::http::{self, HttpResponse};
 use magnetar_tests::process::binary;
 use magnetar_tests::raw::Connection;
@@ -41,19 +41,15 @@ fn publish(broker: &str, topic: &str, count: u64) -> Result<()> {
     connection.create_producer(1, topic)?;
     for number in 0..count {
         connection.publish(1, number, &number.to_be_bytes())?;
-        connection.expect(|frame| matches!(frame.command, Command::SendReceipt(_)).then_some(()))?;
+        connection.expect_receipt()?;
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_brokers_share_a_namespace_and_each_answers_for_both() -> Result<()> {
-    let program = match magnetar_tests::etcd::program() {
-        Ok(program) => program,
-        Err(reason) => {
-            println!("SKIPPED interop/etcd: {reason}");
-            return Ok(());
-        }
+    let Some(program) = program_or_skip("interop/etcd") else {
+        return Ok(());
     };
     // No broker is killed in this test, so the lease is long enough to survive a slow disk.
     let layout = Layout { broker_flags: &["--lease", "30"], ..Layout::local(2) };

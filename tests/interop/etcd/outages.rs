@@ -1,10 +1,11 @@
 //! Tests watches, leases and writes while etcd or the connection to it fails.
 
-use super::support::{bytes, clock, etcd, event_text, ran, raw, store, until, within_timeout};
+use super::support::{bytes, clock, etcd, event_text, ran, raw, store, until};
 use anyhow::Result;
 use magnetar_common::clock::Clock;
 use magnetar_common::metadata::{EtcdConfig, EtcdStore, Expect, MetadataError, MetadataStore};
 use magnetar_tests::proxy::{Mode, Proxy};
+use magnetar_tests::wait::within_timeout;
 use std::time::Duration;
 
 #[tokio::test]

@@ -1,12 +1,13 @@
 //! Tests that the etcd store satisfies the metadata contract on a real etcd, and uses the same key layout as
 //! Pulsar.
 
-use super::support::{bytes, clock, etcd, event_text, ran, raw, store, within_timeout};
+use super::support::{bytes, clock, etcd, event_text, ran, raw, store};
 use anyhow::Result;
 use futures::future::join_all;
 use magnetar_common::metadata::{
     EtcdConfig, EtcdStore, Expect, MetadataError, MetadataStore, Op, Version, conformance,
 };
+use magnetar_tests::wait::within_timeout;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -5,7 +5,8 @@ use anyhow::Result;
 use bytes::Bytes;
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_common::metadata::{EtcdConfig, EtcdStore, WatchEvent};
-use magnetar_tests::etcd::{Etcd, program};
+use magnetar_tests::etcd::{Etcd, program_or_skip};
+use magnetar_tests::wait::within_timeout;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,13 +18,10 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts a private etcd. Prints the reason and returns `None` if etcd is unavailable.
 pub(crate) fn etcd() -> Result<Option<Etcd>> {
-    match program() {
-        Ok(program) => Etcd::start(program).map(Some),
-        Err(reason) => {
-            println!("SKIPPED interop/etcd: {reason}");
-            Ok(None)
-        }
-    }
+    let Some(program) = program_or_skip("interop/etcd") else {
+        return Ok(None);
+    };
+    Etcd::start(program).map(Some)
 }
 
 /// Prints the marker that shows that a test ran and was not skipped.
@@ -49,14 +47,6 @@ pub(crate) async fn raw(etcd: &Etcd) -> etcd_client::Client {
 
 pub(crate) fn bytes(text: &'static str) -> Bytes {
     Bytes::from_static(text.as_bytes())
-}
-
-/// Awaits `future`, and panics with the description `what` if it times out.
-pub(crate) async fn within_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
-    match tokio::time::timeout(STEP_TIMEOUT, future).await {
-        Ok(outcome) => outcome,
-        Err(_) => panic!("timed out after {STEP_TIMEOUT:?} waiting for: {what}"),
-    }
 }
 
 /// Polls `holds` until it returns true, and panics on timeout.

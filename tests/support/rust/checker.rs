@@ -3,10 +3,7 @@
 use crate::publisher::{Connection, Log, message};
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
-use magnetar_proto_pulsar::api::{
-    CommandFlow, CommandGetLastMessageId, CommandSubscribe, command_lookup_topic_response::LookupType,
-    command_subscribe,
-};
+use magnetar_proto_pulsar::api::{CommandFlow, CommandGetLastMessageId, CommandSubscribe, command_subscribe};
 use magnetar_proto_pulsar::{Command, entry};
 use magnetar_test_history::{
     ClientId, Duplicates, Event, Order, Position, Producer, Reader, Session, Source, Topic, Workload,
@@ -71,18 +68,8 @@ pub fn number_of(entry: &Bytes) -> Result<u64> {
 
 /// Looks up a topic, starting at the broker at `address`, and returns the `host:port` of its owner.
 pub async fn owner(address: &str, topic: &str) -> Result<String> {
-    let mut address = address.to_owned();
-    let mut authoritative = false;
-    for _ in 0..20 {
-        let mut connection = Connection::connect(&address).await?;
-        let (owner, kind, decided) = connection.lookup(topic, authoritative).await?;
-        if kind == LookupType::Connect {
-            return Ok(owner);
-        }
-        address = owner;
-        authoritative = decided;
-    }
-    bail!("too many lookup redirects")
+    let (owner, _) = Connection::find_owner(address, topic).await?;
+    Ok(owner)
 }
 
 /// Returns the message numbers in the topic, from its first message to its current end.

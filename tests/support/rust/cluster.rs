@@ -72,7 +72,8 @@ impl Broker {
     }
 }
 
-fn start_bookie(site: &Site, etcd: &Etcd, dir: &Path, flags: &[&str]) -> Result<Role> {
+/// Starts a bookie that uses `etcd`, with its directories below `dir` and additional flags.
+pub fn start_bookie(site: &Site, etcd: &Etcd, dir: &Path, flags: &[&str]) -> Result<Role> {
     let ports = free_ports()?;
     let words = format!(
         "bookie --metadata {} --journal-dir {} --ledger-dir {} --insecure --bind {} --port {} --http-port {}",

@@ -17,6 +17,11 @@ const INSIDE: &str = "MAGNETAR_MOUNTS_INSIDE";
 /// Name of the directory that is filled with files to exhaust the inodes.
 const FILES: &str = "many";
 
+/// Returns how often a test fills its disks. `MAGNETAR_FULL_DISKS` overrides the number.
+pub fn fill_rounds() -> u32 {
+    crate::env_number("MAGNETAR_FULL_DISKS", 2)
+}
+
 /// Runs the calling test again in a mount namespace, unless this process is already in one.
 pub fn enter() -> Result<NamespaceStatus> {
     if std::env::var_os(INSIDE).is_some() {

@@ -5,10 +5,10 @@
 use crate::process::free_ports;
 use crate::site::Site;
 use crate::{http, wait};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -24,6 +24,18 @@ pub fn program() -> Result<PathBuf, String> {
     let dirs = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&dirs).map(|dir| dir.join("etcd")).find(|path| path.is_file());
     found.ok_or_else(|| "etcd is not in PATH and MAGNETAR_ETCD is not set (run tests/run)".into())
+}
+
+/// Returns the path of the etcd binary. Prints that `test` is skipped and returns `None` if it was not found.
+pub fn program_or_skip(test: &str) -> Option<PathBuf> {
+    program().inspect_err(|reason| println!("SKIPPED {test}: {reason}")).ok()
+}
+
+/// Copies the data directory of an etcd, to back it up or to restore it.
+pub fn copy_data(from: &Path, to: &Path) -> Result<()> {
+    let status = Command::new("cp").arg("-a").args([from, to]).status().context("run cp")?;
+    ensure!(status.success(), "cp: {status}");
+    Ok(())
 }
 
 /// A running etcd cluster. Dropping it kills all members.

@@ -32,3 +32,11 @@ pub mod wait;
 pub fn sample_or_full<T>(sample: T, full: T) -> T {
     if std::env::var_os("MAGNETAR_TEST_FULL").is_some() { full } else { sample }
 }
+
+/// Returns the number in the environment variable `name`, or `default` if it is not set. Panics if it is not a number.
+pub fn env_number<T: std::str::FromStr>(name: &str, default: T) -> T {
+    match std::env::var(name) {
+        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{name} must be a number, but is {text:?}")),
+        Err(_) => default,
+    }
+}

@@ -170,7 +170,11 @@ impl State {
     async fn publish(&mut self) -> Result<()> {
         let mut connection = match self.assigned.take() {
             Some(address) => Connection::connect(&address).await?,
-            None => self.connect_to_owner().await?,
+            None => {
+                let address = &self.addresses[self.tries % self.addresses.len()];
+                let (connection, _) = Connection::connect_to_owner(address, &self.topic).await?;
+                connection
+            }
         };
         self.epoch += 1;
         let command = CommandProducer {
@@ -236,21 +240,6 @@ impl State {
         }
         Ok(())
     }
-
-    async fn connect_to_owner(&self) -> Result<Connection> {
-        let mut address = self.addresses[self.tries % self.addresses.len()].clone();
-        let mut authoritative = false;
-        for _ in 0..REDIRECTS_MAX {
-            let mut connection = Connection::connect(&address).await?;
-            let (owner, kind, decided) = connection.lookup(&self.topic, authoritative).await?;
-            if kind == LookupType::Connect {
-                return if owner == address { Ok(connection) } else { Connection::connect(&owner).await };
-            }
-            address = owner;
-            authoritative = decided;
-        }
-        bail!("too many lookup redirects")
-    }
 }
 
 /// An async connection to a broker, with timeouts for connecting and receiving.
@@ -278,6 +267,34 @@ impl Connection {
             Command::Connected(_) => Ok(connection),
             other => bail!("expected CONNECTED, but received {other:?}"),
         }
+    }
+
+    /// Looks up a topic, starting at the broker at `address`. Returns a connection to its owner, and the owner's
+    /// `host:port`.
+    pub async fn connect_to_owner(address: &str, topic: &str) -> Result<(Self, String)> {
+        let (owner, connection) = Self::find_owner(address, topic).await?;
+        match connection {
+            Some(connection) => Ok((connection, owner)),
+            None => Ok((Self::connect(&owner).await?, owner)),
+        }
+    }
+
+    /// Follows the redirects of a lookup. Returns the owner's `host:port`, and the last connection if it leads to the
+    /// owner.
+    pub(crate) async fn find_owner(address: &str, topic: &str) -> Result<(String, Option<Self>)> {
+        let mut address = address.to_owned();
+        let mut authoritative = false;
+        for _ in 0..REDIRECTS_MAX {
+            let mut connection = Self::connect(&address).await?;
+            let (owner, kind, decided) = connection.lookup(topic, authoritative).await?;
+            if kind == LookupType::Connect {
+                let is_here = owner == address;
+                return Ok((owner, is_here.then_some(connection)));
+            }
+            address = owner;
+            authoritative = decided;
+        }
+        bail!("too many lookup redirects")
     }
 
     /// Sends one lookup. Returns the `host:port` in the response, whether it is the owner or a redirect, and

@@ -149,6 +149,11 @@ impl Connection {
         }
     }
 
+    /// Receives frames until the next SEND_RECEIPT.
+    pub fn expect_receipt(&mut self) -> Result<()> {
+        self.expect(|frame| matches!(frame.command, Command::SendReceipt(_)).then_some(()))
+    }
+
     /// Returns whether the broker closes the connection. Discards any frames that arrive first.
     pub fn is_closed_by_broker(&mut self) -> bool {
         // The timeout is shorter than the keep-alive interval, because the keep-alive check would also close

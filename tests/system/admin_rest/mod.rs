@@ -88,7 +88,7 @@ fn messages_are_examined_counted_and_expired_by_position() -> Result<()> {
     connection.create_producer(1, "persistent://public/default/places")?;
     for sequence_id in 0..10 {
         connection.publish(1, sequence_id, format!("message {sequence_id}").as_bytes())?;
-        connection.expect(|frame| matches!(frame.command, Command::SendReceipt(_)).then_some(()))?;
+        connection.expect_receipt()?;
     }
     for (end, n, number) in [("earliest", 1, 0), ("earliest", 4, 3), ("latest", 1, 9), ("latest", 10, 0)] {
         let path = format!("{topic}/examinemessage?initialPosition={end}&messagePosition={n}");
@@ -225,7 +225,7 @@ fn stats_and_metrics_reflect_client_activity_and_lookup_works_over_http() -> Res
     connection.subscribe(1, "persistent://public/default/stats", "s", SubType::Shared)?;
     for sequence_id in 0..5 {
         connection.publish(1, sequence_id, b"payload")?;
-        connection.expect(|frame| matches!(frame.command, Command::SendReceipt(_)).then_some(()))?;
+        connection.expect_receipt()?;
     }
     let stats = http::get(&format!("{admin}/persistent/public/default/stats/stats"))?.json()?;
     ensure!(stats["msgInCounter"] == 5, "{stats}");

@@ -1,7 +1,6 @@
 //! Tests the administration of scalable topics with `magnetar admin`.
 
 use anyhow::{Result, ensure};
-use magnetar_proto_pulsar::Command;
 use magnetar_proto_pulsar::api::command_subscribe::SubType;
 use magnetar_tests::http;
 use magnetar_tests::process::Standalone;
@@ -34,7 +33,7 @@ fn the_command_line_creates_changes_shows_and_deletes_and_all_outlives_a_kill() 
     let mut connection = Connection::connect(&process.broker_address())?;
     connection.create_producer(1, segment)?;
     connection.publish(1, 0, b"hello")?;
-    connection.expect(|frame| matches!(frame.command, Command::SendReceipt(_)).then_some(()))?;
+    connection.expect_receipt()?;
     process.kill()?;
     process.restart()?;
 

@@ -12,6 +12,7 @@ use magnetar_proto_pulsar::api::CommandRedeliverUnacknowledgedMessages;
 use magnetar_proto_pulsar::api::command_subscribe::SubType;
 use magnetar_tests::checker::{owner, read_all};
 use magnetar_tests::cluster::{Broker, Cluster, Layout};
+use magnetar_tests::etcd::program_or_skip;
 use magnetar_tests::raw::{Connection, metadata};
 use magnetar_tests::{http, wait};
 use std::collections::BTreeSet;
@@ -31,12 +32,8 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_dead_letter_arrives_at_another_broker_whichever_of_the_two_is_killed() -> Result<()> {
     let _turn = CLUSTER_LOCK.lock().await;
-    let program = match magnetar_tests::etcd::program() {
-        Ok(program) => program,
-        Err(reason) => {
-            println!("SKIPPED chaos/dead-letters: {reason}");
-            return Ok(());
-        }
+    let Some(program) = program_or_skip("chaos/dead-letters") else {
+        return Ok(());
     };
     // The long lease ensures that only a killed broker loses its lease.
     let layout = Layout { broker_flags: &["--lease", "8"], ..Layout::local(2) };
@@ -159,7 +156,7 @@ fn publish(broker: &Broker, numbers: Range<u64>) -> Result<()> {
     connection.create_producer(1, TOPIC)?;
     connection.publish_all(1, numbers.clone().map(|number| (metadata(number), number.to_be_bytes())))?;
     for _ in numbers {
-        connection.expect(|frame| matches!(frame.command, Command::SendReceipt(_)).then_some(()))?;
+        connection.expect_receipt()?;
     }
     Ok(())
 }

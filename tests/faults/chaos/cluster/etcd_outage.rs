@@ -1,24 +1,25 @@
 //! Tests that open topics keep working while etcd is down for longer than any lease, or repeatedly loses its
 //! leader.
 
-use super::{Run, env_number};
+use super::{Run, rounds};
 use anyhow::{Context, Result, ensure};
 use magnetar_proto_pulsar::Command;
 use magnetar_proto_pulsar::api::{CommandLookupTopic, ServerError};
 use magnetar_tests::cluster::Layout;
+use magnetar_tests::env_number;
 use magnetar_tests::raw::Connection;
 use magnetar_tests::site::Site;
 use magnetar_tests::wait;
 use std::time::Duration;
 
 /// Seconds of outage in CI. Longer than a lease and than the timeout of an etcd operation.
-const OUTAGE_FOR_CI: usize = 12;
+const OUTAGE_FOR_CI: u64 = 12;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "only `tests/run full` runs it"]
 async fn open_topics_accept_messages_while_etcd_is_down_and_everything_resumes() -> Result<()> {
     let Some(mut run) = Run::start("etcd-down", 10).await? else { return Ok(()) };
-    let outage = Duration::from_secs(u64::try_from(env_number("MAGNETAR_CHAOS_OUTAGE_S", OUTAGE_FOR_CI))?);
+    let outage = Duration::from_secs(env_number("MAGNETAR_CHAOS_OUTAGE_S", OUTAGE_FOR_CI));
     let from = run.now();
     run.cluster.etcd.kill()?;
     while run.now() < from + outage {
@@ -83,7 +84,7 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 async fn open_topics_accept_messages_while_etcd_repeatedly_loses_its_leader() -> Result<()> {
     let layout = Layout { etcd: vec![Site::local(); 3], ..Layout::local(2) };
     let Some(mut run) = Run::start_as("etcd-leader", &layout, 10).await? else { return Ok(()) };
-    let rounds = env_number("MAGNETAR_CHAOS_ROUNDS", 0);
+    let rounds = rounds(0);
     let (kills, interval) =
         if rounds == 0 { (KILLS_FOR_CI, KILL_INTERVAL_FOR_CI) } else { (rounds, KILL_INTERVAL) };
     let from = run.now();

@@ -18,8 +18,9 @@ use hdrhistogram::Histogram;
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_tests::checker::{Verdict, check};
 use magnetar_tests::cluster::{Cluster, Layout};
+use magnetar_tests::etcd::program_or_skip;
 use magnetar_tests::publisher::Publisher;
-use magnetar_tests::sample_or_full;
+use magnetar_tests::{env_number, sample_or_full};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard};
@@ -43,11 +44,6 @@ struct Run {
     _turn: MutexGuard<'static, ()>,
 }
 
-/// Returns the number in the environment variable `name`, or `for_ci` if it is not set.
-fn env_number(name: &str, for_ci: usize) -> usize {
-    std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(for_ci)
-}
-
 fn rounds(for_ci: usize) -> usize {
     env_number("MAGNETAR_CHAOS_ROUNDS", for_ci)
 }
@@ -61,12 +57,8 @@ impl Run {
 
     async fn start_as(name: &'static str, layout: &Layout, topics_for_ci: usize) -> Result<Option<Self>> {
         let turn = CLUSTER_LOCK.lock().await;
-        let etcd = match magnetar_tests::etcd::program() {
-            Ok(program) => program,
-            Err(reason) => {
-                println!("SKIPPED chaos/{name}: {reason}");
-                return Ok(None);
-            }
+        let Some(etcd) = program_or_skip(&format!("chaos/{name}")) else {
+            return Ok(None);
         };
         let cluster = Cluster::start(etcd, layout)?;
         let clock = Arc::new(SystemClock::default());

@@ -3,7 +3,7 @@
 //!
 //! Each node has its own network namespace. The producers can reach all nodes at all times.
 
-use super::{Run, env_number};
+use super::{Run, rounds};
 use anyhow::{Result, ensure};
 use hdrhistogram::Histogram;
 use magnetar_common::clock::Clock;
@@ -111,7 +111,7 @@ async fn partitions() -> Result<()> {
         ..Layout::local(0)
     };
     let Some(mut run) = Run::start_as("partitions", &layout, 10).await? else { return Ok(()) };
-    let rounds = env_number("MAGNETAR_CHAOS_ROUNDS", 0);
+    let rounds = rounds(0);
     let cuts = if rounds == 0 { cuts_for_ci() } else { every_cut() };
     let mut healing = Histogram::<u64>::new(3)?;
     for (round, cut) in cuts.iter().cycle().take(rounds.max(cuts.len())).enumerate() {

@@ -67,7 +67,7 @@ async fn a_broker_that_slept_past_its_lease_acknowledges_nothing_more() -> Resul
         let zombie = &run.cluster.brokers[sleeper];
         let awake = &run.cluster.brokers[1 - sleeper];
         connection.publish(1, 0, b"before")?;
-        connection.expect(|frame| matches!(frame.command, Command::SendReceipt(_)).then_some(()))?;
+        connection.expect_receipt()?;
         signal(&zombie.role, rustix::process::Signal::STOP)?;
         wait_until_stopped(&zombie.role)?;
         for number in 1..=PENDING_SENDS {
@@ -82,7 +82,7 @@ async fn a_broker_that_slept_past_its_lease_acknowledges_nothing_more() -> Resul
         }
         let (_, mut other) = producing(&run, &awake.address, &topic).await?;
         other.publish(1, 0, b"after")?;
-        other.expect(|frame| matches!(frame.command, Command::SendReceipt(_)).then_some(()))?;
+        other.expect_receipt()?;
         signal(&zombie.role, rustix::process::Signal::CONT)?;
         // The old owner must close the producer or the connection. A receipt would be for a message that is
         // not stored.

@@ -45,7 +45,7 @@ async fn kill_one_after_the_other(mut bookies: Vec<Role>, span: Duration) -> Res
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_ledger_loses_nothing_while_one_bookie_after_the_other_is_killed() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let span = seconds("MAGNETAR_CHAOS_KILL_SECONDS", SAMPLE_SECONDS)?;
+    let span = seconds("MAGNETAR_CHAOS_KILL_SECONDS", SAMPLE_SECONDS);
     let Some(mut cluster) = Cluster::start(dir.path(), BOOKIES, "kills")? else { return Ok(()) };
     let client = cluster.client().await?;
     let mut writer = client.create(options()).await?;

@@ -44,7 +44,7 @@ fn a_ledger_goes_on_and_loses_nothing_while_a_third_of_all_packets_is_lost() -> 
 /// the writer's timeout, and without a spare bookie the ledger then fails.
 async fn lossy() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let span = seconds("MAGNETAR_CHAOS_LOSS_SECONDS", SAMPLE_SECONDS)?;
+    let span = seconds("MAGNETAR_CHAOS_LOSS_SECONDS", SAMPLE_SECONDS);
     let Some(cluster) = Cluster::start(dir.path(), 3, "loss")? else { return Ok(()) };
     let client = cluster.client().await?;
     let clock = SystemClock::default();

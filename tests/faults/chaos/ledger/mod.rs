@@ -8,14 +8,16 @@ mod load;
 mod loss;
 mod recovery;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use magnetar_common::Environment;
 use magnetar_common::clock::SystemClock;
 use magnetar_common::metadata::{EtcdConfig, EtcdStore, SharedMetadata};
 use magnetar_ledger::{Client, ClientConfig};
+use magnetar_tests::cluster::start_bookie;
+use magnetar_tests::env_number;
 use magnetar_tests::etcd::{self, Etcd};
-use magnetar_tests::process::free_ports;
 use magnetar_tests::role::Role;
+use magnetar_tests::site::Site;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,15 +34,14 @@ struct Cluster {
 impl Cluster {
     /// Starts the cluster. Prints the reason and returns `None` if etcd is unavailable.
     fn start(dir: &Path, bookies: usize, test: &str) -> Result<Option<Self>> {
-        let program = match etcd::program() {
-            Ok(program) => program,
-            Err(reason) => {
-                println!("SKIPPED chaos ledger {test}: {reason}");
-                return Ok(None);
-            }
+        let Some(program) = etcd::program_or_skip(&format!("chaos ledger {test}")) else {
+            return Ok(None);
         };
         let etcd = Etcd::start(program)?;
-        let start = |number: usize| Role::start(words(&etcd, &dir.join(format!("bookie-{number}")))?);
+        let start = |number: usize| {
+            let dir = dir.join(format!("bookie-{number}"));
+            start_bookie(&Site::local(), &etcd, &dir, &["--grpc-port", "0"])
+        };
         let bookies = (0..bookies).map(start).collect::<Result<Vec<_>>>()?;
         Ok(Some(Self { bookies, etcd }))
     }
@@ -54,24 +55,7 @@ impl Cluster {
     }
 }
 
-fn words(etcd: &Etcd, dir: &Path) -> Result<Vec<String>> {
-    let (port, http) = free_ports()?;
-    let journal = dir.join("journal");
-    let ledgers = dir.join("ledgers");
-    let words = format!(
-        "bookie --metadata {} --journal-dir {} --ledger-dir {} --bind 127.0.0.1 --port {port} --http-port {http} --grpc-port 0",
-        etcd.url(),
-        journal.display(),
-        ledgers.display(),
-    );
-    Ok(words.split(' ').map(str::to_owned).collect())
-}
-
 /// Returns the number of seconds in the environment variable `variable`, or `sample` if it is not set.
-fn seconds(variable: &str, sample: u64) -> Result<Duration> {
-    let seconds = match std::env::var(variable) {
-        Ok(seconds) => seconds.parse().with_context(|| format!("{variable} takes a number of seconds"))?,
-        Err(_) => sample,
-    };
-    Ok(Duration::from_secs(seconds))
+fn seconds(variable: &str, sample: u64) -> Duration {
+    Duration::from_secs(env_number(variable, sample))
 }

@@ -5,7 +5,7 @@ use std::fs;
 
 use anyhow::Result;
 use magnetar_common::metadata::{EtcdConfig, EtcdStore, EtcdTls, MetadataStore as _};
-use magnetar_tests::etcd::{Etcd, program};
+use magnetar_tests::etcd::{Etcd, program_or_skip};
 use magnetar_tests::secured::Secrets;
 use magnetar_tests::{http, wait};
 use serde_json::json;
@@ -14,12 +14,8 @@ use super::{STEP_TIMEOUT, clock};
 
 /// Starts an etcd that presents `other.pem`, and trusts the authority in `clients.pem`.
 fn secured_etcd(secrets: &Secrets) -> Result<Option<Etcd>> {
-    let program = match program() {
-        Ok(program) => program,
-        Err(reason) => {
-            println!("SKIPPED limits/certificates: {reason}");
-            return Ok(None);
-        }
+    let Some(program) = program_or_skip("limits/certificates") else {
+        return Ok(None);
     };
     fs::copy(secrets.path("ca.pem"), secrets.path("clients.pem"))?;
     let mut flags = vec!["--client-cert-auth".to_owned()];

@@ -1,11 +1,12 @@
 //! Tests etcd with JWT authentication, where tokens become invalid when they expire and whenever any user is
 //! changed.
 
-use super::{clock, etcd, event_text, within_timeout};
+use super::{clock, etcd, event_text};
 use anyhow::Result;
 use etcd_client::{Client, ConnectOptions};
 use magnetar_common::clock::Clock as _;
 use magnetar_common::metadata::{EtcdConfig, EtcdStore, EtcdUser, Expect, MetadataError, MetadataStore as _};
+use magnetar_tests::wait::within_timeout;
 use std::time::Duration;
 
 /// Lifetime of an etcd token, which is shorter than the lease in the test.

@@ -1,11 +1,11 @@
 //! Tests an etcd member that is partitioned from its two peers but still reachable by clients.
 
-use super::{STEP_TIMEOUT, event_text, store, within_timeout};
+use super::{STEP_TIMEOUT, event_text, store};
 use anyhow::{Context as _, Result};
 use magnetar_common::metadata::{Expect, MetadataStore as _};
-use magnetar_tests::etcd::{Etcd, program};
+use magnetar_tests::etcd::{Etcd, program_or_skip};
 use magnetar_tests::network::{self, NamespaceStatus, Network};
-use magnetar_tests::wait;
+use magnetar_tests::wait::{self, within_timeout};
 use std::time::Duration;
 
 /// Number of stores. Several are needed because each one chooses its initial member itself.
@@ -28,12 +28,8 @@ fn a_store_switches_away_from_a_partitioned_member() -> Result<()> {
 }
 
 async fn one_is_cut_off() -> Result<()> {
-    let program = match program() {
-        Ok(program) => program,
-        Err(reason) => {
-            println!("SKIPPED limits/members: {reason}");
-            return Ok(());
-        }
+    let Some(program) = program_or_skip("limits/members") else {
+        return Ok(());
     };
     let network = Network::new(3)?;
     let etcd = Etcd::start_at(program, &network.sites, "http", &[])?;

@@ -9,19 +9,15 @@ use anyhow::{Context as _, Result, ensure};
 use magnetar_common::clock::{Clock as _, SystemClock};
 use magnetar_tests::checker::check;
 use magnetar_tests::cluster::{Cluster, Layout};
-use magnetar_tests::etcd::program;
+use magnetar_tests::etcd::program_or_skip;
 use magnetar_tests::network::{self, NamespaceStatus, Network};
 use magnetar_tests::publisher::Publisher;
-use magnetar_tests::{http, wait};
+use magnetar_tests::{env_number, http, wait};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// One in this many topics has a producer that publishes continuously.
 const QUIET_TOPICS: usize = 25;
-
-fn env_number(name: &str, sample: u64) -> u64 {
-    std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(sample)
-}
 
 #[test]
 fn open_topics_go_on_without_etcd_and_all_brokers_agree_after_it() -> Result<()> {
@@ -65,14 +61,10 @@ fn cluster_view(cluster: &Cluster, broker: usize, topics: usize) -> Option<Vec<S
 }
 
 async fn outages() -> Result<()> {
-    let program = match program() {
-        Ok(program) => program,
-        Err(reason) => {
-            println!("SKIPPED limits/outage: {reason}");
-            return Ok(());
-        }
+    let Some(program) = program_or_skip("limits/outage") else {
+        return Ok(());
     };
-    let topics = usize::try_from(env_number("MAGNETAR_OUTAGE_TOPICS", 50))?;
+    let topics: usize = env_number("MAGNETAR_OUTAGE_TOPICS", 50);
     let length = Duration::from_secs(env_number("MAGNETAR_OUTAGE_S", 8));
     let network = Network::new(3)?;
     let layout = Layout { etcd: network.sites.clone(), ..Layout::local(2) };

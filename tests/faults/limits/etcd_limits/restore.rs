@@ -1,20 +1,14 @@
 //! Tests an etcd that is restored from a backup while its clients keep running, which makes its revision go
 //! backwards.
 
-use super::{etcd, event_text, store, within_timeout};
-use anyhow::{Result, ensure};
+use super::{etcd, event_text, store};
+use anyhow::Result;
 use magnetar_common::metadata::{Expect, SharedMetadata};
 use magnetar_common::{Environment, restore_mode};
-use std::path::Path;
-use std::process::Command;
+use magnetar_tests::etcd::copy_data;
+use magnetar_tests::wait::within_timeout;
 use std::sync::Arc;
 use std::time::Duration;
-
-fn copy(from: &Path, to: &Path) -> Result<()> {
-    let status = Command::new("cp").arg("-a").arg(from).arg(to).status()?;
-    ensure!(status.success(), "cp: {status}");
-    Ok(())
-}
 
 #[tokio::test]
 async fn a_restore_of_etcd_makes_running_clients_resync_lose_their_leases_and_begin_the_restore_mode()
@@ -30,7 +24,7 @@ async fn a_restore_of_etcd_makes_running_clients_resync_lose_their_leases_and_be
     let lease = store.grant_lease(Duration::from_secs(60)).await?;
     store.put("/w/kept", "1".into(), Expect::Missing).await?;
     etcd.kill()?;
-    copy(&data, &backup)?;
+    copy_data(&data, &backup)?;
     etcd.restart()?;
     // A read comes first, because only reads are retried after the connection has broken.
     assert!(store.get("/w/kept").await?.is_some());
@@ -45,7 +39,7 @@ async fn a_restore_of_etcd_makes_running_clients_resync_lose_their_leases_and_be
     assert_eq!(restore_mode::read(&store, &clock).await, Ok(None), "a restart of etcd is no restore");
     etcd.kill()?;
     std::fs::remove_dir_all(&data)?;
-    copy(&backup, &data)?;
+    copy_data(&backup, &data)?;
     etcd.restart()?;
     assert_eq!(event_text(within_timeout("an event", watch.next()).await), "resync");
     assert_eq!(event_text(within_timeout("an event", quiet.next()).await), "resync");

@@ -1,18 +1,16 @@
 //! Tests a full etcd database. Existing topics keep working, every process logs how to fix it, and everything
 //! resumes after the fix.
 
-use super::{STEP_TIMEOUT, etcd, raw, store, within_timeout};
+use super::{STEP_TIMEOUT, etcd, raw, store};
 use anyhow::{Context as _, Result};
 use etcd_client::{AlarmAction, AlarmType, Client};
 use magnetar_common::clock::SystemClock;
 use magnetar_common::metadata::{Expect, MetadataError, MetadataStore as _};
 use magnetar_tests::checker::check;
-use magnetar_tests::cluster::Broker;
-use magnetar_tests::etcd::Etcd;
-use magnetar_tests::process::free_ports;
+use magnetar_tests::cluster::{Broker, start_bookie};
 use magnetar_tests::publisher::Publisher;
-use magnetar_tests::role::Role;
 use magnetar_tests::site::Site;
+use magnetar_tests::wait::within_timeout;
 use magnetar_tests::{http, wait};
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,27 +65,13 @@ async fn a_full_etcd_still_reads_deletes_and_keeps_leases() -> Result<()> {
     Ok(())
 }
 
-fn start_bookie(etcd: &Etcd, dir: &std::path::Path) -> Result<Role> {
-    let ports = free_ports()?;
-    let journal = dir.join("journal");
-    let ledgers = dir.join("ledgers");
-    let words = format!(
-        "bookie --metadata {} --journal-dir {} --ledger-dir {} --bind 127.0.0.1 --port {} --http-port {}",
-        etcd.url(),
-        journal.display(),
-        ledgers.display(),
-        ports.0,
-        ports.1
-    );
-    Role::start(words.split(' '))
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_explains_how_to_fix_a_full_etcd_and_resumes_afterwards() -> Result<()> {
     let Some(etcd) = etcd("space", &[format!("--quota-backend-bytes={QUOTA_BYTES}")])? else { return Ok(()) };
     let dir = tempfile::tempdir()?;
     let mut raw = raw(&etcd).await?;
-    let bookies = (0..3).map(|number| start_bookie(&etcd, &dir.path().join(number.to_string())));
+    let bookies =
+        (0..3).map(|number| start_bookie(&Site::local(), &etcd, &dir.path().join(number.to_string()), &[]));
     let bookies = bookies.collect::<Result<Vec<_>>>()?;
     let broker = Broker::start(&Site::local(), &etcd, &[])?;
     let topic = |name: &str| format!("{}/admin/v2/persistent/public/default/{name}", broker.http);

@@ -1,12 +1,12 @@
 //! Tests watches that miss many events, and watches that are idle for a long time.
 
-use super::{STEP_TIMEOUT, etcd, event_text, raw, store, within_timeout};
+use super::{STEP_TIMEOUT, etcd, event_text, raw, store};
 use anyhow::Result;
 use magnetar_common::metadata::MetadataStore as _;
-use magnetar_tests::etcd::{Etcd, program};
+use magnetar_tests::etcd::{Etcd, program_or_skip};
 use magnetar_tests::proxy::{Mode, Proxy};
 use magnetar_tests::site::Site;
-use magnetar_tests::wait;
+use magnetar_tests::wait::{self, within_timeout};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -57,12 +57,8 @@ const ESTABLISHED: &str = "01";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn quiet_connections_are_not_probed_so_often_that_etcd_closes_them() -> Result<()> {
-    let program = match program() {
-        Ok(program) => program,
-        Err(reason) => {
-            println!("SKIPPED limits/quiet: {reason}");
-            return Ok(());
-        }
+    let Some(program) = program_or_skip("limits/quiet") else {
+        return Ok(());
     };
     let etcd = Etcd::start_at(program, &[Site::local(), Site::local(), Site::local()], "http", &[])?;
     let url = etcd.url();

@@ -10,7 +10,6 @@ use hdrhistogram::Histogram;
 use magnetar_common::clock::{Clock, SystemClock};
 use magnetar_common::random::{OsRandom, SharedRandom};
 use magnetar_common::shutdown::Signal;
-use magnetar_proto_pulsar::api::command_lookup_topic_response::LookupType;
 use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -113,19 +112,7 @@ impl World {
     /// Looks up the topic's owner, and returns a connection to it and its address.
     pub(super) async fn connect_to_owner(&self, topic: &str) -> Result<(Connection, String)> {
         let any = self.random.below(self.addresses.len() as u64) as usize;
-        let mut address = self.addresses[any].clone();
-        let mut authoritative = false;
-        for _ in 0..REDIRECTS_MAX {
-            let mut connection = Connection::connect(&address).await?;
-            let (owner, kind, decided) = connection.lookup(topic, authoritative).await?;
-            if kind == LookupType::Connect {
-                let is_here = owner == address;
-                return Ok((if is_here { connection } else { Connection::connect(&owner).await? }, owner));
-            }
-            address = owner;
-            authoritative = decided;
-        }
-        bail!("too many lookup redirects")
+        Connection::connect_to_owner(&self.addresses[any], topic).await
     }
 
     /// Sends an admin request, retrying on each broker in turn, until the status is a success or one of the
