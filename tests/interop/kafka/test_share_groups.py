@@ -100,6 +100,7 @@ class Sharing(Case):
             outputs = pool.map(lambda _: on.tool("console-share-consumer", "--group wide --topic wide --timeout-ms 8000"), range(2))
         self.assertCountEqual([word for output in outputs for word in output.split() if word.isdigit()], expected)
 
+    @full_run_only
     def test_the_tool_describes_resets_and_deletes_a_group(self):
         on, tool = self.on, self.on.tool
         on.create("kept")

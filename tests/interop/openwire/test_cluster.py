@@ -4,6 +4,7 @@ import os
 import unittest
 
 from site_of_openwire import Program, Stage, url_of, wait_for
+from stage import IS_FULL
 
 
 class Cluster(unittest.TestCase):
@@ -57,7 +58,7 @@ class Cluster(unittest.TestCase):
     def test_failover_clients_lose_nothing_tear_no_transaction_and_make_no_dead_letter(self):
         urls = ",".join(url_of(broker) for broker in self.brokers)
         clients = Program(self.on, "Failover.java", f"failover:({urls})")
-        for number in range(int(os.environ.get("MAGNETAR_CHAOS_ROUNDS", "3"))):
+        for number in range(int(os.environ.get("MAGNETAR_CHAOS_ROUNDS", "3" if IS_FULL else "1"))):
             self.assertEqual(clients.ask(""), "flowing", clients.log.read_text())
             self.on.connect(self.brokers[(number + 1) % 3]).attempt("admin namespaces unload public/default")
             self.assertEqual(clients.ask(""), "flowing", clients.log.read_text())

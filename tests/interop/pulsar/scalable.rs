@@ -68,7 +68,8 @@ fn deduplication_drops_no_new_message_after_a_kill() -> Result<()> {
 
 #[test]
 fn regular_topics_migrate_under_their_clients_and_consumed_segments_leave() -> Result<()> {
-    on_two_brokers(&[], &["migrate_plain", "migrate_partitioned", "forgetting"])
+    let all = ["migrate_plain", "migrate_partitioned", "forgetting"];
+    on_two_brokers(&[], sample_or_full(&all[1..], &all[..]))
 }
 
 #[test]

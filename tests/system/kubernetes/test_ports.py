@@ -10,7 +10,7 @@ import unittest
 import pulsar
 from chart import ROOT, SMALL_CLUSTER, TIMEOUT, plain_manifests, render
 from compose import Compose
-from host import BINARY
+from host import BINARY, full_run_only
 from network import Mount, Network
 from pods import Pods
 from probes import Port, listening_ports, served_on
@@ -101,6 +101,7 @@ class PortsTest(unittest.TestCase):
     def test_the_chart_with_every_listener(self):
         self.assert_pods_are_closed(render({"mode": "standalone", "listeners": ALL_LISTENERS | {"quic": True}}))
 
+    @full_run_only
     def test_the_plain_manifests(self):
         self.assert_pods_are_closed(plain_manifests())
 
@@ -150,6 +151,7 @@ class PortsTest(unittest.TestCase):
         for role in ("bookie", "broker"):
             self.assertIn("--credentials", network.log(role))
 
+    @full_run_only
     def test_every_probe_gets_into_an_insecure_cluster(self):
         values = SMALL_CLUSTER | {"insecure": True, "listeners": ALL_LISTENERS | {"quic": True}}
         values["broker"] = values["broker"] | {"replicas": 1}

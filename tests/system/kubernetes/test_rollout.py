@@ -82,6 +82,7 @@ class RolloutTest(unittest.TestCase):
         done = self.pods.execute(self.pods.pods[BOOKIES[3]], "bookie safe-to-stop")
         return done.returncode, done.stdout
 
+    @full_run_only
     def test_no_pod_is_stopped_while_another_is_down_and_then_one_at_a_time(self):
         down = [ETCD[0], BOOKIES[0]]
         for name in down:

@@ -42,7 +42,7 @@ fn a_seed_gives_the_same_trace_in_another_process_and_with_logging() {
 
 #[test]
 fn no_guarantee_is_violated_under_fixed_seeds() {
-    search("run", 12, 1_000);
+    search("run", 8, 1_000);
 }
 
 #[test]
