@@ -44,6 +44,8 @@ pub mod usage;
 pub mod version;
 
 pub use environment::Environment;
+/// Spares rustc the repeated proof that a large, widely shared struct is `Send` and `Sync`.
+pub use magnetar_boxed::ThreadSafe;
 /// Makes an `async fn` return a boxed future, so that its body is compiled once, in its own crate.
 ///
 /// The body of a plain `async fn` is compiled like generic code: again in every crate that awaits it, together with

@@ -45,7 +45,7 @@ pub struct LedgerOptions {
 }
 
 /// A client for all ledgers of a cluster. Cloning is cheap, and clones share their bookie connections.
-#[derive(Clone)]
+#[derive(Clone, magnetar_common::ThreadSafe)]
 pub struct Client {
     shared: Arc<Shared>,
 }

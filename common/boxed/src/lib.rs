@@ -1,15 +1,17 @@
-//! Implements the attribute `magnetar_common::boxed`.
+//! Implements the attribute `magnetar_common::boxed` and the derive `magnetar_common::ThreadSafe`. Both shorten the build.
 //!
 //! The crates `async-recursion` and `async-trait` give each reference a lifetime of its own, and relate those in a
 //! `where` clause. Under such a clause, rustc does not cache its proofs that types are `Send` and `Sync`, which took up to
-//! 17 seconds for one function of the broker. This attribute uses a single lifetime, and so needs no clause.
+//! 17 seconds for one function of the broker. `boxed` uses a single lifetime, and so needs no clause.
+
+mod thread_safe;
 
 use proc_macro::TokenStream;
 use quote::ToTokens;
 use syn::visit_mut::{self, VisitMut};
 use syn::{
-    ItemFn, Lifetime, ParenthesizedGenericArguments, ReceiverKind, ReturnType, Type, TypeReference,
-    parse_macro_input, parse_quote,
+    ItemFn, ItemStruct, Lifetime, ParenthesizedGenericArguments, ReceiverKind, ReturnType, Type,
+    TypeReference, parse_macro_input, parse_quote,
 };
 
 #[proc_macro_attribute]
@@ -17,6 +19,12 @@ pub fn boxed(_arguments: TokenStream, item: TokenStream) -> TokenStream {
     let mut function = parse_macro_input!(item as ItemFn);
     box_future(&mut function);
     function.into_token_stream().into()
+}
+
+/// Proves once that a large struct is `Send` and `Sync`, and fails to compile if it is not.
+#[proc_macro_derive(ThreadSafe)]
+pub fn derive_thread_safe(item: TokenStream) -> TokenStream {
+    thread_safe::implement(&parse_macro_input!(item as ItemStruct)).into_token_stream().into()
 }
 
 fn box_future(function: &mut ItemFn) {

@@ -86,6 +86,7 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
 impl Message for () {}
 
 /// One broker's means of finding and calling the others.
+#[derive(magnetar_common::ThreadSafe)]
 pub struct Calls {
     pub peers: PeerClient,
     ownership: Arc<dyn Ownership>,

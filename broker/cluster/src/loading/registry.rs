@@ -43,6 +43,7 @@ pub struct AutoCreate {
 
 /// The registry of loaded topics. A topic is loaded at most once, and a new load starts only after the
 /// topic's previous task has ended.
+#[derive(magnetar_common::ThreadSafe)]
 pub struct TopicRegistry {
     pub(super) store: NamespaceStore,
     pub(super) loader: Arc<dyn LoadTopic>,

@@ -47,6 +47,7 @@ use crate::ownership::Cluster;
 const FIRST_CLIENT_ID: u64 = 1 << 63;
 
 /// One broker, without its clients and protocols.
+#[derive(magnetar_common::ThreadSafe)]
 pub struct Node {
     pub config: BrokerConfig,
     /// The addresses that this broker advertises to clients and tools.

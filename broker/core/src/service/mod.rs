@@ -41,6 +41,7 @@ use crate::transactions::{self, Transactions};
 /// The parts of a broker that protocols use. It dereferences to the [`Node`] that they are built on.
 ///
 /// A function that needs only the node or one part takes that instead.
+#[derive(magnetar_common::ThreadSafe)]
 pub struct BrokerService {
     pub node: Arc<Node>,
     pub sessions: Arc<Sessions>,

@@ -39,6 +39,7 @@ use self::permits::Permits;
 pub use self::unsent::{StalledReaders, UNSENT_STEP_BYTES, Unsent};
 
 /// The state that all sessions of a broker share.
+#[derive(magnetar_common::ThreadSafe)]
 pub struct Sessions {
     node: Arc<Node>,
     pub stalled_readers: StalledReaders,

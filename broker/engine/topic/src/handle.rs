@@ -30,7 +30,7 @@ use crate::policies::TopicPolicies;
 /// free, whatever state the connection still has. A connection therefore forwards every producer and
 /// subscribe request, even for ids that it knows. A request for a key that is still registered succeeds
 /// again.
-#[derive(Clone)]
+#[derive(Clone, magnetar_common::ThreadSafe)]
 pub struct Handle {
     status: Arc<SharedStatus>,
     mailbox: Sender,

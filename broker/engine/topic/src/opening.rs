@@ -49,7 +49,7 @@ const TOPIC_BYTES: usize = 32 << 10;
 const MEMORY_TOPIC_CACHE_BYTES: usize = 256 << 10;
 
 /// Dependencies and settings that all topics of a broker share. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, magnetar_common::ThreadSafe)]
 pub struct TopicEnv {
     pub managed_ledgers: MlEnv,
     pub config: MlConfig,

@@ -61,6 +61,7 @@ pub enum Denied {
 }
 
 /// The broker's authenticator and permission checker, with the stored users and rules.
+#[derive(magnetar_common::ThreadSafe)]
 pub struct Access {
     authenticator: Option<Authenticator>,
     tls_required: bool,
