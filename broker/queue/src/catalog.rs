@@ -1,29 +1,29 @@
-//! Lets another protocol than the handler's find, declare and watch queues.
+//! Finds, declares and watches queues by their names, which is all that a protocol without exchanges needs.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::ops::Bound;
 use std::sync::Arc;
 
-use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::access::rules::Operation;
 use magnetar_broker_metadata::access::{Caller, Object, Otherwise, Permission, Scope, Subscriptions};
+use magnetar_broker_metadata::records::Record;
+use magnetar_broker_topic::retention::ReaderChange;
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, decode};
 use parking_lot::Mutex;
 use tokio::sync::broadcast;
 
 use crate::QueueLayer;
-use crate::definition::Queue;
+use crate::definition::{Queue, QueueKind};
 use crate::error::QueueError;
+use crate::host::HostAccess;
+use crate::owner::registration;
+use crate::topology::{Arguments, OperatorPolicy, PolicyRecord, QueueRecord};
 
 /// Number of changes that a watcher may fall behind. It must then list the queues again.
 const CHANGES_MAX: usize = 256;
 
-/// The protocol whose handler runs a broker's queues.
-pub trait QueueProvider: Send + Sync {
-    fn layer(&self, service: &Arc<BrokerService>) -> QueueLayer;
-}
-
-/// The request for a queue with [the defaults of JMS](crate::Settings::with_jms_defaults).
+/// The request for a queue.
 pub struct Declaration<'a> {
     pub namespace: &'a NamespaceName,
     pub name: &'a str,
@@ -32,14 +32,33 @@ pub struct Declaration<'a> {
     pub peer: &'a str,
     /// The connection that owns the queue, which is then in this broker's memory. A queue without one is durable.
     pub owner: Option<u64>,
+    pub settings: DeclaredSettings,
+}
+
+/// The settings that a new queue stores in its record. Policies apply on top of them.
+#[derive(Clone, Debug, Default)]
+pub struct DeclaredSettings {
+    /// Limits, times and the target for dead letters, under the names of RabbitMQ's arguments, such as `x-max-length`.
+    pub arguments: Arguments,
+    /// Whether the queue is deleted when its last consumer leaves.
+    pub is_auto_deleted: bool,
+    /// Whether the queue also has [the defaults of JMS](crate::Settings::with_jms_defaults).
+    pub follows_jms: bool,
+}
+
+impl DeclaredSettings {
+    /// Returns the settings of a queue that has only the defaults of JMS.
+    pub fn of_jms() -> Self {
+        DeclaredSettings { follows_jms: true, ..DeclaredSettings::default() }
+    }
 }
 
 /// Tells watchers the name of each queue that is created or deleted in their namespace.
 #[derive(Default)]
-pub struct Changes(Mutex<BTreeMap<NamespaceName, broadcast::Sender<Arc<str>>>>);
+pub(crate) struct Changes(Mutex<BTreeMap<NamespaceName, broadcast::Sender<Arc<str>>>>);
 
 impl Changes {
-    pub fn announce(&self, namespace: &NamespaceName, name: &str) {
+    pub(crate) fn announce(&self, namespace: &NamespaceName, name: &str) {
         let mut watched = self.0.lock();
         if watched.get(namespace).is_some_and(|watchers| watchers.send(name.into()).is_err()) {
             watched.remove(namespace);
@@ -48,29 +67,75 @@ impl Changes {
 }
 
 impl QueueLayer {
-    /// Fails unless the namespace exists and is open to clients. Waits until this broker knows its queues.
-    pub async fn check_namespace(&self, namespace: &NamespaceName) -> Result<(), QueueError> {
-        self.handler.check_namespace(namespace).await
-    }
-
     /// Returns a queue by this broker's copies of the records.
     pub fn find(&self, namespace: &NamespaceName, name: &str) -> Option<Arc<Queue>> {
-        self.handler.find(namespace, name)
+        self.state.topology.queue(namespace, name).map(|queue| Arc::clone(&queue.definition))
     }
 
     /// Returns the queues whose names start with `prefix`, by this broker's copies of the records.
     pub fn find_all(&self, namespace: &NamespaceName, prefix: &str) -> Vec<Arc<Queue>> {
-        self.handler.find_all(namespace, prefix)
+        self.state.topology.read(namespace, |host| {
+            let following = host.queues.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+            let matching = following.take_while(|(name, _)| name.starts_with(prefix));
+            matching.map(|(_, queue)| Arc::clone(&queue.definition)).collect()
+        })
+    }
+
+    /// Returns the queues of all namespaces that pass a test.
+    pub(crate) fn queues_where(&self, is_wanted: impl Fn(&Queue) -> bool) -> Vec<Arc<Queue>> {
+        let queues = self.state.topology.queues_where(|queue| is_wanted(&queue.definition));
+        queues.iter().map(|queue| Arc::clone(&queue.definition)).collect()
+    }
+
+    /// Returns the readers that the stored queues of a namespace are, each with its topic.
+    pub fn declared_readers(&self, namespace: &NamespaceName) -> Vec<(TopicName, ReaderChange)> {
+        let queues = self.queues_where(|queue| queue.is_stored() && queue.namespace() == namespace);
+        queues.iter().map(|queue| (queue.topic.clone(), registration(queue))).collect()
+    }
+
+    /// Fails with the reason if the queue's settings may be incomplete. It might then drop messages that it should keep.
+    pub(crate) fn check_settings(&self, queue: &Queue) -> Result<(), String> {
+        let kinds = [PolicyRecord::KIND, OperatorPolicy::KIND];
+        match self.service.records.unreadable(queue.namespace(), &kinds).pop() {
+            Some(key) if queue.settings.kind != QueueKind::Stream => {
+                Err(format!("a policy is corrupt; set it again or remove it: {key}"))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Creates a queue if the caller may. A queue of that name that exists is returned as it is.
     pub async fn declare(&self, declaration: Declaration<'_>) -> Result<Arc<Queue>, QueueError> {
-        self.handler.declare(declaration).await
+        let Declaration { namespace, name, caller, peer, owner, settings } = declaration;
+        let host = HostAccess {
+            layer: self.clone(),
+            namespace: namespace.clone(),
+            caller: caller.clone(),
+            peer: peer.to_owned(),
+            connection: owner,
+            named_as: None,
+        };
+        let wanted = QueueRecord {
+            name: name.to_owned(),
+            durable: owner.is_none(),
+            auto_delete: settings.is_auto_deleted,
+            exclusive_to: owner,
+            is_jms: settings.follows_jms,
+            arguments: settings.arguments,
+            ..QueueRecord::default()
+        };
+        let planned = Box::pin(host.plan_queue(wanted)).await?;
+        let declared = Box::pin(host.declare_queue(&planned)).await;
+        // The declaration also fails for a queue that another client has just created with other settings.
+        match self.find(namespace, name).filter(|found| found.id() != planned.id()) {
+            Some(other) => Ok(other),
+            None => Ok(Arc::clone(&declared?.definition)),
+        }
     }
 
     /// Deletes a queue in memory by its record, without waiting for its task.
     pub async fn delete_transient(&self, queue: &Queue) -> Result<(), QueueError> {
-        self.handler.prepare_deletion(queue).await
+        self.prepare_deletion(queue).await
     }
 
     pub fn watch(&self, namespace: &NamespaceName) -> broadcast::Receiver<Arc<str>> {

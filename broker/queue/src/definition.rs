@@ -1,4 +1,4 @@
-//! Defines a queue and its settings, as a protocol has derived them from its records. No IO.
+//! Defines a queue and its settings, as its task needs them. No IO.
 
 /// The queue of each namespace that gets the dead letters of JMS's queues and subscriptions.
 pub use magnetar_broker_metadata::access::origins::JMS_DEAD_LETTER_QUEUE;
@@ -8,6 +8,7 @@ use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{ErrorCode, QueueError};
+use crate::names;
 use crate::subscribers::Role;
 
 #[derive(Debug)]
@@ -26,8 +27,6 @@ pub struct Queue {
     /// The role that has declared the queue, if it is known.
     pub creator: Option<String>,
     pub settings: Settings,
-    /// Names the queue in errors, in the words of its protocol.
-    pub description: fn(&Queue) -> String,
 }
 
 /// The place of a queue's messages. It is part of the queue's stored record.
@@ -74,7 +73,7 @@ pub enum Overflow {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeadLetterTarget {
-    /// The name by which the protocol routes the letters, and the key that replaces their own.
+    /// The exchange that routes the letters, and the key that replaces their own.
     pub destination: String,
     pub routing_key: Option<String>,
     /// Whether a message stays in its queue while a target refuses it or it has none.
@@ -179,8 +178,13 @@ impl Queue {
         self.settings.kind != QueueKind::Stream && !matches!(self.role, Role::Publisher)
     }
 
+    /// Returns the phrase that names the queue in errors.
     pub fn describe(&self) -> String {
-        (self.description)(self)
+        match &self.role {
+            Role::Declared => names::describe("queue", &self.name, self.namespace()),
+            Role::Publisher => format!("topic {}", self.topic),
+            Role::Subscriber(subscriber) => format!("subscription '{}' of {}", subscriber.name, self.topic),
+        }
     }
 
     pub fn not_found(&self) -> QueueError {

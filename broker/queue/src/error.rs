@@ -2,11 +2,14 @@
 
 use std::fmt;
 
+use magnetar_broker_metadata::access::Denied;
+use magnetar_broker_metadata::namespace::StoreError;
+use magnetar_common::metadata::MetadataError;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ErrorCode {
-    /// An exclusive consumer or a limit keeps a consumer out.
+    /// The caller lacks a permission, or an exclusive consumer or a limit keeps a consumer out.
     #[serde(rename = "AccessRefused")]
     Forbidden,
     NotFound,
@@ -19,6 +22,8 @@ pub enum ErrorCode {
     /// The failure is temporary, and the request may have taken effect.
     #[serde(rename = "InternalError")]
     Unavailable,
+    /// The queue is exclusive to another connection. No broker sends this to another.
+    Locked,
 }
 
 impl ErrorCode {
@@ -32,4 +37,29 @@ impl ErrorCode {
 pub struct QueueError {
     pub code: ErrorCode,
     pub reason: String,
+}
+
+impl From<StoreError> for QueueError {
+    fn from(error: StoreError) -> Self {
+        match error {
+            StoreError::NotFound(_) => ErrorCode::NotFound.because(error),
+            StoreError::Invalid(_) | StoreError::Exists(_) => ErrorCode::Refused.because(error),
+            _ => ErrorCode::Unavailable.because(error),
+        }
+    }
+}
+
+impl From<MetadataError> for QueueError {
+    fn from(error: MetadataError) -> Self {
+        ErrorCode::Unavailable.because(error)
+    }
+}
+
+impl From<Denied> for QueueError {
+    fn from(denied: Denied) -> Self {
+        match denied {
+            Denied::Forbidden { .. } => ErrorCode::Forbidden.because(denied),
+            Denied::Unknown(_) => ErrorCode::Unavailable.because(denied),
+        }
+    }
 }

@@ -1,20 +1,20 @@
-//! Maps virtual hosts to namespaces and queues to topics. No IO.
+//! Maps virtual hosts to namespaces, and names queues and exchanges in errors. No IO.
 
 use magnetar_broker_metadata::access::{Caller, home_of};
-pub(crate) use magnetar_broker_metadata::definitions::RESERVED_PREFIX;
-pub(crate) use magnetar_broker_queue::{SUBSCRIPTION, queue_of, topic_of};
+pub use magnetar_broker_metadata::definitions::RESERVED_PREFIX;
 use magnetar_common::topic_name::NamespaceName;
 
-use crate::exception::{Code, Exception};
+pub use crate::catalog::{queue_of, topic_of};
+use crate::error::{ErrorCode, QueueError};
 
 /// Returns the namespace that the caller knows as the virtual host `/`.
-pub(crate) fn home_namespace(caller: &Caller) -> NamespaceName {
+pub fn home_namespace(caller: &Caller) -> NamespaceName {
     home_of(caller).cloned().unwrap_or_else(NamespaceName::default_namespace)
 }
 
 /// Returns `home` for `/`, the namespace `NAME` of the same tenant for `NAME`, and `TENANT/NAME` for itself. A leading
 /// slash is ignored.
-pub(crate) fn namespace_of(virtual_host: &str, home: &NamespaceName) -> Option<NamespaceName> {
+pub fn namespace_of(virtual_host: &str, home: &NamespaceName) -> Option<NamespaceName> {
     match virtual_host.strip_prefix('/').unwrap_or(virtual_host) {
         "" => Some(home.clone()),
         name if name.contains('/') => name.parse().ok(),
@@ -23,7 +23,7 @@ pub(crate) fn namespace_of(virtual_host: &str, home: &NamespaceName) -> Option<N
 }
 
 /// Returns the shortest name that [`namespace_of`] maps to the namespace.
-pub(crate) fn virtual_host_from<'a>(namespace: &'a NamespaceName, home: &NamespaceName) -> &'a str {
+pub fn virtual_host_from<'a>(namespace: &'a NamespaceName, home: &NamespaceName) -> &'a str {
     if namespace == home {
         "/"
     } else if namespace.tenant() == home.tenant() {
@@ -34,24 +34,25 @@ pub(crate) fn virtual_host_from<'a>(namespace: &'a NamespaceName, home: &Namespa
 }
 
 /// Returns the name of a virtual host for a client without a home namespace. Errors and metrics use it.
-pub(crate) fn virtual_host_of(namespace: &NamespaceName) -> &str {
+pub fn virtual_host_of(namespace: &NamespaceName) -> &str {
     virtual_host_from(namespace, &NamespaceName::default_namespace())
 }
 
 /// Returns a phrase such as `queue 'q' in vhost '/'`.
-pub(crate) fn describe(kind: &str, name: &str, namespace: &NamespaceName) -> String {
+pub fn describe(kind: &str, name: &str, namespace: &NamespaceName) -> String {
     format!("{kind} '{name}' in vhost '{}'", virtual_host_of(namespace))
 }
 
-pub(crate) fn not_found(kind: &str, name: &str, namespace: &NamespaceName) -> Exception {
-    Code::NotFound.because(format_args!("no {}", describe(kind, name, namespace)))
+pub fn not_found(kind: &str, name: &str, namespace: &NamespaceName) -> QueueError {
+    ErrorCode::NotFound.because(format_args!("no {}", describe(kind, name, namespace)))
 }
 
 /// Fails for a name or a key that a frame could not carry back to a client.
-pub(crate) fn check_short(what: &str, text: &str) -> Result<(), Exception> {
+pub fn check_short(what: &str, text: &str) -> Result<(), QueueError> {
     if text.len() > usize::from(u8::MAX) || text.contains('\0') {
-        return Err(Code::PreconditionFailed
-            .because(format_args!("{what} must have at most 255 bytes, and no zero byte")));
+        return Err(
+            ErrorCode::Refused.because(format_args!("{what} must have at most 255 bytes, and no zero byte"))
+        );
     }
     Ok(())
 }

@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::QueueLayer;
 use crate::definition::Queue;
+use crate::topology::queue_key;
 
 /// The prefix of the keys of the notes. The ledger's id follows it.
 const NOTES: &str = "/magnetar/queue-pages/";
@@ -382,11 +383,10 @@ impl SweepPages {
 
     /// Returns whether the metadata store shows that a note's queue is gone.
     async fn has_ended(&self, node: &Node, note: &Note) -> Result<bool, String> {
-        let handler = &self.0.handler;
         let Ok(namespace) = note.namespace.parse::<NamespaceName>() else { return Ok(false) };
-        let exists = || handler.find(&namespace, &note.queue).is_some_and(|queue| queue.id() == note.id);
+        let exists = || self.0.find(&namespace, &note.queue).is_some_and(|queue| queue.id() == note.id);
         let Some(key) =
-            handler.key_of(&namespace, &note.queue).filter(|_| note.version == NOTE_VERSION && !exists())
+            queue_key(&namespace, &note.queue).filter(|_| note.version == NOTE_VERSION && !exists())
         else {
             return Ok(false);
         };

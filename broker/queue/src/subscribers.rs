@@ -66,10 +66,6 @@ impl Queue {
             creator: None,
             role,
             settings,
-            description: |queue| match queue.subscriber() {
-                Some(subscriber) => format!("subscription '{}' of {}", subscriber.name, queue.topic),
-                None => format!("topic {}", queue.topic),
-            },
         })
     }
 

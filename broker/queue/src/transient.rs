@@ -46,7 +46,7 @@ impl MemoryLease {
 
 impl QueueLayer {
     /// Returns the lease for the record of a queue in this broker's memory.
-    pub async fn memory_lease(&self) -> Result<LeaseId, MetadataError> {
+    pub(crate) async fn memory_lease(&self) -> Result<LeaseId, MetadataError> {
         let known = &self.state.lease.lease;
         let alive =
             |lease: &Option<Arc<Lease>>| lease.clone().filter(|lease| lease.lost().now_or_never().is_none());
@@ -99,7 +99,7 @@ impl QueueLayer {
     }
 
     fn queues_in_memory_of(&self, url: &str) -> Vec<Arc<Queue>> {
-        self.handler.queues_where(&|queue| matches!(&queue.home, Home::Memory(home) if home == url))
+        self.queues_where(|queue| matches!(&queue.home, Home::Memory(home) if home == url))
     }
 
     /// Removes the records of queues for as long as `is_due` holds. Returns whether all are gone.
@@ -141,7 +141,7 @@ impl Job for RemoveDeadQueues {
     async fn round(&mut self, node: &Arc<Node>) {
         let layer = &self.layer;
         if self.rounds.is_multiple_of(SEARCH_ROUNDS) {
-            for queue in layer.handler.queues_where(&|queue| !queue.is_stored()) {
+            for queue in layer.queues_where(|queue| !queue.is_stored()) {
                 if let Home::Memory(url) = &queue.home {
                     self.missing.entry(url.clone()).or_default();
                 }

@@ -22,6 +22,7 @@ use magnetar_broker_maintenance::storage_quotas::{
     DivideDisks, FollowDiskShares, MeasureStorage, ReportStorage,
 };
 use magnetar_broker_maintenance::unloaded::{Maintenance, Upkeep};
+use magnetar_broker_queue::QueueLayer;
 use magnetar_broker_scalable::{ResumeOperations, run_maintenance};
 use magnetar_broker_topic::replication::Replicators;
 use magnetar_common::shutdown::Signal;
@@ -73,11 +74,12 @@ pub(crate) fn start_in_cluster(service: &Arc<BrokerService>, cluster: &Arc<Clust
     jobs::spawn(node, stop, ResumeOperations::new(service));
 }
 
-fn register_older_readers(service: &BrokerService) -> RegisterOlderReaders {
+fn register_older_readers(service: &Arc<BrokerService>) -> RegisterOlderReaders {
     let node = Arc::clone(&service.node);
     let protocols = service.protocols.clone();
+    let queues = QueueLayer::of(service);
     let declared = move |namespace: &NamespaceName| {
-        let mut readers = Vec::new();
+        let mut readers = queues.declared_readers(namespace);
         for protocol in &protocols {
             readers.extend(protocol.declared_readers(&node, namespace)?);
         }

@@ -24,7 +24,7 @@ pub(super) struct BoundPort {
 }
 
 pub(super) struct Ports {
-    /// The protocols that have a port or that another one needs, each with its bound ports.
+    /// The protocols that have a port, each with its bound ports.
     pub(super) of_protocols: Vec<(Arc<dyn Protocol>, Vec<BoundPort>)>,
     pub(super) http: Vec<BoundPort>,
 }
@@ -33,14 +33,13 @@ impl Ports {
     pub(super) async fn bind(
         config: &BrokerConfig,
         protocols: &[Arc<dyn Protocol>],
-        needed: &[&str],
         network: &dyn Network,
     ) -> Result<Self, StartError> {
         let binder = Binder { config, network, tls: tls_server(config, None)? };
         let mut of_protocols = Vec::new();
         for protocol in protocols {
             let bound = binder.bind(protocol.ports(config), Peers::Clients).await?;
-            if !bound.is_empty() || needed.contains(&protocol.name()) {
+            if !bound.is_empty() {
                 of_protocols.push((Arc::clone(protocol), bound));
             }
         }

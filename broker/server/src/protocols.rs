@@ -20,20 +20,19 @@ pub struct Protocols {
 }
 
 impl Protocols {
-    /// Returns the names of the protocols that must run even without a port, because another one needs them.
-    pub(super) fn needed(&self) -> &'static [&'static str] {
-        // AMQP keeps the records of all queues.
-        if self.openwire == OpenWirePorts::default() { &[] } else { &[AmqpProtocol::NAME] }
+    /// Returns whether a protocol is on that needs the queue layer.
+    pub(super) fn has_queues(&self) -> bool {
+        self.amqp != AmqpPorts::default() || self.openwire != OpenWirePorts::default()
     }
 
     /// Returns a new instance of every protocol.
     pub(super) fn into_all(self) -> Vec<Arc<dyn Protocol>> {
-        let amqp = Arc::new(AmqpProtocol::new(self.amqp, self.needed().contains(&AmqpProtocol::NAME)));
+        let has_queues = self.has_queues();
         vec![
             Arc::new(PulsarProtocol),
             Arc::new(KafkaProtocol::new(self.kafka)),
-            amqp.clone(),
-            Arc::new(OpenWireProtocol::new(self.openwire, amqp)),
+            Arc::new(AmqpProtocol::new(self.amqp, has_queues)),
+            Arc::new(OpenWireProtocol::new(self.openwire)),
             Arc::new(RocketMqProtocol::new(self.rocketmq)),
         ]
     }

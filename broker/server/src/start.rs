@@ -26,6 +26,7 @@ use magnetar_broker_metadata::config::{BrokerConfig, Membership};
 use magnetar_broker_metadata::namespace::{ClusterData, StoreError, bootstrap};
 use magnetar_broker_metadata::policies::PolicyCache;
 use magnetar_broker_openwire::OpenWireProtocol;
+use magnetar_broker_queue::QueueLayer;
 use magnetar_broker_replication::GeoReplication;
 use magnetar_broker_rocketmq::RocketMqProtocol;
 use magnetar_broker_scalable as controller;
@@ -146,9 +147,9 @@ impl Broker {
             config.sign_on.clone().map(|sign_on| SignOn::new(sign_on, Arc::clone(&environment.clock)));
         let sign_on = sign_on.transpose()?;
         let peer_tls = config.peer_tls.clone().map(TlsClient::load).transpose()?;
-        let needed = protocols.needed();
+        let has_queues = protocols.has_queues();
         let protocols = protocols.into_all();
-        let ports = Ports::bind(&config, &protocols, needed, &*environment.network).await?;
+        let ports = Ports::bind(&config, &protocols, &*environment.network).await?;
         let broker_addr = ports.of_pulsar()[0].listener.local_addr();
         let http_addr = ports.http[0].listener.local_addr();
         let advertised = ports.advertised(&config.advertised_host());
@@ -196,7 +197,7 @@ impl Broker {
         }));
         let registrations =
             ports.register(&config, &metadata).await.map_err(|error| bootstrap_error(&config, error))?;
-        let announced = announcements(&config, &registrations);
+        let announced = announcements(&config, &registrations, has_queues);
         let cluster = join(&config, &metadata, &environment, &advertised, announced).await?;
         let name = config.cluster.clone();
         let mut node = Node::new(
@@ -234,6 +235,9 @@ impl Broker {
         );
         let mut record_types = service.access.record_types();
         record_types.extend(magnetar_broker_registry::record_types());
+        if has_queues {
+            record_types.extend(QueueLayer::of(&service).start(&stop_accepting));
+        }
         record_types.extend(ports.of_protocols.iter().flat_map(|(protocol, _)| protocol.records()));
         let following_records = {
             let service = Arc::clone(&service);
@@ -367,6 +371,7 @@ impl Broker {
 fn announcements(
     config: &BrokerConfig,
     registrations: &BTreeMap<&'static str, Registration>,
+    has_queues: bool,
 ) -> BTreeMap<String, String> {
     let announced = registrations.values().flat_map(|registration| registration.announced.clone());
     let (feature, level) = transactions::ANNOUNCEMENT;
@@ -374,7 +379,8 @@ fn announcements(
         (feature.to_owned(), level.to_owned()),
         (format_version::PROPERTY.to_owned(), FormatVersion::NEWEST.to_string()),
     ];
-    announced.chain(features).chain(secrets::announcement(&config.secret_keys)).collect()
+    let queues = has_queues.then(magnetar_broker_queue::announcement);
+    announced.chain(queues).chain(features).chain(secrets::announcement(&config.secret_keys)).collect()
 }
 
 /// Starts the protocols, and returns the tasks that accept connections on their ports and on the HTTP ports.

@@ -78,20 +78,9 @@ impl From<QueueError> for Exception {
             ErrorCode::Refused => Code::PreconditionFailed,
             ErrorCode::Unsupported => Code::NotImplemented,
             ErrorCode::Unavailable => Code::InternalError,
+            ErrorCode::Locked => Code::ResourceLocked,
         };
         Exception { code, reason }
-    }
-}
-
-impl From<Exception> for QueueError {
-    fn from(Exception { code, reason }: Exception) -> Self {
-        let code = match code {
-            Code::AccessRefused => ErrorCode::Forbidden,
-            Code::NotFound => ErrorCode::NotFound,
-            Code::PreconditionFailed => ErrorCode::Refused,
-            _ => ErrorCode::Unavailable,
-        };
-        QueueError { code, reason }
     }
 }
 

@@ -10,15 +10,15 @@ use magnetar_broker_core::service::inspection::{
     Clients, Inspected, Inspection, InspectionError, PropertyDecoder,
 };
 use magnetar_broker_metadata::access::{Caller, Permission, Scope};
-use magnetar_broker_queue::{Counts, Request};
+use magnetar_broker_queue::forms::amqp::add_readable_properties;
+use magnetar_broker_queue::topology::DeclaredQueue;
+use magnetar_broker_queue::{Counts, Overflow, QueueKind, Request, SUBSCRIPTION, names};
 use magnetar_broker_topic::Why;
 use magnetar_common::text::{count, size};
 use magnetar_common::topic_name::TopicName;
 use serde_json::{Value, json};
 
-use crate::names::{self, SUBSCRIPTION};
-use crate::topology::{Overflow, Queue, QueueKind};
-use crate::{Amqp, AmqpProtocol, message};
+use crate::{Amqp, AmqpProtocol};
 
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 const BINDINGS_SHOWN: usize = 100;
@@ -64,22 +64,22 @@ impl Inspection for AmqpProtocol {
     }
 
     fn property_decoder(&self) -> Option<PropertyDecoder> {
-        Some(message::add_readable_properties)
+        Some(add_readable_properties)
     }
 }
 
 impl Amqp {
     /// Returns the queue whose messages a topic stores.
-    fn queue_on(&self, topic: &TopicName) -> Option<Arc<Queue>> {
-        let queue = self.state.topology.queue(topic.namespace(), &names::queue_of(topic)?)?;
+    fn queue_on(&self, topic: &TopicName) -> Option<Arc<DeclaredQueue>> {
+        let queue = self.layer.topology().queue(topic.namespace(), &names::queue_of(topic)?)?;
         queue.is_stored().then_some(queue)
     }
 
-    pub(crate) async fn count(&self, queue: &Arc<Queue>) -> Result<Counts, InspectionError> {
-        let asked = self.within(COUNT_TIMEOUT, self.ask(queue, Request::Count { is_use: false })).await;
-        match asked.unwrap_or_else(|| Err(queue.timed_out().into())) {
+    pub(crate) async fn count(&self, queue: &Arc<DeclaredQueue>) -> Result<Counts, InspectionError> {
+        let asked = self.within(COUNT_TIMEOUT, self.layer.ask(queue, Request::Count { is_use: false })).await;
+        match asked.unwrap_or_else(|| Err(queue.timed_out())) {
             Ok(reply) => Ok(reply.counts()),
-            Err(exception) => Err(InspectionError::Unavailable(exception.reason.to_string())),
+            Err(error) => Err(InspectionError::Unavailable(error.reason)),
         }
     }
 
@@ -99,8 +99,8 @@ impl Amqp {
         // As in the management API, only those who may list the virtual host see its bindings.
         let listing = Permission::Lookup(Scope::Namespace(topic.namespace().clone()));
         if self.service.access.allows(caller, &listing).await? {
-            let mut bindings = self.bindings_to_queue(&queue);
-            bindings.retain(|record| self.state.topology.is_in_force(topic.namespace(), record));
+            let mut bindings = self.layer.bindings_to_queue(&queue);
+            bindings.retain(|record| self.layer.topology().is_in_force(topic.namespace(), record));
             let mut shown = Vec::new();
             for record in bindings.iter().take(BINDINGS_SHOWN) {
                 let binding = &record.binding;
@@ -116,7 +116,7 @@ impl Amqp {
 }
 
 /// Corrects the diagnosis of publishing if the queue is full, and otherwise names the limits that can remove its messages.
-pub(crate) fn explain_limits(queue: &Queue, counts: Counts, why: &mut Why) {
+pub(crate) fn explain_limits(queue: &DeclaredQueue, counts: Counts, why: &mut Why) {
     let settings = &queue.settings;
     if settings.kind == QueueKind::Stream {
         return;

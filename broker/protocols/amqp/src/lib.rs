@@ -1,31 +1,18 @@
 //! Serves AMQP 0-9-1 as RabbitMQ's clients speak it, and RabbitMQ's management API.
 //!
-//! The broker registers [`AmqpProtocol`]. A message takes this path:
-//!
-//! ```text
-//! connection ─▶ topology ─▶ the queue layer ─▶ connection
-//! ```
-//!
-//! Every broker has all exchanges and bindings in memory (`topology`), so the publisher's broker routes the message.
-//! This crate must never store a message, choose its consumer, or follow a queue to its broker: the queue layer and the topic
-//! do that.
+//! The broker registers [`AmqpProtocol`], which translates frames and requests into calls of the queue layer. This crate must
+//! never store a message or a record, choose a consumer, or follow a queue to its broker: the queue layer and the topic do that.
 
 mod connection;
-mod death_headers;
 mod exception;
 mod host;
 mod inspection;
-
 mod management;
-mod message;
 mod monitoring;
-mod names;
 mod publication;
-mod queues;
 mod registration;
 mod replaying;
 mod replies;
-mod topology;
 
 use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;
@@ -34,7 +21,7 @@ use std::sync::{Arc, Weak};
 use magnetar_broker_cluster::jobs;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::cache::Cache;
-use magnetar_broker_queue::QueueState;
+use magnetar_broker_queue::QueueLayer;
 use magnetar_broker_topic::accounts::Account;
 use magnetar_common::shutdown::Gate;
 use magnetar_common::topic_name::NamespaceName;
@@ -47,10 +34,11 @@ pub use self::registration::{AmqpPorts, AmqpProtocol};
 /// with transient queues and a prefetch limit for a whole channel.
 const RABBITMQ_VERSION: &str = "3.13.7";
 
-/// A broker together with its AMQP state. Clones share both.
+/// A broker together with its queues and its AMQP state. Clones share them.
 #[derive(Clone)]
 struct Amqp {
     service: Arc<BrokerService>,
+    layer: QueueLayer,
     state: Arc<State>,
 }
 
@@ -59,10 +47,7 @@ struct Amqp {
 struct State {
     /// The ports that this broker has bound for AMQP.
     ports: std::sync::OnceLock<Vec<magnetar_broker_core::service::protocol::Port>>,
-    topology: topology::Topology,
-    layer: Arc<QueueState>,
     replies: replies::Replies,
-
     /// Number of published messages that were routed to no queue.
     unroutable: AtomicU64,
     /// Counts the open client connections.
@@ -75,18 +60,8 @@ struct State {
 }
 
 impl Amqp {
-    /// Runs `work` in a task of its own, until it ends or the broker shuts down.
-    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        self.queues().spawn(work);
-    }
-
     fn account_of(&self, namespace: &NamespaceName) -> Account {
         self.service.accounts.of_tenant(namespace.tenant())
-    }
-
-    /// Returns a random id that JSON tools keep exact. It is never 0.
-    fn new_id(&self) -> u64 {
-        self.service.random.next_u64() >> 11 | 1
     }
 
     /// Returns the result of `work`, or `None` if it takes longer than `timeout`.

@@ -10,14 +10,14 @@ use futures::{FutureExt, StreamExt, stream};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::protocol::{Metric, Monitoring};
 use magnetar_broker_maintenance::inventory::Census;
-use magnetar_broker_queue::Counts;
+use magnetar_broker_queue::names::{self, virtual_host_of};
+use magnetar_broker_queue::topology::{DeclaredQueue, VirtualHost};
+use magnetar_broker_queue::{Counts, QueueKind, SUBSCRIPTION};
 use magnetar_broker_topic::Why;
 use magnetar_common::text::count;
 use magnetar_common::topic_name::TopicName;
 use serde_json::json;
 
-use crate::names::{self, SUBSCRIPTION, virtual_host_of};
-use crate::topology::{Queue, QueueKind, VirtualHost};
 use crate::{Amqp, AmqpProtocol};
 
 /// Time after which a queue is left out of a report.
@@ -28,7 +28,7 @@ const CONCURRENT_REPORTS: usize = 256;
 const EXCHANGES_NAMED_MAX: usize = 5;
 
 /// A queue for the metrics, with its index in the census if it has one.
-type Candidate = (Arc<Queue>, Option<usize>);
+type Candidate = (Arc<DeclaredQueue>, Option<usize>);
 
 impl Monitoring for AmqpProtocol {
     fn explain<'a>(
@@ -41,7 +41,7 @@ impl Monitoring for AmqpProtocol {
         async move {
             let amqp = self.on(service);
             let queue =
-                names::queue_of(topic).and_then(|name| amqp.state.topology.queue(topic.namespace(), &name));
+                names::queue_of(topic).and_then(|name| amqp.layer.topology().queue(topic.namespace(), &name));
             match (queue.filter(|queue| queue.is_stored()), subscription) {
                 (Some(queue), None) => {
                     if let Some(counts) = amqp.counts_of(&queue).await {
@@ -97,14 +97,14 @@ fn explain_delivery(Counts { ready, unacknowledged, consumers, .. }: Counts, why
 }
 
 impl Amqp {
-    async fn counts_of(&self, queue: &Queue) -> Option<Counts> {
-        self.within(REPORT_TIMEOUT, self.state.layer.queues.report(queue)).await.flatten()
+    async fn counts_of(&self, queue: &DeclaredQueue) -> Option<Counts> {
+        self.within(REPORT_TIMEOUT, self.layer.report(queue)).await.flatten()
     }
 
     /// Names the exchanges that are bound to the queue, because a missing binding is the usual reason for an empty one.
-    fn explain_routes(&self, queue: &Queue, why: &mut Why) {
-        let mut bindings = self.bindings_to_queue(queue);
-        bindings.retain(|record| self.state.topology.is_in_force(queue.namespace(), record));
+    fn explain_routes(&self, queue: &DeclaredQueue, why: &mut Why) {
+        let mut bindings = self.layer.bindings_to_queue(queue);
+        bindings.retain(|record| self.layer.topology().is_in_force(queue.namespace(), record));
         let sources = BTreeSet::from_iter(bindings.iter().map(|record| &*record.binding.source));
         let named = Vec::from_iter(sources.iter().take(EXCHANGES_NAMED_MAX).map(|name| format!("{name:?}")))
             .join(", ");
@@ -119,7 +119,7 @@ impl Amqp {
     /// Selects the queues of this broker that may be among the `most` longest, without a request to any queue. Returns
     /// each with its index in the census, and the number of this broker's queues.
     fn longest_queues(&self, census: &Census, most: usize) -> (Vec<Candidate>, usize) {
-        let queues = self.state.topology.queues_where(|_| true);
+        let queues = self.layer.topology().queues_where(|_| true);
         if queues.is_empty() {
             return (Vec::new(), 0);
         }
@@ -129,7 +129,7 @@ impl Amqp {
         let mut in_memory = Vec::new();
         for queue in queues {
             if !queue.is_stored() {
-                if self.state.layer.queues.is_running(&queue) {
+                if self.layer.is_running(&queue) {
                     in_memory.push((queue, None));
                 }
             } else if let Some(&at) = indexes.get(&queue.topic) {
@@ -150,13 +150,17 @@ impl Amqp {
 
     /// Returns the counts of those queues for which they are known. A queue that does not run has no consumers, and
     /// the backlog of its subscription is ready.
-    async fn counts_for_metrics(&self, census: &Census, queues: Vec<Candidate>) -> Vec<(Arc<Queue>, Counts)> {
+    async fn counts_for_metrics(
+        &self,
+        census: &Census,
+        queues: Vec<Candidate>,
+    ) -> Vec<(Arc<DeclaredQueue>, Counts)> {
         let idle = |ready| Counts { ready, ..Counts::default() };
         let mut known = Vec::new();
         let mut reports = Vec::new();
         let mut with_backlog = Vec::new();
         for (queue, at) in queues {
-            if self.state.layer.queues.is_running(&queue) {
+            if self.layer.is_running(&queue) {
                 reports.push(async move { self.counts_of(&queue).await.map(|counts| (queue, counts)) });
                 continue;
             }
@@ -197,7 +201,7 @@ impl Amqp {
         Metric::keep_first(&mut reports, most, |(one, one_counts), (other, other_counts)| {
             length(other_counts).cmp(&length(one_counts)).then_with(|| one.topic.cmp(&other.topic))
         });
-        let labels = |queue: &Queue| {
+        let labels = |queue: &DeclaredQueue| {
             vec![("vhost", virtual_host_of(queue.namespace()).to_owned()), ("queue", queue.name().to_owned())]
         };
         let metric = |name, help, value: fn(&Counts) -> u64| Metric {
@@ -237,7 +241,7 @@ impl Amqp {
 
     /// Returns the totals of this broker, and those of the `most` virtual hosts with the most queues.
     fn broker_metrics(&self, most: usize) -> Vec<Metric> {
-        let topology = &self.state.topology;
+        let topology = self.layer.topology();
         let single = |name, help, value| Metric { name, help, values: vec![(Vec::new(), value)] };
         let mut hosts = Vec::new();
         for namespace in topology.namespaces() {

@@ -6,6 +6,9 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use magnetar_broker_core::client::check_entry_size;
 use magnetar_broker_metadata::access::user_of;
+use magnetar_broker_queue::forms::amqp::{BLIND_KEYS, Message, expiration_ms};
+use magnetar_broker_queue::topology::DeclaredQueue;
+use magnetar_broker_queue::{Route, names};
 use magnetar_broker_topic::meters::Oversized;
 use magnetar_proto_amqp::properties::{Properties, Property};
 use magnetar_proto_amqp::table;
@@ -13,14 +16,12 @@ use magnetar_proto_amqp::{Table, Value};
 
 use crate::exception::{Code, Exception};
 use crate::host::Host;
-use crate::message::{BLIND_KEYS, Message, expiration_ms};
-use crate::topology::{Queue, Route};
-use crate::{names, replies};
+use crate::replies;
 
 /// A message that is ready to go to its queues.
 pub(crate) struct Publication {
     pub(crate) message: Message,
-    pub(crate) queues: Vec<Arc<Queue>>,
+    pub(crate) queues: Vec<Arc<DeclaredQueue>>,
     /// The entry, which is empty if there is no queue for it.
     pub(crate) entry: Bytes,
     /// Whether the message is a direct reply to a requester that may still be there.
@@ -81,7 +82,7 @@ impl Host {
     /// Returns whether a message names a known queue, so that no binding decides where it goes.
     pub(crate) fn is_addressed_by_name(&self, message: &Message) -> bool {
         message.exchange.is_empty()
-            && self.amqp.state.topology.queue(&self.namespace, &message.routing_key).is_some()
+            && self.amqp.layer.topology().queue(&self.namespace, &message.routing_key).is_some()
     }
 
     async fn route_by_copy(
@@ -91,14 +92,14 @@ impl Host {
         properties: &Properties,
         headers: &Table,
     ) -> Result<Route, Exception> {
-        let found = self.amqp.state.topology.exchange(&self.namespace, exchange);
+        let found = self.amqp.layer.topology().exchange(&self.namespace, exchange);
         let found = found.ok_or_else(|| names::not_found("exchange", exchange, &self.namespace))?;
         if found.record.internal {
             let described = names::describe("exchange", exchange, &self.namespace);
             return Err(Code::AccessRefused.because(format_args!("cannot publish to internal {described}")));
         }
-        let route = self.amqp.route(&self.namespace, found, routing_key, properties, headers).await;
-        self.amqp.check_route(&self.namespace, &route)?;
+        let route = self.amqp.layer.route(&self.namespace, found, routing_key, properties, headers).await;
+        self.amqp.layer.check_route(&self.namespace, &route)?;
         Ok(route)
     }
 

@@ -9,9 +9,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{self, BoxFuture};
-use magnetar_broker_cluster::jobs;
 use magnetar_broker_cluster::lookup::Owner;
-use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::inspection::Inspection;
 use magnetar_broker_core::service::protocol::{
@@ -20,21 +18,14 @@ use magnetar_broker_core::service::protocol::{
 use magnetar_broker_metadata::access::Caller;
 use magnetar_broker_metadata::config::BrokerConfig;
 use magnetar_broker_metadata::namespace::StoreError;
-use magnetar_broker_metadata::records::RecordType;
-use magnetar_broker_queue::{QueueLayer, QueueProvider};
-use magnetar_broker_topic::retention::ReaderChange;
+use magnetar_broker_queue::QueueLayer;
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::{Link, Stream};
-use magnetar_common::shutdown::Signal;
-use magnetar_common::topic_name::{NamespaceName, TopicName};
+use magnetar_common::topic_name::TopicName;
 use magnetar_proto_amqp::connection::{AMQPMethod, Close};
 use magnetar_proto_amqp::{Method, ShortString, frame};
 
-use crate::host::SweepBindings;
-use crate::{Amqp, State, connection, management, topology};
-
-/// Time for which the queues go on after the broker has begun to shut down, so that they report their last receipts.
-const SHUTDOWN_GRACE: Duration = Duration::from_secs(4);
+use crate::{Amqp, State, connection, management};
 
 /// The ports for AMQP clients. The protocol is off without one. Port 0 selects any free port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,28 +38,21 @@ pub struct AmqpPorts {
 /// The AMQP implementation of one broker.
 pub struct AmqpProtocol {
     ports: AmqpPorts,
-    /// Whether the broker runs queues, for AMQP's clients or for those of another protocol.
-    runs_queues: bool,
+    /// Whether the broker serves queues to any protocol. The management API and the metrics show them also without a port.
+    has_queues: bool,
     state: Arc<State>,
 }
 
 impl AmqpProtocol {
     pub const NAME: &str = "amqp";
 
-    /// `provides_queues` says that another protocol needs the queues, even if AMQP has no port.
-    pub fn new(ports: AmqpPorts, provides_queues: bool) -> Self {
-        let runs_queues = provides_queues || ports != AmqpPorts::default();
-        AmqpProtocol { ports, runs_queues, state: Arc::default() }
+    /// `has_queues` says that the broker starts the queue layer, which it must do if AMQP has a port.
+    pub fn new(ports: AmqpPorts, has_queues: bool) -> Self {
+        AmqpProtocol { ports, has_queues, state: Arc::default() }
     }
 
     pub(crate) fn on(&self, service: &Arc<BrokerService>) -> Amqp {
-        Amqp { service: Arc::clone(service), state: Arc::clone(&self.state) }
-    }
-}
-
-impl QueueProvider for AmqpProtocol {
-    fn layer(&self, service: &Arc<BrokerService>) -> QueueLayer {
-        self.on(service).queues()
+        Amqp { service: Arc::clone(service), layer: QueueLayer::of(service), state: Arc::clone(&self.state) }
     }
 }
 
@@ -97,57 +81,21 @@ impl Protocol for AmqpProtocol {
             Some(format!("{}:{}", config.advertised_host(), port.number))
         };
         self.state.ports.get_or_init(|| bound.to_vec());
-        let announced = BTreeMap::from([magnetar_broker_queue::announcement()]);
         future::ok(Registration {
-            announced,
             address: address(Transport::Plain),
             tls_address: address(Transport::Tls),
+            ..Registration::default()
         })
         .boxed()
     }
 
     fn listen(&self, service: &Arc<BrokerService>) -> Arc<dyn ConnectionHandler> {
-        Arc::new(self.on(service))
-    }
-
-    fn run<'a>(&'a self, service: &'a Arc<BrokerService>, stop: &'a Signal) -> BoxFuture<'a, ()> {
         let amqp = self.on(service);
-        async move {
-            let shut_down = async {
-                stop.triggered().await;
-                // Connections outlive the signal, and their exclusive queues are deleted when they close.
-                amqp.within(SHUTDOWN_GRACE, amqp.state.layer.clients.empty()).await;
-            };
-            let maintain = async {
-                amqp.queues().start(stop).await;
-                jobs::spawn(&service.node, stop, SweepBindings(amqp.clone()));
-                future::pending::<()>().await;
-            };
-            tokio::select! {
-                biased;
-                () = maintain => {}
-                () = shut_down => {}
-            }
-            amqp.queues().stop();
-        }
-        .boxed()
-    }
-
-    fn records(&self) -> Vec<RecordType> {
-        topology::record_types(&self.state)
-    }
-
-    fn declared_readers(
-        &self,
-        _: &Node,
-        namespace: &NamespaceName,
-    ) -> Result<Vec<(TopicName, ReaderChange)>, StoreError> {
-        let queues =
-            self.state.topology.queues_where(|queue| queue.is_stored() && queue.namespace() == namespace);
-        Ok(queues
-            .iter()
-            .map(|queue| (queue.topic.clone(), magnetar_broker_queue::registration(queue)))
-            .collect())
+        let state = Arc::clone(&self.state);
+        amqp.layer.receive_direct(move |namespace, message| {
+            state.replies.deliver(namespace, Arc::new(message.into()))
+        });
+        Arc::new(amqp)
     }
 
     fn check_restore<'a>(
@@ -156,8 +104,8 @@ impl Protocol for AmqpProtocol {
         topic: &'a TopicName,
         records: &'a BTreeMap<String, serde_json::Value>,
     ) -> BoxFuture<'a, Result<Vec<String>, String>> {
-        let amqp = self.on(service);
-        async move { amqp.check_restore(topic, records).await }.boxed()
+        let layer = QueueLayer::of(service);
+        async move { layer.check_restore(topic, records).await }.boxed()
     }
 
     fn inspection(&self) -> Option<&dyn Inspection> {
@@ -169,11 +117,11 @@ impl Protocol for AmqpProtocol {
     }
 
     fn http(&self) -> Option<&dyn HttpServices> {
-        self.runs_queues.then_some(self)
+        self.has_queues.then_some(self)
     }
 
     fn monitoring(&self) -> Option<&dyn Monitoring> {
-        self.runs_queues.then_some(self)
+        self.has_queues.then_some(self)
     }
 }
 
@@ -189,8 +137,9 @@ impl ConnectionHandler for Amqp {
 }
 
 impl HttpServices for AmqpProtocol {
-    fn serve_tunnel(&self, service: &Arc<BrokerService>, stream: Stream) -> BoxFuture<'static, ()> {
-        self.on(service).queues().serve_tunnel(stream).boxed()
+    /// Closes the stream. The queue layer serves all tunnels that AMQP's clients need.
+    fn serve_tunnel(&self, _: &Arc<BrokerService>, _: Stream) -> BoxFuture<'static, ()> {
+        future::ready(()).boxed()
     }
 
     fn api(&self) -> Option<&dyn HttpApi> {

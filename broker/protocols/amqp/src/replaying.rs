@@ -5,15 +5,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 use magnetar_broker_core::service::inspection::InspectionError;
 use magnetar_broker_message::Expansion;
-use magnetar_broker_queue::{Counts, LinkEvent, Links, Outcome, REQUEST_TIMEOUT};
+use magnetar_broker_queue::forms::{amqp, deaths};
+use magnetar_broker_queue::topology::DeclaredQueue;
+use magnetar_broker_queue::{Counts, LinkEvent, Links, Outcome, Overflow, REQUEST_TIMEOUT};
 use magnetar_proto_pulsar::entry;
 
-use crate::topology::{Overflow, Queue};
-use crate::{Amqp, death_headers, message};
+use crate::Amqp;
 
 impl Amqp {
     /// Publishes an entry with one message to this queue alone. Other queues of its exchange have had their copies.
-    pub(crate) async fn replay(&self, queue: &Arc<Queue>, entry: Bytes) -> Result<(), InspectionError> {
+    pub(crate) async fn replay(
+        &self,
+        queue: &Arc<DeclaredQueue>,
+        entry: Bytes,
+    ) -> Result<(), InspectionError> {
         let refused = |rule: &str| InspectionError::Refused(format!("{} {rule}", queue.describe()));
         let settings = &queue.settings;
         if settings.has_length_limit() && settings.overflow != Overflow::Reject {
@@ -28,7 +33,7 @@ impl Amqp {
                 return Err(refused("would exceed its maximum size; replay the rest when it has room"));
             }
         }
-        let mut links = Links::new(&self.queues());
+        let mut links = Links::new(&self.layer);
         links.publish(queue, self.with_original_exchange(queue, entry), None, ());
         let published = async {
             loop {
@@ -46,12 +51,11 @@ impl Amqp {
         }
     }
 
-    fn with_original_exchange(&self, queue: &Queue, entry: Bytes) -> Bytes {
-        let decoded = message::decode(&entry, queue.name(), &mut Expansion::largest());
+    fn with_original_exchange(&self, queue: &DeclaredQueue, entry: Bytes) -> Bytes {
+        let decoded = amqp::decode(&entry, queue.name(), &mut Expansion::largest());
         let [letter] = &decoded.messages[..] else { return entry };
         let headers = letter.decoded_properties().headers().unwrap_or_default();
-        match death_headers::as_published(letter, &headers, queue.name()).filter(|_| !letter.is_incomplete())
-        {
+        match deaths::as_published(letter, &headers, queue.name()).filter(|_| !letter.is_incomplete()) {
             Some(original) => original.to_entry(&headers, self.service.clock.unix_ms(), 0),
             None => entry,
         }

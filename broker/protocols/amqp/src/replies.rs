@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use magnetar_broker_queue::forms::amqp::Message;
 use magnetar_broker_topic::accounts::{Account, Charge, Purpose};
 use magnetar_common::topic_name::NamespaceName;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::Amqp;
-use crate::message::Message;
 
 /// The name from which a requester consumes, and which it gives as the `reply-to` of its requests.
 pub(crate) const PSEUDO_QUEUE: &str = "amq.rabbitmq.reply-to";
@@ -99,8 +99,9 @@ impl Amqp {
         channel: u16,
         mailbox: &Mailbox,
     ) -> Address {
-        let text =
-            self.new_name(&format!("{PSEUDO_QUEUE}.{}.", broker_name(&self.service.advertised.http_url)));
+        let text = self
+            .layer
+            .new_name(&format!("{PSEUDO_QUEUE}.{}.", broker_name(&self.service.advertised.http_url)));
         self.state.replies.0.lock().insert(text.clone(), (namespace.clone(), channel, mailbox.clone()));
         Address { amqp: self.clone(), text }
     }
@@ -108,7 +109,7 @@ impl Amqp {
     /// Returns the other broker that an address names.
     fn broker_of_address(&self, address: &str) -> Option<magnetar_broker_cluster::lookup::Owner> {
         let name = address.split('.').nth(3)?;
-        self.queues().other_brokers().into_iter().find(|broker| broker_name(&broker.http_url) == name)
+        self.layer.other_brokers().into_iter().find(|broker| broker_name(&broker.http_url) == name)
     }
 
     /// Returns false if the requester is known to have gone.
@@ -119,15 +120,16 @@ impl Amqp {
     /// Passes a reply on to the address in its routing key.
     pub(crate) fn send_reply(&self, namespace: &NamespaceName, message: Arc<Message>) {
         match self.broker_of_address(&message.routing_key) {
-            Some(broker) => {
-                self.queues().send_direct(&broker, namespace, Arc::unwrap_or_clone(message).into())
-            }
-            None => self.deliver_reply(namespace, message),
+            Some(broker) => self.layer.send_direct(&broker, namespace, Arc::unwrap_or_clone(message).into()),
+            None => self.state.replies.deliver(namespace, message),
         }
     }
+}
 
-    pub(crate) fn deliver_reply(&self, namespace: &NamespaceName, message: Arc<Message>) {
-        let requesters = self.state.replies.0.lock();
+impl Replies {
+    /// Passes a reply to a requester of this broker.
+    pub(crate) fn deliver(&self, namespace: &NamespaceName, message: Arc<Message>) {
+        let requesters = self.0.lock();
         if let Some((_, channel, mailbox)) =
             requesters.get(&message.routing_key).filter(|(own, ..)| own == namespace)
         {

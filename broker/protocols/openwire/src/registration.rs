@@ -17,7 +17,7 @@ use magnetar_broker_core::service::protocol::{
 use magnetar_broker_metadata::config::BrokerConfig;
 use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_metadata::records::RecordType;
-use magnetar_broker_queue::QueueProvider;
+use magnetar_broker_queue::QueueLayer;
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::net::{Link, Stream};
 use magnetar_common::shutdown::Signal;
@@ -44,22 +44,21 @@ pub struct OpenWirePorts {
 /// The OpenWire implementation of one broker.
 pub struct OpenWireProtocol {
     ports: OpenWirePorts,
-    queues: Arc<dyn QueueProvider>,
     clients: Arc<Clients>,
 }
 
 impl OpenWireProtocol {
     pub const NAME: &str = "openwire";
 
-    /// The broker must run the provider's protocol too, even if that has no port.
-    pub fn new(ports: OpenWirePorts, queues: Arc<dyn QueueProvider>) -> Self {
-        OpenWireProtocol { ports, queues, clients: Arc::default() }
+    /// The broker must start the queue layer if there is a port.
+    pub fn new(ports: OpenWirePorts) -> Self {
+        OpenWireProtocol { ports, clients: Arc::default() }
     }
 
     fn on(&self, service: &Arc<BrokerService>) -> OpenWire {
         OpenWire {
             service: Arc::clone(service),
-            layer: self.queues.layer(service),
+            layer: QueueLayer::of(service),
             clients: Arc::clone(&self.clients),
         }
     }

@@ -17,6 +17,13 @@ use crate::QueueLayer;
 use crate::contract::{Closed, Command, Event, Message, Reply, Resumption, Sink};
 use crate::definition::{Home, Queue};
 use crate::subscribers::Role;
+use crate::topology::queue_key;
+
+/// The name under which another broker asks for a tunnel to this one's queues.
+pub const TUNNEL: &str = Calls::NAME;
+
+/// The function that gets the messages which other brokers send with [`QueueLayer::send_direct`].
+pub(crate) type DirectReceiver = Box<dyn Fn(&NamespaceName, Message) + Send + Sync>;
 
 pub(crate) struct Calls;
 
@@ -151,7 +158,7 @@ impl QueueLayer {
     }
 
     /// Returns when no broker routes by an earlier form of the record any more.
-    pub async fn refresh_others(&self, key: &str) -> Result<(), StoreError> {
+    pub(crate) async fn refresh_others(&self, key: &str) -> Result<(), StoreError> {
         let refresh = |broker: Owner| async move {
             let request = Request::Refresh { key: key.to_owned() };
             let answer = self.tunnel_to(&broker).call(request).await;
@@ -160,7 +167,13 @@ impl QueueLayer {
         Box::pin(self.service.confirm_with(Calls::ANNOUNCEMENT, refresh)).await
     }
 
-    /// Sends a message to another broker's handler without storing it. It is dropped if too many wait.
+    /// Sets the function that gets the messages from [`Self::send_direct`]. Only the first call has an effect. The function must
+    /// not refer to the broker's service.
+    pub fn receive_direct(&self, receive: impl Fn(&NamespaceName, Message) + Send + Sync + 'static) {
+        self.state.direct_receiver.get_or_init(|| Box::new(receive));
+    }
+
+    /// Sends a message to another broker without storing it. It is dropped if too many wait.
     pub fn send_direct(&self, broker: &Owner, namespace: &NamespaceName, message: Message) {
         let bytes = message.cost();
         let request = Request::Reply { namespace: namespace.to_string(), message: Box::new(message) };
@@ -183,13 +196,11 @@ impl QueueLayer {
                     return Served::Answer(async { unknown }.boxed());
                 };
                 let is_here = |home: &Home| !matches!(home, Home::Memory(url) if *url != self.service.advertised.http_url);
-                let found = self.handler.find(&namespace, &name);
+                let found = self.find(&namespace, &name);
                 let Some(queue) = found.filter(|queue| queue.id() == id && is_here(&queue.home)) else {
                     // One of the two brokers has an outdated copy of the record.
-                    return self.refresh_and_answer(
-                        self.handler.key_of(&namespace, &name).unwrap_or_default(),
-                        unknown,
-                    );
+                    return self
+                        .refresh_and_answer(queue_key(&namespace, &name).unwrap_or_default(), unknown);
                 };
                 self.serve_link(&queue, events, resumption)
             }
@@ -202,8 +213,10 @@ impl QueueLayer {
             },
             Request::Refresh { key } => self.refresh_and_answer(key, Answer::Refreshed),
             Request::Reply { namespace, message } => {
-                if let Ok(namespace) = namespace.parse() {
-                    self.handler.on_direct_message(&namespace, *message);
+                if let Ok(namespace) = namespace.parse::<NamespaceName>()
+                    && let Some(receive) = self.state.direct_receiver.get()
+                {
+                    receive(&namespace, *message);
                 }
                 Served::Done
             }

@@ -7,7 +7,6 @@
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use magnetar_broker_message::{Entry, Expansion, compression, contents};
-use magnetar_broker_queue::neutral::{self, Unpacked};
 use magnetar_broker_topic::Traits;
 use magnetar_broker_topic::dispatch::key_hash;
 use magnetar_proto_amqp::properties::{Kind, NAMED, Properties, Property};
@@ -16,6 +15,13 @@ use magnetar_proto_pulsar::api::{CompressionType, KeyValue, MessageMetadata, Sin
 use magnetar_proto_pulsar::entry;
 use magnetar_proto_pulsar::frame::MAX_MESSAGE_SIZE;
 
+use super::Mark;
+use super::neutral::{self, Unpacked};
+use crate::contract;
+
+/// The version that a topic's statistics show for the producer of a queue that does not follow JMS.
+pub(crate) const CLIENT_VERSION: &str = "AMQP 0-9-1";
+
 /// The names of the entry's properties. They are part of the stored format.
 const PREFIX: &str = "amqp.";
 const EXCHANGE: &str = "amqp.exchange";
@@ -23,7 +29,7 @@ const ROUTING_KEY: &str = "amqp.routing-key";
 const PROPERTIES: &str = "amqp.properties";
 pub(crate) const RECENT_DEATHS: &str = "amqp.recent-deaths";
 /// The keys of the header `BCC` as a JSON array. Consumers do not get them, but a dead letter is routed by them.
-pub(crate) const BLIND_KEYS: &str = "amqp.bcc";
+pub const BLIND_KEYS: &str = "amqp.bcc";
 
 /// Number of bytes at the start of an entry within which its first property begins.
 const FIRST_PROPERTY_BYTES: usize = 512;
@@ -44,7 +50,7 @@ const OMITTED_HEADER: &str = "x-properties-omitted";
 const FOREIGN_HEADER_BYTES_MAX: usize = 100 << 10;
 
 /// The memory that is counted for a message besides its bytes.
-pub(crate) const MESSAGE_COST_BYTES: usize = 512;
+pub const MESSAGE_COST_BYTES: usize = 512;
 
 /// Maximum time to live and maximum delay: ten years, as in RabbitMQ.
 pub(crate) const DURATION_MS_MAX: u64 = 315_360_000_000;
@@ -53,17 +59,17 @@ const PERSISTENT: u64 = 2;
 
 /// A message as a consumer receives it. Both strings have at most 255 bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Message {
-    pub(crate) exchange: String,
-    pub(crate) routing_key: String,
+pub struct Message {
+    pub exchange: String,
+    pub routing_key: String,
     /// The encoded properties, which are known to be well-formed.
-    pub(crate) properties: Bytes,
-    pub(crate) body: Bytes,
+    pub properties: Bytes,
+    pub body: Bytes,
 }
 
 /// The messages of an entry.
-pub(crate) struct Decoded {
-    pub(crate) messages: Vec<Message>,
+pub struct Contents {
+    pub messages: Vec<Message>,
     /// The time until which the publisher has postponed the messages, in ms since 1970, or 0.
     pub(crate) deliver_at_ms: u64,
     /// Number of the entries of `x-death` that a dead letter got since it was published.
@@ -72,19 +78,31 @@ pub(crate) struct Decoded {
     pub(crate) blind_keys: Option<String>,
 }
 
+impl From<Message> for contract::Message {
+    fn from(Message { exchange, routing_key, properties, body }: Message) -> Self {
+        contract::Message { destination: exchange, routing_key, properties, body }
+    }
+}
+
+impl From<contract::Message> for Message {
+    fn from(contract::Message { destination, routing_key, properties, body }: contract::Message) -> Self {
+        Message { exchange: destination, routing_key, properties, body }
+    }
+}
+
 impl Message {
     /// Returns the message's memory. The body keeps its entry alive, which has the names and the properties again.
-    pub(crate) fn cost(&self) -> usize {
+    pub fn cost(&self) -> usize {
         let names = self.exchange.len() + self.routing_key.len();
         MESSAGE_COST_BYTES + 2 * names + 3 * self.properties.len() + self.body.len()
     }
 
-    pub(crate) fn decoded_properties(&self) -> Properties {
+    pub fn decoded_properties(&self) -> Properties {
         Properties::decode(self.properties.clone()).unwrap_or_default()
     }
 
     /// Builds the entry. `headers` are the message's own, and `delay_ms` postpones its delivery.
-    pub(crate) fn to_entry(&self, headers: &Table, now_ms: u64, delay_ms: u64) -> Bytes {
+    pub fn to_entry(&self, headers: &Table, now_ms: u64, delay_ms: u64) -> Bytes {
         self.to_entry_with(&[], headers, now_ms, delay_ms)
     }
 
@@ -109,14 +127,8 @@ impl Message {
         entry::build(&metadata, &self.body)
     }
 
-    /// Works like [`Self::to_entry_with`] for a new message, which is never compressed.
-    pub(crate) fn to_plain_entry(
-        &self,
-        own: &[(&str, &str)],
-        headers: &Table,
-        now_ms: u64,
-        delay_ms: u64,
-    ) -> Bytes {
+    /// Builds the entry of a new message, which is never compressed. `own` replaces the headers of the same names.
+    pub fn to_plain_entry(&self, own: &[(&str, &str)], headers: &Table, now_ms: u64, delay_ms: u64) -> Bytes {
         entry::build(&self.metadata(own, headers, now_ms, delay_ms), &self.body)
     }
 
@@ -144,7 +156,7 @@ impl Message {
     }
 
     /// Returns whether the message stands for an entry of another protocol that could not be converted without loss.
-    pub(crate) fn is_incomplete(&self) -> bool {
+    pub fn is_incomplete(&self) -> bool {
         let headers = self.decoded_properties().headers().unwrap_or_default();
         headers.contains_key(UNDECODED_HEADER) || headers.contains_key(OMITTED_HEADER)
     }
@@ -162,7 +174,7 @@ impl Message {
 
 /// Adds each encoded AMQP property to an entry's properties as text, under a name such as `amqp.correlation_id`. Headers
 /// that are strings are properties already, and the others get names such as `amqp.headers.x-death`.
-pub(crate) fn add_readable_properties(stored: &mut Vec<KeyValue>) {
+pub fn add_readable_properties(stored: &mut Vec<KeyValue>) {
     let Some(encoded) = stored.iter().find(|property| property.key == PROPERTIES) else { return };
     let Ok(encoded) = BASE64_STANDARD.decode(&encoded.value) else { return };
     let Ok(properties) = Properties::decode(encoded.into()) else { return };
@@ -187,7 +199,7 @@ pub(crate) fn add_readable_properties(stored: &mut Vec<KeyValue>) {
 }
 
 /// Returns the value of the `expiration` property in ms, or `None` if it is not a valid number.
-pub(crate) fn expiration_ms(text: &[u8]) -> Option<u64> {
+pub fn expiration_ms(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text).ok()?.parse().ok().filter(|ms| *ms <= DURATION_MS_MAX)
 }
 
@@ -249,7 +261,7 @@ fn may_have_traits(entry: &[u8]) -> bool {
 
 /// Decodes an entry of the topic of `queue`. An entry that cannot be decoded becomes one message with the stored bytes and
 /// a header that says so, because skipping it would lose it.
-pub(crate) fn decode(entry: &Bytes, queue: &str, expansion: &mut Expansion) -> Decoded {
+pub fn decode(entry: &Bytes, queue: &str, expansion: &mut Expansion) -> Contents {
     let Unpacked { messages: parts, undecoded, deliver_at_ms, .. } = neutral::unpack(entry, expansion);
     let own = |key: &str| {
         let [(single, _)] = parts.as_slice() else { return None };
@@ -261,7 +273,26 @@ pub(crate) fn decode(entry: &Bytes, queue: &str, expansion: &mut Expansion) -> D
         None => message(single, body, queue),
         Some(_) => foreign(single, body, queue, undecoded),
     };
-    Decoded { messages: parts.into_iter().map(convert).collect(), deliver_at_ms, recent_deaths, blind_keys }
+    Contents { messages: parts.into_iter().map(convert).collect(), deliver_at_ms, recent_deaths, blind_keys }
+}
+
+/// Works like [`decode`], and returns the messages as a queue delivers them.
+pub(crate) fn decode_for_delivery(entry: &Bytes, queue: &str, expansion: &mut Expansion) -> super::Decoded {
+    let contents = decode(entry, queue, expansion);
+    super::Decoded {
+        messages: contents.messages.into_iter().map(Into::into).collect(),
+        deliver_at_ms: contents.deliver_at_ms,
+        is_dead_letter: contents.recent_deaths > 0,
+    }
+}
+
+/// Adds a fact about one delivery to its message.
+pub(crate) fn mark(message: contract::Message, mark: Mark) -> contract::Message {
+    let (name, number) = match mark {
+        Mark::FailedAttempts(count) => ("x-delivery-count", count.into()),
+        Mark::StreamOffset(offset) => ("x-stream-offset", offset.cast_signed()),
+    };
+    Message::from(message).with_header(name, Value::LongLongInt(number)).into()
 }
 
 fn message(single: SingleMessageMetadata, body: Bytes, queue: &str) -> Message {

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use magnetar_broker_queue::Queue;
 use magnetar_broker_topic::{Exit, dead_letter_notes as notes};
 use magnetar_proto_amqp::properties::Property;
 use magnetar_proto_amqp::{ShortString, Table, Value, table};
 
-use crate::message::{BLIND_KEYS, Message, RECENT_DEATHS};
-use crate::topology::DeadLetterTarget;
+use super::amqp::{BLIND_KEYS, Message, RECENT_DEATHS};
+use crate::definition::{DeadLetterTarget, Queue};
 
 const DEATHS: &str = "x-death";
 
@@ -52,7 +51,7 @@ fn list<'a>(headers: &'a BTreeMap<ShortString, Value>, name: &str) -> &'a [Value
 
 /// Gives a dead letter the exchange and the routing key back with which it last came to this queue. Returns `None` if it
 /// has never left that queue.
-pub(crate) fn as_published(letter: &Message, headers: &Table, queue: &str) -> Option<Message> {
+pub fn as_published(letter: &Message, headers: &Table, queue: &str) -> Option<Message> {
     let death = list(headers.inner(), DEATHS).iter().find(|death| text_of(death, "queue") == Some(queue))?;
     let Value::FieldArray(keys) = field(death, "routing-keys")? else { return None };
     Some(Message {

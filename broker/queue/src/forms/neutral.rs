@@ -1,7 +1,6 @@
 //! Delivers messages in a form that belongs to no protocol, and reads the headers of JMS that a queue acts on. No IO.
 //!
-//! The handler's codec decodes messages for its own clients. The client of another protocol asks for this form, and converts
-//! each message itself.
+//! The client of any protocol but AMQP asks for this form, and converts each message itself.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use magnetar_broker_message::selector::properties::find;
@@ -11,8 +10,8 @@ use magnetar_proto_pulsar::api::{KeyValue, SingleMessageMetadata};
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
+use super::{Decoded, amqp};
 use crate::contract::Message;
-use crate::handler::{Codec, Decoded};
 
 /// The properties in which JMS's clients for Pulsar store these headers. Selectors read them too.
 pub const JMS_PRIORITY: &str = "JMSPriority";
@@ -25,9 +24,10 @@ pub const JMS_DEFAULT_PRIORITY: u8 = 4;
 /// The form in which a client receives its messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Form {
-    /// The form of the handler's [`Codec`].
+    /// The exchange, the routing key and the encoded properties of AMQP 0-9-1.
     #[default]
-    OfHandler,
+    #[serde(rename = "OfHandler")]
+    Amqp,
     /// The body as it was published, with [`Headers`].
     Neutral,
 }
@@ -104,12 +104,12 @@ pub fn unpack(entry: &Bytes, expansion: &mut Expansion) -> Unpacked {
     }
 }
 
-pub(crate) fn decode(entry: &Bytes, codec: &Codec, expansion: &mut Expansion) -> Decoded {
+pub(crate) fn decode(entry: &Bytes, expansion: &mut Expansion) -> Decoded {
     let Unpacked { messages: parts, undecoded, publish_ms, deliver_at_ms, producer_name } =
         unpack(entry, expansion);
     let mut messages = Vec::with_capacity(parts.len());
     for (mut metadata, body) in parts {
-        (codec.add_readable_properties)(&mut metadata.properties);
+        amqp::add_readable_properties(&mut metadata.properties);
         let headers = Headers {
             metadata,
             publish_ms,

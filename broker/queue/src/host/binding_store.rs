@@ -9,9 +9,9 @@ use magnetar_broker_cluster::node::Node;
 use magnetar_broker_metadata::records::Stored;
 use magnetar_common::topic_name::NamespaceName;
 
-use crate::exception::{Code, Exception};
+use crate::error::{ErrorCode, QueueError};
 use crate::topology::{Bindable, BindingRecord, Destination, ExchangeRecord, QueueRecord, exchange_key};
-use crate::{Amqp, names};
+use crate::{QueueLayer, names};
 
 /// Maximum number of attempts to change the bindings of a record that other clients change too.
 const ATTEMPTS_MAX: usize = 100;
@@ -20,16 +20,16 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(300);
 /// Number of bindings that a sweep checks before other tasks may run.
 const CHECKS_PER_TURN: usize = 1_024;
 
-fn contended() -> Exception {
-    Code::InternalError.because("too many clients are changing the same exchange or queue; retry")
+fn contended() -> QueueError {
+    ErrorCode::Unavailable.because("too many clients are changing the same exchange or queue; retry")
 }
 
-impl Amqp {
+impl QueueLayer {
     pub(super) async fn add_binding(
         &self,
         namespace: &NamespaceName,
         new: &BindingRecord,
-    ) -> Result<(), Exception> {
+    ) -> Result<(), QueueError> {
         let Destination::Exchange(name) = &new.destination else {
             return self.add_binding_to::<QueueRecord>(namespace, new).await;
         };
@@ -50,7 +50,7 @@ impl Amqp {
         &self,
         namespace: &NamespaceName,
         new: &BindingRecord,
-    ) -> Result<(), Exception> {
+    ) -> Result<(), QueueError> {
         let records = &self.service.records;
         let (kind, name) = new.destination.kind_and_name();
         let not_found = || names::not_found(kind, name, namespace);
@@ -70,7 +70,7 @@ impl Amqp {
         &self,
         namespace: &NamespaceName,
         binding: &BindingRecord,
-    ) -> Result<Option<Stored<T>>, Exception> {
+    ) -> Result<Option<Stored<T>>, QueueError> {
         let records = &self.service.records;
         let key = binding.destination.key(namespace);
         for _ in 0..ATTEMPTS_MAX {
@@ -95,7 +95,7 @@ impl Amqp {
         &self,
         namespace: &NamespaceName,
         binding: &Arc<BindingRecord>,
-    ) -> Result<bool, Exception> {
+    ) -> Result<bool, QueueError> {
         let removed = self.remove_bindings(namespace, vec![Arc::clone(binding)]).await?;
         // A broker that has missed the destination's last change would still find the binding embedded there.
         for key in [binding.destination.key(namespace), binding.key(namespace)] {
@@ -110,7 +110,7 @@ impl Amqp {
         &self,
         namespace: &NamespaceName,
         bindings: Vec<Arc<BindingRecord>>,
-    ) -> Result<usize, Exception> {
+    ) -> Result<usize, QueueError> {
         let mut by_destination = BTreeMap::<_, Vec<_>>::new();
         for binding in bindings {
             by_destination
@@ -135,14 +135,14 @@ impl Amqp {
         &self,
         namespace: &NamespaceName,
         bindings: &[Arc<BindingRecord>],
-    ) -> Result<usize, Exception> {
+    ) -> Result<usize, QueueError> {
         let Some(first) = bindings.first() else { return Ok(0) };
         self.read_destination::<T>(namespace, first).await?;
         let keys = Vec::from_iter(bindings.iter().map(|binding| binding.key(namespace)));
         Ok(self.service.records.delete(&keys).await?)
     }
 
-    async fn sweep(&self, namespace: &NamespaceName) -> Result<(), Exception> {
+    async fn sweep(&self, namespace: &NamespaceName) -> Result<(), QueueError> {
         let records = &self.service.records;
         let topology = &self.state.topology;
         let mut ended = Vec::new();
@@ -172,7 +172,7 @@ impl Amqp {
 }
 
 /// Removes the bindings that an interrupted deletion of their source or destination has left.
-pub(crate) struct SweepBindings(pub(crate) Amqp);
+pub(crate) struct SweepBindings(pub(crate) QueueLayer);
 
 impl Job for SweepBindings {
     fn interval(&mut self, _: &Node) -> Duration {
@@ -182,7 +182,7 @@ impl Job for SweepBindings {
     async fn round(&mut self, _: &Arc<Node>) {
         for namespace in self.0.state.topology.namespaces() {
             if let Err(error) = self.0.sweep(&namespace).await {
-                tracing::warn!(%namespace, error = error.reason, "could not remove the AMQP bindings that have ended; retrying later");
+                tracing::warn!(%namespace, error = error.reason, "could not remove the bindings that have ended; retrying later");
             }
         }
     }

@@ -5,41 +5,36 @@ use std::sync::Arc;
 use magnetar_broker_metadata::access::rules::Operation;
 use magnetar_broker_metadata::access::{Object, Otherwise, Permission};
 
-use super::{Host, check_not_default, if_found};
-use crate::exception::{Code, Exception};
+use super::{HostAccess, check_not_default, if_found};
+use crate::error::{ErrorCode, QueueError};
 use crate::names;
-use crate::topology::{Arguments, Binding, BindingRecord, Destination, ExchangeKind, Tool, weight_of};
+use crate::routing::weight_of;
+use crate::topology::{Arguments, Binding, BindingRecord, Destination, ExchangeKind, Tool};
 
 const MATCH_MODES: [&str; 4] = ["all", "any", "all-with-x", "any-with-x"];
 
 /// Checks that a binding's key and arguments suit the kind of its source.
-pub(crate) fn check_binding(kind: ExchangeKind, key: &str, arguments: &Arguments) -> Result<(), Exception> {
+pub fn check_binding(kind: ExchangeKind, key: &str, arguments: &Arguments) -> Result<(), QueueError> {
     names::check_short("a binding key", key)?;
     let is_valid_mode = |mode: &serde_json::Value| MATCH_MODES.iter().any(|known| mode == known);
     if kind == ExchangeKind::Headers && !arguments.get("x-match").is_none_or(is_valid_mode) {
-        return Err(Code::PreconditionFailed.because("x-match must be all, any, all-with-x or any-with-x"));
+        return Err(ErrorCode::Refused.because("x-match must be all, any, all-with-x or any-with-x"));
     }
     if kind == ExchangeKind::ConsistentHash && weight_of(key).is_none() {
-        return Err(
-            Code::PreconditionFailed.because("the binding key must be a weight: a whole number from 1")
-        );
+        return Err(ErrorCode::Refused.because("the binding key must be a weight: a whole number from 1"));
     }
     Ok(())
 }
 
-impl Host {
+impl HostAccess {
     /// Checks that the caller may add a binding, whether or not its ends exist.
-    pub(crate) async fn check_binder(
-        &self,
-        source: &str,
-        destination: &Destination,
-    ) -> Result<(), Exception> {
+    pub async fn check_binder(&self, source: &str, destination: &Destination) -> Result<(), QueueError> {
         self.check_destination(destination).await?;
         self.check(self.exchange_object(source).permission(Operation::Read)).await
     }
 
     /// Checks that the caller may bind to a destination, whether or not it exists.
-    async fn check_destination(&self, destination: &Destination) -> Result<(), Exception> {
+    async fn check_destination(&self, destination: &Destination) -> Result<(), QueueError> {
         match destination {
             Destination::Queue(name) => {
                 let Some(topic) = names::topic_of(&self.namespace, name) else { return Ok(()) };
@@ -53,7 +48,7 @@ impl Host {
         }
     }
 
-    async fn destination_id(&self, destination: &Destination) -> Result<u64, Exception> {
+    async fn destination_id(&self, destination: &Destination) -> Result<u64, QueueError> {
         match destination {
             Destination::Queue(name) => Ok(self.queue(name).await?.id()),
             Destination::Exchange(name) => Ok(self.exchange(name).await?.record.id),
@@ -68,25 +63,25 @@ impl Host {
 
     /// Adds a binding unless it exists. A new binding shows the messages of its source to the destination's consumers,
     /// so the caller must be allowed to read the source, or to consume in the whole namespace.
-    pub(crate) async fn bind(
+    pub async fn bind(
         &self,
         source: &str,
         destination: &Destination,
         key: &str,
         arguments: Arguments,
-    ) -> Result<(), Exception> {
+    ) -> Result<(), QueueError> {
         self.bind_for(None, source, destination, key, arguments).await
     }
 
     /// Works like [`Self::bind`], and records the tool that creates the binding.
-    pub(crate) async fn bind_for(
+    pub async fn bind_for(
         &self,
         created_by: Option<Tool>,
         source: &str,
         destination: &Destination,
         key: &str,
         arguments: Arguments,
-    ) -> Result<(), Exception> {
+    ) -> Result<(), QueueError> {
         check_not_default(source)?;
         self.check_destination(destination).await?;
         self.check_name(self.exchange_object(source), Operation::Read).await?;
@@ -100,23 +95,23 @@ impl Host {
             created_by,
             ..BindingRecord::new(destination.clone(), destination_id, binding)
         };
-        if self.amqp.state.topology.read(&self.namespace, |host| host.has_binding(&record)) {
+        if self.layer.state.topology.read(&self.namespace, |host| host.has_binding(&record)) {
             return Ok(());
         }
         self.check(self.exchange_object(source).permission(Operation::Read)).await?;
-        self.amqp.add_binding(&self.namespace, &record).await?;
+        self.layer.add_binding(&self.namespace, &record).await?;
         self.audit_binding("bind", &record);
         Ok(())
     }
 
     /// Removes a binding. Returns whether it existed.
-    pub(crate) async fn unbind(
+    pub async fn unbind(
         &self,
         source: &str,
         destination: &Destination,
         key: &str,
         arguments: &Arguments,
-    ) -> Result<bool, Exception> {
+    ) -> Result<bool, QueueError> {
         check_not_default(source)?;
         self.check_destination(destination).await?;
         self.check(self.exchange_object(source).permission(Operation::Read)).await?;
@@ -132,14 +127,14 @@ impl Host {
         let record = Arc::new(BindingRecord::new(destination.clone(), destination_id, binding));
         // Another connection's exclusive queue refuses the request only if it has the binding.
         if let Err(error) = if_found(self.destination_id(destination).await) {
-            let is_bound = self.amqp.state.topology.read(&self.namespace, |host| host.has_binding(&record));
-            return if is_bound || error.code != Code::ResourceLocked { Err(error) } else { Ok(false) };
+            let is_bound = self.layer.state.topology.read(&self.namespace, |host| host.has_binding(&record));
+            return if is_bound || error.code != ErrorCode::Locked { Err(error) } else { Ok(false) };
         }
         self.check_unbinder(&record).await?;
-        let existed = self.amqp.remove_binding(&self.namespace, &record).await?;
+        let existed = self.layer.remove_binding(&self.namespace, &record).await?;
         if existed {
             self.audit_binding("unbind", &record);
-            self.amqp.delete_unused_sources(&self.namespace, vec![record]).await?;
+            self.layer.delete_unused_sources(&self.namespace, vec![record]).await?;
         }
         Ok(existed)
     }

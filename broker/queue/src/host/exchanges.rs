@@ -3,21 +3,21 @@
 use magnetar_broker_metadata::access::rules::Operation;
 use magnetar_broker_metadata::access::{Otherwise, Permission, Subscriptions};
 
-use super::{Host, check_equivalent, check_not_default, check_not_reserved, if_found};
-use crate::exception::{Code, Exception};
+use super::{HostAccess, check_equivalent, check_not_default, check_not_reserved, if_found};
+use crate::error::{ErrorCode, QueueError};
 use crate::names;
 use crate::topology::{Exchange, ExchangeRecord, exchange_key};
 
 /// The arguments that change how an exchange behaves.
 const EFFECTIVE_ARGUMENTS: [&str; 2] = ["alternate-exchange", "x-delayed-type"];
 
-impl Host {
+impl HostAccess {
     /// Checks a declaration without changing anything. Returns whether the exchange would be created.
-    pub(crate) async fn check_exchange_declaration(&self, wanted: &Exchange) -> Result<bool, Exception> {
+    pub async fn check_exchange_declaration(&self, wanted: &Exchange) -> Result<bool, QueueError> {
         let received = &wanted.record;
         check_not_default(&received.name)?;
         self.check(self.exchange_object(&received.name).permission(Operation::Create)).await?;
-        if let Some(current) = self.amqp.state.topology.exchange(&self.namespace, &received.name) {
+        if let Some(current) = self.layer.state.topology.exchange(&self.namespace, &received.name) {
             return self.check_same_exchange(received, &current.record).map(|()| false);
         }
         check_not_reserved("exchange", &received.name)?;
@@ -30,9 +30,9 @@ impl Host {
     }
 
     /// Creates the exchange, or checks that the existing one is equivalent. Returns whether it was created.
-    pub(crate) async fn declare_exchange(&self, wanted: ExchangeRecord) -> Result<bool, Exception> {
+    pub async fn declare_exchange(&self, wanted: ExchangeRecord) -> Result<bool, QueueError> {
         let wanted =
-            Exchange::new(ExchangeRecord { id: self.amqp.new_id(), creator: self.creator(), ..wanted })?;
+            Exchange::new(ExchangeRecord { id: self.layer.new_id(), creator: self.creator(), ..wanted })?;
         if !self.check_exchange_declaration(&wanted).await? {
             return Ok(false);
         }
@@ -41,18 +41,18 @@ impl Host {
             self.check_same_exchange(received, record.get_or_insert_with(|| received.clone()))
         };
         let key = exchange_key(&self.namespace, &received.name);
-        let is_created = self.amqp.change_record(&self.namespace, &key, None, create).await?;
+        let is_created = self.layer.change_record(&self.namespace, &key, None, create).await?;
         if is_created {
             self.audit("declare", "exchange", &received.name);
         }
         Ok(is_created)
     }
 
-    pub(crate) fn check_same_exchange(
+    pub fn check_same_exchange(
         &self,
         received: &ExchangeRecord,
         current: &ExchangeRecord,
-    ) -> Result<(), Exception> {
+    ) -> Result<(), QueueError> {
         let properties = [
             ("type", received.kind.as_str().into(), current.kind.as_str().into()),
             ("durable", received.durable.into(), current.durable.into()),
@@ -67,12 +67,12 @@ impl Host {
     }
 
     /// Deletes an exchange with its bindings. Returns whether it existed.
-    pub(crate) async fn delete_exchange(&self, name: &str, only_if_unused: bool) -> Result<bool, Exception> {
+    pub async fn delete_exchange(&self, name: &str, only_if_unused: bool) -> Result<bool, QueueError> {
         check_not_default(name)?;
         let described = names::describe("exchange", name, &self.namespace);
         if name.starts_with(names::RESERVED_PREFIX) {
             return Err(
-                Code::AccessRefused.because(format_args!("deletion of system {described} not allowed"))
+                ErrorCode::Forbidden.because(format_args!("deletion of system {described} not allowed"))
             );
         }
         for grant in [
@@ -86,16 +86,16 @@ impl Host {
         if !self.caller.is_role(exchange.record.creator.as_deref()) {
             self.check(self.exchange_object(name).needs(Operation::Delete, Otherwise::Refuse)).await?;
         }
-        let topology = &self.amqp.state.topology;
+        let topology = &self.layer.state.topology;
         if only_if_unused && topology.read(&self.namespace, |host| host.is_used(&exchange)) {
-            return Err(Code::PreconditionFailed.because(format_args!("{described} in use")));
+            return Err(ErrorCode::Refused.because(format_args!("{described} in use")));
         }
-        let incoming = self.amqp.delete_record(&self.namespace, &exchange.record).await?;
+        let incoming = self.layer.delete_record(&self.namespace, &exchange.record).await?;
         self.audit("delete", "exchange", name);
         // The bindings have ended with the exchange. Removing them only frees their space.
         let outgoing = topology.read(&self.namespace, |host| host.bindings_from(&exchange));
-        self.amqp.remove_bindings(&self.namespace, outgoing).await?;
-        self.amqp.delete_unused_sources(&self.namespace, incoming).await?;
+        self.layer.remove_bindings(&self.namespace, outgoing).await?;
+        self.layer.delete_unused_sources(&self.namespace, incoming).await?;
         Ok(true)
     }
 }

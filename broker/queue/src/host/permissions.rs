@@ -1,43 +1,43 @@
-//! Names the permission that each of AMQP's operations needs.
+//! Names the permission that each operation on a queue or an exchange needs.
 //!
 //! Rules and RabbitMQ's permissions decide by the names that RabbitMQ checks. Pulsar's grants know no exchanges, so each
 //! operation also names the grant that allows it.
 
 use magnetar_broker_metadata::access::rules::Operation;
 use magnetar_broker_metadata::access::{Object, Otherwise, Permission, Scope};
-use magnetar_broker_queue::permission_to;
 use magnetar_common::topic_name::TopicName;
 
-use super::Host;
-use crate::exception::Exception;
+use super::HostAccess;
+use crate::catalog::permission_to;
+use crate::error::QueueError;
 use crate::names;
-use crate::topology::{BindingRecord, Destination, Queue};
+use crate::topology::{BindingRecord, DeclaredQueue, Destination};
 
 /// The name under which permissions know the default exchange.
 const DEFAULT_EXCHANGE: &str = "amq.default";
 
 /// The permission with which a client publishes to an exchange.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Publisher {
+pub enum Publisher {
     /// The permission for the exchange covers every queue that no rule denies.
     ToExchange,
     /// The client needs the permission for each queue.
     ToQueues,
 }
 
-pub(crate) fn may_produce(queue: &Queue, publisher: Publisher) -> Permission {
+pub fn may_produce(queue: &DeclaredQueue, publisher: Publisher) -> Permission {
     match publisher {
         Publisher::ToExchange => Object::Topic(queue.topic.clone()).needs(Operation::Write, Otherwise::Allow),
         Publisher::ToQueues => Permission::Produce(Scope::Topic(queue.topic.clone())),
     }
 }
 
-pub(crate) fn may_consume(queue: &Queue) -> Permission {
+pub fn may_consume(queue: &DeclaredQueue) -> Permission {
     permission_to(Operation::Read, &queue.topic)
 }
 
-impl Host {
-    pub(crate) fn exchange_object(&self, name: &str) -> Object {
+impl HostAccess {
+    pub fn exchange_object(&self, name: &str) -> Object {
         Object::Exchange(self.namespace.clone(), if name.is_empty() { DEFAULT_EXCHANGE } else { name }.into())
     }
 
@@ -46,9 +46,9 @@ impl Host {
     }
 
     /// Returns how the caller may publish to an exchange, and the permission that it needs for that.
-    pub(crate) async fn publishing_to(&self, exchange: &str) -> Result<(Publisher, Permission), Exception> {
+    pub async fn publishing_to(&self, exchange: &str) -> Result<(Publisher, Permission), QueueError> {
         let outright = self.exchange_object(exchange).needs(Operation::Write, Otherwise::Refuse);
-        if self.amqp.service.access.allows(&self.caller, &outright).await? {
+        if self.layer.service.access.allows(&self.caller, &outright).await? {
             return Ok((Publisher::ToExchange, outright));
         }
         Ok((Publisher::ToQueues, self.exchange_object(exchange).permission(Operation::Write)))
@@ -60,7 +60,7 @@ impl Host {
         name: &str,
         operation: Operation,
         grant: Permission,
-    ) -> Result<(), Exception> {
+    ) -> Result<(), QueueError> {
         self.check(self.exchange_object(name).needs(operation, Otherwise::granted(grant))).await
     }
 
@@ -71,9 +71,9 @@ impl Host {
 
     /// Checks that the caller may remove a binding, without which its destination would miss messages. Grants allow that only for
     /// the bindings that the caller's role has added, and for those of a destination that it may delete anyway.
-    pub(super) async fn check_unbinder(&self, wanted: &BindingRecord) -> Result<(), Exception> {
-        let topology = &self.amqp.state.topology;
-        let access = &self.amqp.service.access;
+    pub(super) async fn check_unbinder(&self, wanted: &BindingRecord) -> Result<(), QueueError> {
+        let topology = &self.layer.state.topology;
+        let access = &self.layer.service.access;
         let is_own_destination = match &wanted.destination {
             Destination::Queue(name) => match topology.queue(&self.namespace, name) {
                 Some(queue) => access.allows(&self.caller, &queue.permission_to_delete(&self.caller)).await?,
@@ -89,7 +89,7 @@ impl Host {
         }
         // This broker's copies may lack a binding that another role has just added.
         for key in [wanted.destination.key(&self.namespace), wanted.key(&self.namespace)] {
-            self.amqp.service.records.refresh(&key).await?;
+            self.layer.service.records.refresh(&key).await?;
         }
         let stored = topology.read(&self.namespace, |host| host.stored_binding(wanted));
         if stored.is_none_or(|stored| self.caller.is_role(stored.creator.as_deref())) {
@@ -99,25 +99,26 @@ impl Host {
     }
 
     /// Checks that the caller may have a queue or an exchange pass its messages on to this exchange.
-    pub(super) async fn check_target(&self, exchange: &str) -> Result<(), Exception> {
+    pub(super) async fn check_target(&self, exchange: &str) -> Result<(), QueueError> {
         self.check_exchange(exchange, Operation::Write, Permission::Produce(self.whole_namespace())).await
     }
 
     /// Refuses an operation for its name alone, as RabbitMQ does before it looks for the queue or the exchange.
-    pub(crate) async fn check_name(&self, object: Object, operation: Operation) -> Result<(), Exception> {
+    pub async fn check_name(&self, object: Object, operation: Operation) -> Result<(), QueueError> {
         self.check(object.needs(operation, Otherwise::like(Permission::Enter(self.namespace.clone())))).await
     }
 
     /// Checks that the caller may see the settings and counts of a queue. As in RabbitMQ, a role that may list the virtual
     /// host needs no permission for the queue itself, but a rule can still deny it.
-    pub(crate) async fn check_describer(&self, topic: TopicName) -> Result<(), Exception> {
-        if self.amqp.service.access.allows(&self.caller, &Permission::Lookup(self.whole_namespace())).await? {
+    pub async fn check_describer(&self, topic: TopicName) -> Result<(), QueueError> {
+        if self.layer.service.access.allows(&self.caller, &Permission::Lookup(self.whole_namespace())).await?
+        {
             return self.check(Object::Topic(topic).needs(Operation::Describe, Otherwise::Allow)).await;
         }
         self.check(Permission::Lookup(Scope::Topic(topic))).await
     }
 
-    pub(crate) async fn check_queue_name(&self, name: &str, operation: Operation) -> Result<(), Exception> {
+    pub async fn check_queue_name(&self, name: &str, operation: Operation) -> Result<(), QueueError> {
         match names::topic_of(&self.namespace, name) {
             Some(topic) => self.check_name(Object::Topic(topic), operation).await,
             None => Ok(()),

@@ -3,32 +3,30 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use magnetar_broker_metadata::records::Record;
 use magnetar_common::metadata::LeaseId;
 use magnetar_common::topic_name::NamespaceName;
 
-use crate::Amqp;
-use crate::exception::Exception;
-use crate::topology::{Bindable, BindingRecord, ExchangeRecord, Queue, QueueRecord, is_part_of};
+use crate::QueueLayer;
+use crate::definition::Queue;
+use crate::error::QueueError;
+use crate::topology::{Bindable, BindingRecord, DeclaredQueue, ExchangeRecord, QueueRecord, is_part_of};
 
-impl Amqp {
+impl QueueLayer {
     /// Changes a record, and returns whether it differed. `change` gets the stored record, and may run several times.
     pub(super) async fn change_record<T: Record>(
         &self,
         namespace: &NamespaceName,
         key: &str,
         lease: Option<LeaseId>,
-        change: impl FnMut(&mut Option<T>) -> Result<(), Exception>,
-    ) -> Result<bool, Exception> {
+        change: impl FnMut(&mut Option<T>) -> Result<(), QueueError>,
+    ) -> Result<bool, QueueError> {
         let is_changed = self.service.records.change(namespace, key, lease, change).await?;
         // A record that was already as wanted is refreshed too, because its writer may not have finished that.
         self.refresh_others(key).await?;
         Ok(is_changed)
-    }
-
-    /// Returns when no broker routes by an earlier form of the record any more.
-    pub(super) async fn refresh_others(&self, key: &str) -> Result<(), Exception> {
-        Ok(self.queues().refresh_others(key).await?)
     }
 
     /// Returns the bindings that lead to a queue or an exchange, by this broker's copies.
@@ -44,13 +42,27 @@ impl Amqp {
     }
 
     /// Returns the bindings that lead to a queue now.
-    pub(crate) fn bindings_to_queue(&self, queue: &Queue) -> Vec<Arc<BindingRecord>> {
+    pub fn bindings_to_queue(&self, queue: &DeclaredQueue) -> Vec<Arc<BindingRecord>> {
         let current = self.state.topology.current(queue);
         self.bindings_to(queue.namespace(), &current.as_deref().unwrap_or(queue).record)
     }
 
+    /// Returns the work that deletes a queue's record and what depends on it. It is prepared before the queue's topic is
+    /// deleted, which may delete those records too, and awaited afterwards.
+    pub(crate) fn prepare_deletion(&self, queue: &Queue) -> BoxFuture<'static, Result<(), QueueError>> {
+        let Some(queue) = self.state.topology.current(queue) else {
+            return std::future::ready(Ok(())).boxed();
+        };
+        let bindings = self.bindings_to_queue(&queue);
+        let layer = self.clone();
+        Box::pin(async move {
+            layer.delete_queue_record(&queue).await?;
+            layer.delete_unused_sources(queue.namespace(), bindings).await
+        })
+    }
+
     /// Deletes the record of a queue, and the auto-delete exchanges that only it was bound to.
-    pub(crate) async fn delete_queue_record(&self, queue: &Queue) -> Result<(), Exception> {
+    pub async fn delete_queue_record(&self, queue: &DeclaredQueue) -> Result<(), QueueError> {
         let bindings = self.delete_record::<QueueRecord>(queue.namespace(), &queue.record).await?;
         self.delete_unused_sources(queue.namespace(), bindings).await
     }
@@ -60,7 +72,7 @@ impl Amqp {
         &self,
         namespace: &NamespaceName,
         mut removed: Vec<Arc<BindingRecord>>,
-    ) -> Result<(), Exception> {
+    ) -> Result<(), QueueError> {
         let topology = &self.state.topology;
         while !removed.is_empty() {
             let mut sources = BTreeSet::new();
@@ -86,7 +98,7 @@ impl Amqp {
         &self,
         namespace: &NamespaceName,
         known: &T,
-    ) -> Result<Vec<Arc<BindingRecord>>, Exception> {
+    ) -> Result<Vec<Arc<BindingRecord>>, QueueError> {
         let key = known.destination().key(namespace);
         let mut deleted = None;
         let delete = |record: &mut Option<T>| {

@@ -102,9 +102,7 @@ impl Browsing {
     /// Delivers some messages of one entry.
     async fn deliver(&mut self, of_entry: &[(MessageId, Entry)]) -> Result<(), TopicError> {
         let converter = self.topic.converter().await?;
-        let decoded = log::decode(&self.layer, &converter, &of_entry[0].1.bytes, &self.queue, self.form)
-            .await?
-            .messages;
+        let decoded = log::decode(&converter, &of_entry[0].1.bytes, &self.queue, self.form).await?.messages;
         let _decoded = self.account.charge(Purpose::Queues, decoded.iter().map(Message::cost).sum());
         for (id, _) in of_entry {
             let index = id.part.map_or(0, |part| part.index as usize);

@@ -1,4 +1,4 @@
-//! Stores the dead letters of a queue in the queues to which its protocol routes them. The engine keeps each message until all its copies
+//! Stores the dead letters of a queue in the queues to which they are routed. The engine keeps each message until all its copies
 //! are durable, and retries it after a failure.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -16,9 +16,9 @@ use super::Outcome;
 use crate::QueueLayer;
 use crate::definition::{self, Queue};
 use crate::guards;
-use crate::handler::{RoutedLetter, UnroutedLetter};
 use crate::links::{LinkEvent, Links};
 use crate::neutral;
+use crate::routing::{RoutedLetter, UnroutedLetter};
 
 /// Maximum number of failed letters whose finished copies are remembered. The engine retries far fewer at a time.
 const FAILED_MAX: usize = 1_000;
@@ -185,7 +185,7 @@ impl Publisher {
         }
         let index = message.and_then(|message| message.part).map_or(0, |part| part.index as usize);
         let letter = UnroutedLetter { source, target, entry, index, exit: *exit, converter: &self.converter };
-        let RoutedLetter { entry, queues } = self.layer.handler.route_dead_letter(letter).await?;
+        let RoutedLetter { entry, queues } = Box::pin(self.layer.route_dead_letter(letter)).await?;
         // An empty entry stands for a batch without messages.
         let is_unrouted = queues.is_empty() && !entry.is_empty();
         if guards::UNROUTED_DEAD_LETTER_IS_RETRIED.stops(is_unrouted && target.is_at_least_once) {

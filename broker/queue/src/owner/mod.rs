@@ -25,7 +25,7 @@ use magnetar_common::topic_name::NamespaceName;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-pub use self::log::{lend_retention, registration};
+pub(crate) use self::log::{lend_retention, registration};
 use crate::QueueLayer;
 use crate::contract::*;
 use crate::definition::Queue;
@@ -49,7 +49,7 @@ enum Input {
 
 /// The queues that run on this broker.
 #[derive(Default)]
-pub struct Registry {
+pub(crate) struct Registry {
     /// The windows and the credit of the clients bound each inbox.
     inboxes: Mutex<BTreeMap<(NamespaceName, u64), mpsc::UnboundedSender<Input>>>,
     next_client: AtomicU64,
@@ -75,11 +75,11 @@ impl Drop for LocalLink {
 }
 
 impl Registry {
-    pub fn on_deleted(&self, namespace: &NamespaceName, id: u64) {
+    pub(crate) fn on_deleted(&self, namespace: &NamespaceName, id: u64) {
         self.notify(namespace, id, Input::RecordDeleted);
     }
 
-    pub fn on_policies_changed(&self, namespace: &NamespaceName, id: u64) {
+    pub(crate) fn on_policies_changed(&self, namespace: &NamespaceName, id: u64) {
         self.notify(namespace, id, Input::PoliciesChanged);
     }
 
@@ -89,17 +89,6 @@ impl Registry {
         }
     }
 
-    /// Returns the counts of a queue, or `None` if it does not run on this broker.
-    pub async fn report(&self, queue: &Queue) -> Option<Counts> {
-        let (reply, counts) = oneshot::channel();
-        self.inboxes.lock().get(&(queue.namespace().clone(), queue.id()))?.send(Input::Report(reply)).ok()?;
-        counts.await.ok()
-    }
-
-    pub fn is_running(&self, queue: &Queue) -> bool {
-        self.inboxes.lock().contains_key(&(queue.namespace().clone(), queue.id()))
-    }
-
     /// Removes a queue whose task ends. No input is sent to its inbox by a later client.
     fn remove(&self, queue: &Queue) {
         self.inboxes.lock().remove(&(queue.namespace().clone(), queue.id()));
@@ -107,6 +96,18 @@ impl Registry {
 }
 
 impl QueueLayer {
+    /// Returns the counts of a queue, or `None` if it does not run on this broker.
+    pub async fn report(&self, queue: &Queue) -> Option<Counts> {
+        let (reply, counts) = oneshot::channel();
+        self.state.queues.notify(queue.namespace(), queue.id(), Input::Report(reply));
+        counts.await.ok()
+    }
+
+    /// Returns whether the task of a queue runs on this broker.
+    pub fn is_running(&self, queue: &Queue) -> bool {
+        self.state.queues.inboxes.lock().contains_key(&(queue.namespace().clone(), queue.id()))
+    }
+
     /// Attaches a client to a queue of this broker, and starts the queue if necessary. `sink` reports a failure to start.
     pub(crate) fn attach_here(&self, queue: &Arc<Queue>, sink: Sink, resumption: Resumption) -> LocalLink {
         let registry = &self.state.queues;
@@ -131,11 +132,10 @@ impl Job for WakeQueues {
     }
 
     async fn round(&mut self, node: &Arc<Node>) {
-        let state = &self.0.state;
         let is_asleep = |queue: &Queue| {
-            queue.is_stored() && queue.settings.needs_attention() && !state.queues.is_running(queue)
+            queue.is_stored() && queue.settings.needs_attention() && !self.0.is_running(queue)
         };
-        for queue in self.0.handler.queues_where(&is_asleep) {
+        for queue in self.0.queues_where(is_asleep) {
             // A restore writes a queue's record before its topic, which must not be created in between.
             if matches!(node.calls.owner_of(&queue.topic).await, Ok(None))
                 && matches!(node.store.topic_exists(&queue.topic).await, Ok(true))

@@ -15,7 +15,7 @@ use super::{Delivery, Event, Sink, StreamOffset, log};
 use crate::QueueLayer;
 use crate::contract::Message;
 use crate::definition::Queue;
-use crate::handler::Mark;
+use crate::forms::{Mark, amqp};
 
 /// Maximum size of one read from the topic, normally and while the tenant's memory is scarce.
 pub(super) const READ_BYTES: usize = 256 << 10;
@@ -221,14 +221,8 @@ impl Reading {
                 .await?
                 .pop()
                 .ok_or_else(TopicError::closed)?;
-            let decoded = log::decode(
-                &self.layer,
-                &converter,
-                &converted.bytes,
-                &self.queue,
-                crate::neutral::Form::OfHandler,
-            )
-            .await?;
+            let decoded =
+                log::decode(&converter, &converted.bytes, &self.queue, crate::neutral::Form::Amqp).await?;
             let _decoded =
                 self.account.charge(Purpose::Queues, decoded.messages.iter().map(Message::cost).sum());
             let start = self.next;
@@ -239,8 +233,7 @@ impl Reading {
                     return Ok(false);
                 }
                 self.wait_for_credit().await?;
-                let message =
-                    Box::new((self.layer.handler.codec().mark)(message, Mark::StreamOffset(offset)));
+                let message = Box::new(amqp::mark(message, Mark::StreamOffset(offset)));
                 let _charge = Some(Box::new(self.account.charge(Purpose::Responses, message.cost())));
                 let delivery = Delivery {
                     id: offset,

@@ -124,7 +124,7 @@ pub(super) async fn run(
 impl Task {
     async fn open(layer: &QueueLayer, queue: &Arc<Queue>, start: Option<Place>) -> Result<Task, Closed> {
         if queue.is_declared() {
-            layer.handler.check_settings(queue).map_err(Closed::Refused)?;
+            layer.check_settings(queue).map_err(Closed::Refused)?;
         }
         // The queue is in the registry already, so a later deletion or change reaches its inbox.
         let queue = &layer.current(queue).ok_or(Closed::Missing)?;
@@ -344,7 +344,7 @@ impl Task {
 
     fn configure_engine(&mut self) {
         if let Some(engine) = &mut self.engine {
-            engine.configure(&self.layer, &self.queue, self.dead_letters.clone());
+            engine.configure(&self.queue, self.dead_letters.clone());
         }
     }
 
@@ -468,8 +468,7 @@ impl Task {
 
     /// Deletes the queue's messages and its record.
     pub(super) async fn delete(&mut self) -> Result<(), QueueError> {
-        let delete_records =
-            self.queue.is_declared().then(|| self.layer.handler.prepare_deletion(&self.queue));
+        let delete_records = self.queue.is_declared().then(|| self.layer.prepare_deletion(&self.queue));
         self.log
             .delete(&self.layer, &self.queue)
             .await

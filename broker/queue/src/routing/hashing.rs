@@ -6,12 +6,11 @@
 use magnetar_proto_amqp::properties::{Properties, Property};
 use magnetar_proto_amqp::{Table, table};
 
-use super::arguments::Arguments;
-use super::records::BindingRecord;
+use crate::topology::{Arguments, BindingRecord};
 
 /// The part of a message that is hashed.
 #[derive(Clone, Debug, Default)]
-pub(super) enum Hashed {
+pub(crate) enum Hashed {
     #[default]
     RoutingKey,
     Header(String),
@@ -38,7 +37,7 @@ fn mixed(mut bits: u64) -> u64 {
 }
 
 impl Hashed {
-    pub(super) fn parse(arguments: &Arguments) -> Result<Hashed, &'static str> {
+    pub(crate) fn parse(arguments: &Arguments) -> Result<Hashed, &'static str> {
         let text = |name: &str| arguments.get(name).map(|value| value.as_str());
         Ok(match (text("hash-header"), text("hash-property")) {
             (None, None) => Hashed::RoutingKey,

@@ -1,7 +1,11 @@
-//! Finds the queues for a message.
+//! Finds the queues for a message or a dead letter, through the exchanges and bindings of its namespace.
 //!
 //! The index is locked for one slice of the work at a time. Between the slices, a costly route waits for its tenant's next
-//! turn. A binding that changes meanwhile may or may not apply to the message.
+//! turn. A binding that changes meanwhile may or may not apply to the message. This module must never publish one.
+
+mod dead_letters;
+mod hashing;
+mod patterns;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,30 +16,30 @@ use magnetar_common::topic_name::NamespaceName;
 use magnetar_proto_amqp::properties::Properties;
 use magnetar_proto_amqp::{Table, Value, table};
 
-use super::arguments::Arguments;
-use super::hashing::score;
-use super::index::{END_OF_KEY, Source, VirtualHost};
-use super::patterns::Search;
-use super::policies::PolicyRecord;
-use super::records::{
-    BindingRecord, Destination, Exchange, ExchangeKind, ExchangeRecord, Queue, QueueRecord, is_part_of,
+pub(crate) use self::dead_letters::{RoutedLetter, UnroutedLetter};
+use self::hashing::score;
+pub(crate) use self::hashing::{Hashed, weight_of};
+use self::patterns::Search;
+use crate::QueueLayer;
+use crate::error::{ErrorCode, QueueError};
+use crate::forms::amqp::DURATION_MS_MAX;
+use crate::topology::{
+    Arguments, BindingRecord, DeclaredQueue, Destination, END_OF_KEY, Exchange, ExchangeKind, ExchangeRecord,
+    PolicyRecord, QueueRecord, Source, VirtualHost, is_part_of,
 };
-use crate::Amqp;
-use crate::exception::{Code, Exception};
-use crate::message::DURATION_MS_MAX;
 
 /// Number of lookups in the index that make one slice.
 const SLICE_LOOKUPS: usize = 2_048;
 
 /// The queues that get a copy of a message. No queue occurs twice.
 #[derive(Default)]
-pub(crate) struct Route {
-    pub(crate) queues: Vec<Arc<Queue>>,
-    pub(crate) delay_ms: u64,
+pub struct Route {
+    pub queues: Vec<Arc<DeclaredQueue>>,
+    pub delay_ms: u64,
     /// The queues and exchanges on the way that have ended, never existed or are unreadable.
-    pub(crate) missing: BTreeSet<Destination>,
+    pub missing: BTreeSet<Destination>,
     /// The keys of the unreadable bindings and policies that might lead to further queues.
-    pub(crate) unreadable: Vec<String>,
+    pub unreadable: Vec<String>,
 }
 
 /// The progress of one message through the exchanges.
@@ -49,7 +53,7 @@ struct Router<'a> {
     /// The exchanges that the message has reached after the first, and those of them that it has not passed yet.
     reached: BTreeSet<String>,
     pending: Vec<Arc<Exchange>>,
-    queues: BTreeMap<u64, Arc<Queue>>,
+    queues: BTreeMap<u64, Arc<DeclaredQueue>>,
     missing: BTreeSet<Destination>,
     is_delayed: bool,
     lookups: usize,
@@ -71,11 +75,11 @@ struct Passage<'a> {
     best: Option<(f64, Arc<BindingRecord>)>,
 }
 
-impl Amqp {
+impl QueueLayer {
     /// Fails if the route may lack a queue because a record is unreadable, since the message would be lost.
-    pub(crate) fn check_route(&self, namespace: &NamespaceName, route: &Route) -> Result<(), Exception> {
+    pub fn check_route(&self, namespace: &NamespaceName, route: &Route) -> Result<(), QueueError> {
         if let Some(key) = route.unreadable.first() {
-            return Err(Code::PreconditionFailed
+            return Err(ErrorCode::Refused
                 .because(format_args!("a binding or policy is corrupt; set it again or remove it: {key}")));
         }
         let records = &self.service.records;
@@ -86,14 +90,14 @@ impl Amqp {
                 Destination::Exchange(_) => records.get::<ExchangeRecord>(&key).err(),
             };
             if let Some(error @ StoreError::Corrupt { .. }) = failure {
-                return Err(Code::PreconditionFailed.because(error));
+                return Err(ErrorCode::Refused.because(error));
             }
         }
         Ok(())
     }
 
     /// Routes a message. The headers `CC` and `BCC` hold further routing keys.
-    pub(crate) async fn route(
+    pub async fn route(
         &self,
         namespace: &NamespaceName,
         exchange: Arc<Exchange>,

@@ -4,7 +4,7 @@
 //! numbers of the routing key's words that its own words can match. The time thus grows at most with the number of nodes
 //! times the number of the routing key's words. The search holds no reference to the keys between its steps.
 
-use super::index::END_OF_KEY;
+use crate::topology::END_OF_KEY;
 
 pub(super) struct Search<'a> {
     words: Vec<&'a str>,

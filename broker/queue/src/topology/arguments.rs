@@ -1,13 +1,13 @@
 //! Validates the arguments of a queue, and turns them into its settings. No IO.
 
 use magnetar_broker_metadata::definitions::QUEUE_TYPE;
-use magnetar_broker_queue::{DeadLetterTarget, Overflow, QueueKind, Settings};
 use magnetar_broker_topic::{RetryDelay, RetryGrowth};
 use serde_json::{Map, Value};
 
-use crate::message::DURATION_MS_MAX;
+use crate::definition::{DeadLetterTarget, Overflow, QueueKind, Settings};
+use crate::forms::amqp::DURATION_MS_MAX;
 
-pub(crate) type Arguments = Map<String, Value>;
+pub type Arguments = Map<String, Value>;
 
 /// Magnetar's own argument that keeps the messages of one key with one consumer.
 pub(crate) const GROUPS: &str = "x-magnetar-groups";
@@ -56,7 +56,7 @@ fn text<'a>(arguments: &'a Arguments, name: &str) -> Result<Option<&'a str>, Inv
 }
 
 /// Parses an interval such as `7D` into seconds.
-pub(crate) fn interval_seconds(text: &str) -> Option<u64> {
+pub fn interval_seconds(text: &str) -> Option<u64> {
     let units = [('s', 1), ('m', 60), ('h', 3_600), ('D', 86_400), ('M', 30 * 86_400), ('Y', 365 * 86_400)];
     let parse = |(unit, seconds): (char, u64)| {
         Some(u64::from(text.strip_suffix(unit)?.parse::<u32>().ok()?) * seconds)

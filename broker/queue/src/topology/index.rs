@@ -16,13 +16,14 @@ use super::limits::HostLimits;
 use super::notes::HostNotes;
 use super::policies::{OperatorPolicy, Policies, Policy, PolicyKind, PolicyRecord};
 use super::records::{
-    Bindable, BindingRecord, Destination, Exchange, ExchangeRecord, Queue, QueueRecord, exchange_key,
+    Bindable, BindingRecord, DeclaredQueue, Destination, Exchange, ExchangeRecord, QueueRecord, exchange_key,
     source_name,
 };
-use crate::State;
+use crate::QueueState;
+use crate::definition::Queue;
 
 /// The character between a binding's key and its id in the index. No key contains it.
-pub(super) const END_OF_KEY: char = '\0';
+pub(crate) const END_OF_KEY: char = '\0';
 
 /// A virtual host without records.
 static EMPTY: LazyLock<VirtualHost> = LazyLock::new(|| {
@@ -43,22 +44,22 @@ static EMPTY: LazyLock<VirtualHost> = LazyLock::new(|| {
 });
 
 #[derive(Default)]
-pub(crate) struct Topology {
+pub struct Topology {
     hosts: RwLock<BTreeMap<NamespaceName, VirtualHost>>,
 }
 
 #[derive(Clone)]
-pub(crate) struct VirtualHost {
-    pub(crate) exchanges: BTreeMap<String, Arc<Exchange>>,
-    pub(crate) queues: BTreeMap<String, Arc<Queue>>,
+pub struct VirtualHost {
+    pub exchanges: BTreeMap<String, Arc<Exchange>>,
+    pub queues: BTreeMap<String, Arc<DeclaredQueue>>,
     sources: BTreeMap<String, Source>,
-    pub(crate) policies: Policies,
+    pub policies: Policies,
     records: usize,
 }
 
 /// The bindings that start at one exchange, ordered by their keys and then by their ids.
 #[derive(Clone, Default)]
-pub(super) struct Source(BTreeMap<Box<str>, Indexed>);
+pub(crate) struct Source(BTreeMap<Box<str>, Indexed>);
 
 #[derive(Clone)]
 struct Indexed {
@@ -67,8 +68,8 @@ struct Indexed {
     copies: u32,
 }
 
-/// Declares the records of AMQP, whose changes update the index.
-pub(crate) fn record_types(state: &Arc<State>) -> Vec<RecordType> {
+/// Declares the records of the layer, whose changes update the index.
+pub(crate) fn record_types(state: &Arc<QueueState>) -> Vec<RecordType> {
     let [for_exchanges, for_queues, for_bindings, for_policies, for_operator] =
         [(); 5].map(|()| Arc::clone(state));
     vec![
@@ -80,10 +81,10 @@ pub(crate) fn record_types(state: &Arc<State>) -> Vec<RecordType> {
             if let Some(record) =
                 update.after.as_ref().or(update.before.as_ref()).filter(|_| id_before != id_after)
             {
-                for_queues.layer.changes.announce(update.namespace, &record.name);
+                for_queues.changes.announce(update.namespace, &record.name);
             }
             if let Some(ended) = update.before.filter(|record| Some(record.id) != id_after) {
-                for_queues.layer.queues.on_deleted(update.namespace, ended.id);
+                for_queues.queues.on_deleted(update.namespace, ended.id);
             }
             Ok(())
         }),
@@ -101,7 +102,7 @@ pub(crate) fn record_types(state: &Arc<State>) -> Vec<RecordType> {
 
 /// Applies the change of a policy to the exchanges and queues that it matches, or has matched.
 fn on_policy<T: Record>(
-    state: &State,
+    state: &QueueState,
     kind: PolicyKind,
     update: &Update<'_, T>,
     record_of: fn(&T) -> &PolicyRecord,
@@ -135,32 +136,32 @@ fn on_policy<T: Record>(
         }
     });
     for id in changed {
-        state.layer.queues.on_policies_changed(update.namespace, id);
+        state.queues.on_policies_changed(update.namespace, id);
     }
     Ok(())
 }
 
 impl Topology {
     /// Runs `read` on a virtual host. Any namespace has one, with at least the predeclared exchanges.
-    pub(crate) fn read<T>(&self, namespace: &NamespaceName, read: impl FnOnce(&VirtualHost) -> T) -> T {
+    pub fn read<T>(&self, namespace: &NamespaceName, read: impl FnOnce(&VirtualHost) -> T) -> T {
         read(self.hosts.read().get(namespace).unwrap_or(&EMPTY))
     }
 
-    pub(crate) fn queue(&self, namespace: &NamespaceName, name: &str) -> Option<Arc<Queue>> {
+    pub fn queue(&self, namespace: &NamespaceName, name: &str) -> Option<Arc<DeclaredQueue>> {
         self.read(namespace, |host| host.queues.get(name).cloned())
     }
 
-    pub(crate) fn exchange(&self, namespace: &NamespaceName, name: &str) -> Option<Arc<Exchange>> {
+    pub fn exchange(&self, namespace: &NamespaceName, name: &str) -> Option<Arc<Exchange>> {
         self.read(namespace, |host| host.exchanges.get(name).cloned())
     }
 
     /// Returns the current form of a queue, unless it was deleted.
-    pub(crate) fn current(&self, queue: &magnetar_broker_queue::Queue) -> Option<Arc<Queue>> {
+    pub fn current(&self, queue: &Queue) -> Option<Arc<DeclaredQueue>> {
         self.queue(queue.namespace(), queue.name()).filter(|current| current.id() == queue.id())
     }
 
     /// Returns the queues of all virtual hosts that pass a test.
-    pub(crate) fn queues_where(&self, is_wanted: impl Fn(&Queue) -> bool) -> Vec<Arc<Queue>> {
+    pub fn queues_where(&self, is_wanted: impl Fn(&DeclaredQueue) -> bool) -> Vec<Arc<DeclaredQueue>> {
         let hosts = self.hosts.read();
         hosts
             .values()
@@ -171,12 +172,12 @@ impl Topology {
     }
 
     /// Returns the namespaces that have records.
-    pub(crate) fn namespaces(&self) -> Vec<NamespaceName> {
+    pub fn namespaces(&self) -> Vec<NamespaceName> {
         self.hosts.read().keys().cloned().collect()
     }
 
     /// Returns whether both ends of a binding exist.
-    pub(crate) fn is_in_force(&self, namespace: &NamespaceName, record: &BindingRecord) -> bool {
+    pub fn is_in_force(&self, namespace: &NamespaceName, record: &BindingRecord) -> bool {
         self.read(namespace, |host| {
             let source = host.exchanges.get(&record.binding.source);
             source.is_some_and(|source| source.record.id == record.binding.source_id)
@@ -238,8 +239,8 @@ impl Topology {
     fn on_queue(&self, update: &Update<'_, QueueRecord>) -> Result<(), String> {
         let mut queue = None;
         if let Some(record) = &update.after {
-            let valid =
-                Queue::new(update.namespace, QueueRecord::clone(record)).map_err(|error| error.reason)?;
+            let valid = DeclaredQueue::new(update.namespace, QueueRecord::clone(record))
+                .map_err(|error| error.reason)?;
             update.check_key(&valid.key())?;
             let policies = self.read(update.namespace, |host| {
                 host.policies.applied_to(valid.name(), Some(valid.settings.kind))
@@ -312,7 +313,7 @@ impl VirtualHost {
         Some(Arc::clone(&self.sources.get(&source)?.0.get(&*place)?.record))
     }
 
-    pub(super) fn has_destination(&self, record: &BindingRecord) -> bool {
+    pub(crate) fn has_destination(&self, record: &BindingRecord) -> bool {
         let id = match &record.destination {
             Destination::Queue(name) => self.queues.get(name).map(|queue| queue.id()),
             Destination::Exchange(name) => self.exchanges.get(name).map(|exchange| exchange.record.id),
@@ -320,23 +321,23 @@ impl VirtualHost {
         id == Some(record.destination_id)
     }
 
-    pub(super) fn source(&self, exchange: &Exchange) -> Option<&Source> {
+    pub(crate) fn source(&self, exchange: &Exchange) -> Option<&Source> {
         self.sources.get(&exchange.source_name)
     }
 
     /// Returns the bindings that start at an exchange. Their destinations may have ended.
-    pub(crate) fn bindings_from(&self, exchange: &Exchange) -> Vec<Arc<BindingRecord>> {
+    pub fn bindings_from(&self, exchange: &Exchange) -> Vec<Arc<BindingRecord>> {
         let indexed = self.source(exchange).into_iter().flat_map(|source| source.0.values());
         indexed.map(|indexed| Arc::clone(&indexed.record)).collect()
     }
 
     /// Returns all bindings. Their sources and destinations may have ended.
-    pub(crate) fn bindings(&self) -> Vec<Arc<BindingRecord>> {
+    pub fn bindings(&self) -> Vec<Arc<BindingRecord>> {
         let indexed = self.sources.values().flat_map(|source| source.0.values());
         indexed.map(|indexed| Arc::clone(&indexed.record)).collect()
     }
 
-    pub(crate) fn count_bindings(&self) -> usize {
+    pub fn count_bindings(&self) -> usize {
         self.exchanges
             .values()
             .filter_map(|exchange| self.source(exchange))
@@ -353,7 +354,7 @@ impl VirtualHost {
 
 impl Source {
     /// Returns the bindings whose places start with `prefix`. With `after`, it returns only those that follow that place.
-    pub(super) fn below<'a>(
+    pub(crate) fn below<'a>(
         &'a self,
         prefix: &'a str,
         after: Option<&str>,

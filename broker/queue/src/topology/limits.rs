@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
-pub(crate) struct HostLimits {
+pub struct HostLimits {
     /// Maximum number of connections to each broker.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) max_connections: Option<u64>,
+    pub max_connections: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) max_queues: Option<u64>,
+    pub max_queues: Option<u64>,
 }
 
 impl HostLimits {

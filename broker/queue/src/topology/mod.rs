@@ -1,32 +1,26 @@
-//! Holds the exchanges, queues and bindings of all virtual hosts, and routes messages through them.
+//! Holds the queues, exchanges, bindings and policies of all namespaces, each of which is a virtual host.
 //!
-//! The metadata store has one record for each exchange, queue and binding. Every broker indexes its copies of all records,
-//! and `host` changes them. This module must never touch a message's storage.
+//! The metadata store has one record for each of them. Every broker indexes its copies of all records, `host` changes them,
+//! and `routing` searches them. This module must never touch a message's storage.
 
 pub(crate) mod arguments;
-mod hashing;
 mod index;
 mod limits;
 mod notes;
-mod patterns;
 mod policies;
 mod records;
 mod restoring;
-mod routing;
 
-pub(crate) use magnetar_broker_metadata::definitions::Tool;
-pub(crate) use magnetar_broker_queue::{DeadLetterTarget, Home, Overflow, QueueKind};
+pub use magnetar_broker_metadata::definitions::Tool;
 
-pub(crate) use self::arguments::{Arguments, interval_seconds};
-pub(crate) use self::hashing::weight_of;
-pub(crate) use self::index::{Topology, VirtualHost, record_types};
-pub(crate) use self::limits::HostLimits;
-pub(crate) use self::notes::HostNotes;
-pub(crate) use self::policies::{
-    Applied, ApplyTo, OperatorPolicy, Policy, PolicyKind, PolicyRecord, has_effect,
+pub use self::arguments::{Arguments, interval_seconds};
+pub(crate) use self::index::{END_OF_KEY, Source, record_types};
+pub use self::index::{Topology, VirtualHost};
+pub use self::limits::HostLimits;
+pub use self::notes::HostNotes;
+pub(crate) use self::policies::OperatorPolicy;
+pub use self::policies::{Applied, ApplyTo, Policies, Policy, PolicyKind, PolicyRecord, has_effect};
+pub(crate) use self::records::{Bindable, exchange_key, is_part_of, queue_key};
+pub use self::records::{
+    Binding, BindingRecord, DeclaredQueue, Destination, Exchange, ExchangeKind, ExchangeRecord, QueueRecord,
 };
-pub(crate) use self::records::{
-    Bindable, Binding, BindingRecord, Destination, Exchange, ExchangeKind, ExchangeRecord, Queue,
-    QueueRecord, exchange_key, is_part_of, queue_key,
-};
-pub(crate) use self::routing::Route;

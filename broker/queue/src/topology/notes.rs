@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct HostNotes {
-    pub(crate) description: String,
-    pub(crate) tags: Vec<String>,
+pub struct HostNotes {
+    pub description: String,
+    pub tags: Vec<String>,
 }
 
 impl HostNotes {

@@ -9,8 +9,9 @@ use magnetar_broker_metadata::records::{Record, json_memory_bytes};
 use magnetar_broker_topic::accounts::Limit;
 use serde::{Deserialize, Serialize};
 
+use super::Tool;
 use super::arguments::{self, Arguments, RETRY_TYPES};
-use super::{QueueKind, Tool};
+use crate::definition::QueueKind;
 use crate::names;
 
 /// The keys for which the lower value wins if both a policy and an argument set one.
@@ -32,7 +33,7 @@ const TUNING_PREFIXES: [&str; 4] = ["ha-", "queue-", "max-in-memory-", "target-g
 const POLICY_BYTES: usize = 512;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PolicyKind {
+pub enum PolicyKind {
     Regular,
     /// A policy that sets upper limits on top of the regular one.
     Operator,
@@ -40,7 +41,7 @@ pub(crate) enum PolicyKind {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum ApplyTo {
+pub enum ApplyTo {
     #[default]
     All,
     Exchanges,
@@ -52,15 +53,15 @@ pub(crate) enum ApplyTo {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) struct PolicyRecord {
-    pub(crate) name: String,
-    pub(crate) pattern: String,
-    pub(crate) apply_to: ApplyTo,
-    pub(crate) priority: i64,
-    pub(crate) definition: Arguments,
+pub struct PolicyRecord {
+    pub name: String,
+    pub pattern: String,
+    pub apply_to: ApplyTo,
+    pub priority: i64,
+    pub definition: Arguments,
     /// The tool that has created the policy and may prune it.
     #[serde(default, rename = "created_by", skip_serializing_if = "Option::is_none")]
-    pub(crate) created_by: Option<Tool>,
+    pub created_by: Option<Tool>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -91,18 +92,18 @@ impl Record for OperatorPolicy {
 }
 
 /// Returns whether a key of a policy changes how queues or exchanges behave.
-pub(crate) fn has_effect(key: &str) -> bool {
+pub fn has_effect(key: &str) -> bool {
     !TUNING_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
 }
 
 #[derive(Debug)]
-pub(crate) struct Policy {
-    pub(crate) record: PolicyRecord,
+pub struct Policy {
+    pub record: PolicyRecord,
     pattern: Pattern,
 }
 
 impl Policy {
-    pub(crate) fn new(kind: PolicyKind, record: PolicyRecord) -> Result<Arc<Policy>, String> {
+    pub fn new(kind: PolicyKind, record: PolicyRecord) -> Result<Arc<Policy>, String> {
         names::check_short("the name of a policy", &record.name).map_err(|error| error.reason)?;
         if record.name.is_empty() || record.definition.is_empty() {
             return Err("a policy needs a name and a definition".into());
@@ -156,10 +157,10 @@ impl Policy {
 
 /// The policies of a virtual host by their kinds. Each list begins with the highest priority.
 #[derive(Clone, Default)]
-pub(crate) struct Policies([Vec<Arc<Policy>>; 2]);
+pub struct Policies([Vec<Arc<Policy>>; 2]);
 
 impl Policies {
-    pub(crate) fn of_kind(&self, kind: PolicyKind) -> &[Arc<Policy>] {
+    pub fn of_kind(&self, kind: PolicyKind) -> &[Arc<Policy>] {
         &self.0[kind as usize]
     }
 
@@ -191,9 +192,9 @@ impl Policies {
 
 /// The policies that apply to one queue or exchange.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Applied {
-    pub(crate) regular: Option<Arc<Policy>>,
-    pub(crate) operator: Option<Arc<Policy>>,
+pub struct Applied {
+    pub regular: Option<Arc<Policy>>,
+    pub operator: Option<Arc<Policy>>,
 }
 
 /// Sets a key, unless it has a lower limit already. A negative number stands for no limit.
@@ -214,7 +215,7 @@ impl Applied {
     }
 
     /// Returns the keys of both policies together.
-    pub(crate) fn definition(&self) -> Arguments {
+    pub fn definition(&self) -> Arguments {
         let mut definition =
             self.regular.as_ref().map(|policy| policy.record.definition.clone()).unwrap_or_default();
         for (key, value) in self.operator.iter().flat_map(|policy| &policy.record.definition) {

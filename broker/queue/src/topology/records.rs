@@ -9,17 +9,18 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use magnetar_broker_metadata::records::{
     Record, TOPIC_KIND, json_memory_bytes, key_of, part_key_of, topic_routing_key,
 };
-use magnetar_broker_queue::{self as layer, Home, JMS_DEAD_LETTER_QUEUE, QueueKind, Role, Settings};
 use magnetar_broker_topic::accounts::Limit;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::{Deserialize, Serialize};
 
 use super::Tool;
 use super::arguments::{self, Arguments};
-use super::hashing::Hashed;
 use super::policies::Applied;
-use crate::exception::{Code, Exception};
+use crate::definition::{Home, JMS_DEAD_LETTER_QUEUE, Queue, QueueKind, Settings};
+use crate::error::{ErrorCode, QueueError};
 use crate::names;
+use crate::routing::Hashed;
+use crate::subscribers::Role;
 
 const DELAYED_KIND: &str = "x-delayed-message";
 
@@ -35,84 +36,84 @@ const RUNNING_QUEUE_BYTES: usize = 12 << 10;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ExchangeRecord {
-    pub(crate) name: String,
+pub struct ExchangeRecord {
+    pub name: String,
     /// Distinguishes the exchange from earlier ones of the same name.
-    pub(crate) id: u64,
-    pub(crate) kind: String,
-    pub(crate) durable: bool,
-    pub(crate) auto_delete: bool,
-    pub(crate) internal: bool,
+    pub id: u64,
+    pub kind: String,
+    pub durable: bool,
+    pub auto_delete: bool,
+    pub internal: bool,
     /// The role that has declared the exchange. It is unknown if authentication was off, or if a release before 0.4.0 has written the record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) creator: Option<String>,
+    pub creator: Option<String>,
     /// The tool that has created it and may prune it, which only `magnetar apply` sets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) created_by: Option<Tool>,
-    pub(crate) arguments: Arguments,
+    pub created_by: Option<Tool>,
+    pub arguments: Arguments,
     /// The embedded bindings that lead to this exchange.
-    pub(crate) bindings: Vec<Binding>,
+    pub bindings: Vec<Binding>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct QueueRecord {
-    pub(crate) name: String,
+pub struct QueueRecord {
+    pub name: String,
     /// Distinguishes the queue from all others, including earlier ones of the same name.
-    pub(crate) id: u64,
-    pub(crate) durable: bool,
-    pub(crate) auto_delete: bool,
+    pub id: u64,
+    pub durable: bool,
+    pub auto_delete: bool,
     /// The connection that owns an exclusive queue.
-    pub(crate) exclusive_to: Option<u64>,
-    pub(crate) home: Home,
+    pub exclusive_to: Option<u64>,
+    pub home: Home,
     /// Whether a client of JMS has created the queue. It then has JMS's defaults, which are not among its arguments.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_jms: bool,
+    pub is_jms: bool,
     /// The role that has declared the queue. It is unknown if authentication was off, or if a release before 0.4.0 has written the record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) creator: Option<String>,
+    pub creator: Option<String>,
     /// The tool that has created it and may prune it, which only `magnetar apply` sets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) created_by: Option<Tool>,
-    pub(crate) arguments: Arguments,
+    pub created_by: Option<Tool>,
+    pub arguments: Arguments,
     /// The embedded bindings that lead to this queue.
-    pub(crate) bindings: Vec<Binding>,
+    pub bindings: Vec<Binding>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Binding {
-    pub(crate) source: String,
+pub struct Binding {
+    pub source: String,
     /// The id of the source exchange. The binding ends with that exchange, even if it stays in the record.
-    pub(crate) source_id: u64,
-    pub(crate) key: String,
+    pub source_id: u64,
+    pub key: String,
     #[serde(default, skip_serializing_if = "Arguments::is_empty")]
-    pub(crate) arguments: Arguments,
+    pub arguments: Arguments,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum Destination {
+pub enum Destination {
     Queue(String),
     Exchange(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct BindingRecord {
+pub struct BindingRecord {
     /// A hash of the destination and the binding, so that equal bindings have the same key.
-    pub(crate) id: String,
-    pub(crate) destination: Destination,
+    pub id: String,
+    pub destination: Destination,
     /// The id of the destination. The binding ends with it, even if its record stays.
-    pub(crate) destination_id: u64,
+    pub destination_id: u64,
     /// The role that has added the binding. It is unknown if authentication was off, or if a release before 0.4.0 has written the record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) creator: Option<String>,
+    pub creator: Option<String>,
     /// The tool that has created it and may prune it, which only `magnetar apply` sets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) created_by: Option<Tool>,
+    pub created_by: Option<Tool>,
     #[serde(flatten)]
-    pub(crate) binding: Binding,
+    pub binding: Binding,
 }
 
 /// The record of something to which bindings lead.
@@ -130,7 +131,7 @@ pub(crate) trait Bindable: Record {
 }
 
 impl Destination {
-    pub(crate) fn kind_and_name(&self) -> (&'static str, &str) {
+    pub fn kind_and_name(&self) -> (&'static str, &str) {
         match self {
             Destination::Queue(name) => ("queue", name),
             Destination::Exchange(name) => ("exchange", name),
@@ -147,7 +148,7 @@ impl Destination {
 }
 
 impl Binding {
-    pub(crate) fn check(&self) -> Result<(), Exception> {
+    pub(crate) fn check(&self) -> Result<(), QueueError> {
         names::check_short("a binding key", &self.key)
     }
 
@@ -285,7 +286,7 @@ pub(super) fn source_name(name: &str, id: u64) -> String {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ExchangeKind {
+pub enum ExchangeKind {
     Direct,
     Fanout,
     Topic,
@@ -294,26 +295,26 @@ pub(crate) enum ExchangeKind {
 }
 
 #[derive(Debug)]
-pub(crate) struct Exchange {
-    pub(crate) record: ExchangeRecord,
-    pub(crate) kind: ExchangeKind,
+pub struct Exchange {
+    pub record: ExchangeRecord,
+    pub kind: ExchangeKind,
     /// Whether the exchange delays each message by its `x-delay` header.
-    pub(crate) is_delaying: bool,
-    pub(crate) alternate: Option<String>,
-    pub(super) hashed: Hashed,
-    pub(crate) policies: Applied,
+    pub is_delaying: bool,
+    pub alternate: Option<String>,
+    pub(crate) hashed: Hashed,
+    pub policies: Applied,
     pub(super) source_name: String,
 }
 
 impl Exchange {
-    pub(crate) fn new(record: ExchangeRecord) -> Result<Arc<Exchange>, Exception> {
+    pub fn new(record: ExchangeRecord) -> Result<Arc<Exchange>, QueueError> {
         Exchange::with_policies(record, Applied::default())
     }
 
     pub(super) fn with_policies(
         record: ExchangeRecord,
         policies: Applied,
-    ) -> Result<Arc<Exchange>, Exception> {
+    ) -> Result<Arc<Exchange>, QueueError> {
         names::check_short("the name of an exchange", &record.name)?;
         let is_delaying = record.kind == DELAYED_KIND;
         let delayed_kind = record.arguments.get("x-delayed-type").and_then(|kind| kind.as_str());
@@ -324,51 +325,52 @@ impl Exchange {
             "headers" => ExchangeKind::Headers,
             "x-consistent-hash" if !is_delaying => ExchangeKind::ConsistentHash,
             _ if is_delaying => {
-                return Err(Code::PreconditionFailed
-                    .because("x-delayed-type must be direct, fanout, topic or headers"));
+                return Err(
+                    ErrorCode::Refused.because("x-delayed-type must be direct, fanout, topic or headers")
+                );
             }
             other => {
-                return Err(Code::PreconditionFailed.because(format_args!("unknown exchange type '{other}'")));
+                return Err(ErrorCode::Refused.because(format_args!("unknown exchange type '{other}'")));
             }
         };
         let alternate = match record.arguments.get("alternate-exchange").map(|name| name.as_str()) {
-            Some(None) => return Err(Code::PreconditionFailed.because("alternate-exchange must be a string")),
+            Some(None) => return Err(ErrorCode::Refused.because("alternate-exchange must be a string")),
             name => name.flatten().map(str::to_owned).or_else(|| policies.alternate_exchange()),
         };
         let mut hashed = Hashed::default();
         if kind == ExchangeKind::ConsistentHash {
-            hashed =
-                Hashed::parse(&record.arguments).map_err(|rule| Code::PreconditionFailed.because(rule))?;
+            hashed = Hashed::parse(&record.arguments).map_err(|rule| ErrorCode::Refused.because(rule))?;
         }
         let source_name = source_name(&record.name, record.id);
         Ok(Arc::new(Exchange { record, kind, is_delaying, alternate, hashed, policies, source_name }))
     }
 }
 
+/// A queue that has a record.
 #[derive(Debug)]
-pub(crate) struct Queue {
-    pub(crate) record: QueueRecord,
-    pub(crate) policies: Applied,
-    /// The queue as the layer runs it, with the settings from the arguments and the policies.
-    pub(crate) definition: Arc<layer::Queue>,
+pub struct DeclaredQueue {
+    pub record: QueueRecord,
+    pub policies: Applied,
+    /// The queue as its task runs it, with the settings from the arguments and the policies.
+    pub definition: Arc<Queue>,
 }
 
-impl std::ops::Deref for Queue {
-    type Target = Arc<layer::Queue>;
+impl std::ops::Deref for DeclaredQueue {
+    type Target = Arc<Queue>;
 
-    fn deref(&self) -> &Arc<layer::Queue> {
+    fn deref(&self) -> &Arc<Queue> {
         &self.definition
     }
 }
 
-impl Queue {
-    pub(crate) fn new(namespace: &NamespaceName, record: QueueRecord) -> Result<Arc<Queue>, Exception> {
+impl DeclaredQueue {
+    pub fn new(namespace: &NamespaceName, record: QueueRecord) -> Result<Arc<DeclaredQueue>, QueueError> {
         names::check_short("the name of a queue", &record.name)?;
         let described = names::describe("queue", &record.name, namespace);
         let topic = names::topic_of(namespace, &record.name);
-        let topic = topic.ok_or_else(|| Code::PreconditionFailed.because("a queue needs a name"))?;
+        let topic = topic.ok_or_else(|| ErrorCode::Refused.because("a queue needs a name"))?;
         let settings = arguments::parse(&record.arguments).map_err(|error| {
-            Code::PreconditionFailed
+            ErrorCode::Refused
                 .because(format_args!("invalid arg '{}' for {described}: {}", error.name, error.rule))
         })?;
         let of_classic_queues = [
@@ -379,10 +381,11 @@ impl Queue {
         if settings.kind != QueueKind::Classic
             && let Some((property, _)) = of_classic_queues.iter().find(|(_, is_set)| *is_set)
         {
-            return Err(Code::PreconditionFailed
-                .because(format_args!("invalid property '{property}' for {described}")));
+            return Err(
+                ErrorCode::Refused.because(format_args!("invalid property '{property}' for {described}"))
+            );
         }
-        Ok(Queue::with_settings(record, topic, settings, Applied::default()))
+        Ok(DeclaredQueue::with_settings(record, topic, settings, Applied::default()))
     }
 
     fn with_settings(
@@ -390,11 +393,11 @@ impl Queue {
         topic: TopicName,
         mut settings: Settings,
         policies: Applied,
-    ) -> Arc<Queue> {
+    ) -> Arc<DeclaredQueue> {
         if record.is_jms {
             settings = settings.with_jms_defaults(record.durable && record.name != JMS_DEAD_LETTER_QUEUE);
         }
-        let definition = Arc::new(layer::Queue {
+        let definition = Arc::new(Queue {
             id: record.id,
             name: record.name.clone(),
             topic,
@@ -404,17 +407,16 @@ impl Queue {
             is_auto_deleted: record.auto_delete,
             creator: record.creator.clone(),
             settings,
-            description: |queue| names::describe("queue", queue.name(), queue.namespace()),
         });
-        Arc::new(Queue { record, policies, definition })
+        Arc::new(DeclaredQueue { record, policies, definition })
     }
 
-    pub(super) fn with_policies(&self, policies: Applied) -> Arc<Queue> {
+    pub(super) fn with_policies(&self, policies: Applied) -> Arc<DeclaredQueue> {
         let arguments = policies.merged_into(self.record.arguments.clone(), self.settings.kind);
         let settings = arguments::parse(&arguments).unwrap_or_else(|error| {
             tracing::error!(topic = %self.topic, key = error.name, "a policy does not fit a queue; the queue keeps its settings");
             self.settings.clone()
         });
-        Queue::with_settings(self.record.clone(), self.topic.clone(), settings, policies)
+        DeclaredQueue::with_settings(self.record.clone(), self.topic.clone(), settings, policies)
     }
 }

@@ -8,10 +8,10 @@ use magnetar_proto_amqp::Table;
 use magnetar_proto_amqp::properties::Properties;
 use serde_json::Value;
 
-use super::DeadLetterTarget;
 use super::policies::{Policies, Policy, PolicyKind, PolicyRecord};
-use super::records::{Bindable, BindingRecord, ExchangeKind, Queue, QueueRecord, is_part_of};
-use crate::Amqp;
+use super::records::{Bindable, BindingRecord, DeclaredQueue, ExchangeKind, QueueRecord, is_part_of};
+use crate::QueueLayer;
+use crate::definition::DeadLetterTarget;
 
 /// Returns a backup's readable records of one type below a key.
 fn records_below<T: Record>(records: &BTreeMap<String, Value>, parent: &str) -> Vec<T> {
@@ -29,16 +29,16 @@ fn policies_in(records: &BTreeMap<String, Value>, namespace: &NamespaceName) -> 
     policies
 }
 
-fn target_under(policies: &Policies, queue: &Queue) -> Option<DeadLetterTarget> {
+fn target_under(policies: &Policies, queue: &DeclaredQueue) -> Option<DeadLetterTarget> {
     let applied = policies.applied_to(queue.name(), Some(queue.settings.kind));
     let settings = &queue.with_policies(applied).settings;
     settings.dead_letters.clone().filter(|_| !settings.uses_jms_dead_letter_queue())
 }
 
-impl Amqp {
+impl QueueLayer {
     /// Fails if the queue would drop its dead letters, because its messages may expire as soon as it is restored. Returns
     /// a warning for each exchange from which its bindings no longer work.
-    pub(crate) async fn check_restore(
+    pub async fn check_restore(
         &self,
         topic: &TopicName,
         records: &BTreeMap<String, Value>,
@@ -47,11 +47,11 @@ impl Amqp {
         let key = topic_routing_key(topic);
         let record =
             records.get(&key).and_then(|value| serde_json::from_value::<QueueRecord>(value.clone()).ok());
-        let Some(queue) = record.and_then(|record| Queue::new(namespace, record).ok()) else {
+        let Some(queue) = record.and_then(|record| DeclaredQueue::new(namespace, record).ok()) else {
             return Ok(Vec::new());
         };
         let topology = &self.state.topology;
-        self.state.layer.started.triggered().await;
+        self.state.started.triggered().await;
         let described = queue.describe();
         if let Some(earlier) = target_under(&policies_in(records, namespace), &queue) {
             let current = topology.read(namespace, |host| target_under(&host.policies, &queue));
@@ -88,7 +88,7 @@ impl Amqp {
     }
 
     /// Returns whether a queue's dead letters would wait or have a route, as far as that is known without the messages.
-    async fn keeps_letters(&self, queue: &Queue, target: &DeadLetterTarget) -> bool {
+    async fn keeps_letters(&self, queue: &DeclaredQueue, target: &DeadLetterTarget) -> bool {
         if target.is_at_least_once {
             return true;
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use magnetar_broker_queue::{Queue, Request, Settlement, Turns};
 use magnetar_broker_topic::accounts::{Charge, Purpose};
 use magnetar_proto_amqp::frame::{Frame, MethodId};
 use magnetar_proto_amqp::{Method, basic, channel, confirm};
@@ -16,7 +17,6 @@ use super::transactions::Transaction;
 use super::{Connection, DRAIN_TIMEOUT, Failure, Handled};
 use crate::exception::{Code, Exception};
 use crate::replies::Address;
-use magnetar_broker_queue::{Queue, Request, Settlement, Turns};
 
 /// The memory that is charged for a channel.
 const CHANNEL_BYTES: usize = 1 << 10;

@@ -7,9 +7,12 @@ use magnetar_broker_core::session::Permit;
 use magnetar_broker_message::selector::{Dialect, Selector};
 use magnetar_broker_metadata::access::rules::Operation;
 use magnetar_broker_metadata::access::{Permission, Scope, Subscriptions};
-use magnetar_broker_queue::Links;
+use magnetar_broker_queue::forms::amqp::Message;
+use magnetar_broker_queue::host::may_consume;
+use magnetar_broker_queue::topology::interval_seconds;
 use magnetar_broker_queue::{
-    self as layer, ConsumerSpec, Delivery, LinkId, Reply, Request, Settlement, StreamOffset,
+    self as layer, ConsumerSpec, Delivery, LinkId, Links, QueueKind, Reply, Request, Settlement,
+    StreamOffset, names,
 };
 use magnetar_broker_topic::accounts::Purpose;
 use magnetar_proto_amqp::basic::{self, AMQPMethod};
@@ -20,11 +23,7 @@ use super::channel::unexpected_method;
 use super::output::short;
 use super::{Connection, Handled};
 use crate::exception::{Code, Exception};
-use crate::host::may_consume;
-use crate::message::Message;
-use crate::names;
 use crate::replies::{DirectReply, PSEUDO_QUEUE};
-use crate::topology::{QueueKind, interval_seconds};
 
 /// A consumer's credit is at most this many messages, and about this many bytes.
 const CREDIT_MAX: u64 = 512;
@@ -165,7 +164,7 @@ impl Connection {
     async fn consume(&mut self, number: u16, consume: basic::Consume) -> Handled {
         let host = Arc::clone(&self.host);
         let tag = if consume.consumer_tag.is_empty() {
-            host.amqp.new_name("amq.ctag-")
+            host.amqp.layer.new_name("amq.ctag-")
         } else {
             consume.consumer_tag.to_string()
         };
@@ -476,7 +475,7 @@ impl Connection {
     /// Gives the consumers the current settings of their queues, which a policy may have changed.
     pub(super) fn update_consumer_settings(&mut self) {
         for consumer in self.consumers.values_mut() {
-            if let Some(current) = self.host.amqp.state.topology.current(&consumer.queue) {
+            if let Some(current) = self.host.amqp.layer.topology().current(&consumer.queue) {
                 consumer.queue = Arc::clone(&current.definition);
             }
         }

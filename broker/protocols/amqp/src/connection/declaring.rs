@@ -4,16 +4,17 @@ use std::sync::Arc;
 
 use magnetar_broker_metadata::access::rules::Operation;
 use magnetar_broker_metadata::access::{Permission, Scope};
-use magnetar_broker_queue::{Counts, Request};
+use magnetar_broker_queue::host::may_consume;
+use magnetar_broker_queue::topology::{DeclaredQueue, Destination, ExchangeRecord, QueueRecord};
+use magnetar_broker_queue::{Counts, ErrorCode, Request, names};
 use magnetar_proto_amqp::{Method, exchange, queue, table};
 
 use super::channel::unexpected_method;
 use super::output::short;
 use super::{Connection, Failure, Handled};
 use crate::exception::{Code, Exception};
-use crate::host::{if_found, may_consume};
-use crate::topology::{Destination, ExchangeRecord, Queue, QueueRecord};
-use crate::{names, replies};
+use crate::host::if_found;
+use crate::replies;
 
 /// Maximum number of attempts to declare a queue that others delete at the same time.
 const DECLARATIONS_MAX: usize = 5;
@@ -151,7 +152,11 @@ impl Connection {
         Ok(())
     }
 
-    async fn ask_if_exists(&mut self, queue: &Arc<Queue>, request: Request) -> Handled<Option<Counts>> {
+    async fn ask_if_exists(
+        &mut self,
+        queue: &Arc<DeclaredQueue>,
+        request: Request,
+    ) -> Handled<Option<Counts>> {
         match self.ask(queue, request).await {
             Err(Failure::Exception(Exception { code: Code::NotFound, .. })) => Ok(None),
             asked => Ok(Some(asked?.1.counts())),
@@ -196,7 +201,7 @@ impl Connection {
             let declared = self.while_serving(host.declare_queue(&planned)).await?;
             if declared
                 .as_ref()
-                .map_or_else(|error| error.code != Code::InternalError, |queue| queue.id() != planned.id())
+                .map_or_else(|error| error.code != ErrorCode::Unavailable, |queue| queue.id() != planned.id())
             {
                 self.exclusive_queues.remove(&planned.id());
             }
@@ -240,7 +245,7 @@ impl Connection {
         number: u16,
         name: &str,
         operation: Operation,
-    ) -> Handled<Arc<Queue>> {
+    ) -> Handled<Arc<DeclaredQueue>> {
         let name = self.queue_name(number, name)?;
         let host = Arc::clone(&self.host);
         let found = self.while_serving(host.queue(&name)).await?;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Buf;
 use magnetar_broker_core::session::{Permit, Session};
 use magnetar_broker_metadata::access::{Denied, Login, Permission};
+use magnetar_broker_queue::{ErrorCode, names};
 use magnetar_common::identity::{Credentials, Rejected};
 use magnetar_common::net::Link;
 use magnetar_proto_amqp::connection::{AMQPMethod, Start, StartOk, Tune};
@@ -18,7 +19,7 @@ use super::output::Output;
 use super::{Failure, Handled, unexpected_in};
 use crate::exception::{Code, Exception};
 use crate::host::Host;
-use crate::{Amqp, RABBITMQ_VERSION, names};
+use crate::{Amqp, RABBITMQ_VERSION};
 
 /// The limits that the broker proposes, which are RabbitMQ's.
 const CHANNELS_MAX: u16 = 2_047;
@@ -197,18 +198,11 @@ async fn select_host(
                 .because(format_args!("access to vhost '{}' refused: {denied}", open.virtual_host)),
             Denied::Unknown(_) => denied.into(),
         })?;
-    amqp.check_virtual_host(&namespace)
+    amqp.layer
+        .check_namespace(&namespace)
         .await
-        .map_err(|error| if error.code == Code::NotFound { missing() } else { error })?;
-    let caller = session.caller().clone();
-    let host = Host {
-        amqp: amqp.clone(),
-        namespace,
-        caller,
-        peer: link.peer.clone(),
-        connection: Some(amqp.new_id()),
-        named_as: None,
-    };
+        .map_err(|error| if error.code == ErrorCode::NotFound { missing() } else { error.into() })?;
+    let host = Host::new(amqp, namespace, session.caller(), &link.peer, Some(amqp.layer.new_id()));
     let counted = host.count_connection()?;
     let property = |name: &str| start.client_properties.inner().get(name).and_then(table::as_text);
     let library = [property("product"), property("version")].map(Option::unwrap_or_default).join(" ");

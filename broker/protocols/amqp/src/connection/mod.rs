@@ -25,7 +25,8 @@ use futures::future::BoxFuture;
 use magnetar_broker_cluster::connections::Closer;
 use magnetar_broker_core::session::{Renewal, Session, Socket, Unsent};
 use magnetar_broker_queue as layer;
-use magnetar_broker_queue::{LinkEvent, LinkId, Links, REQUEST_TIMEOUT, Reply, Request};
+use magnetar_broker_queue::topology::DeclaredQueue;
+use magnetar_broker_queue::{LinkEvent, LinkId, Links, QueueError, REQUEST_TIMEOUT, Reply, Request};
 use magnetar_broker_topic::Timer;
 use magnetar_common::net::{Link, Stream};
 use magnetar_proto_amqp::frame::{self, Frame, FrameError, MethodId};
@@ -42,7 +43,6 @@ use crate::Amqp;
 use crate::exception::{Code, Exception};
 use crate::host::Host;
 use crate::replies::{DirectReply, Mailbox};
-use crate::topology::Queue;
 
 /// Interval of the connection's timer if the client has turned heartbeats off.
 const IDLE_TICK: Duration = Duration::from_secs(30);
@@ -69,6 +69,12 @@ enum Failure {
     Closed,
 }
 
+impl From<QueueError> for Failure {
+    fn from(error: QueueError) -> Self {
+        Failure::Exception(error.into())
+    }
+}
+
 type Handled<T = ()> = Result<T, Failure>;
 
 struct Connection {
@@ -93,7 +99,7 @@ struct Connection {
     timer: Timer,
     mailbox: Mailbox,
     replies: mpsc::UnboundedReceiver<DirectReply>,
-    exclusive_queues: BTreeMap<u64, Arc<Queue>>,
+    exclusive_queues: BTreeMap<u64, Arc<DeclaredQueue>>,
     /// The method that is being handled, which an exception names.
     method: MethodId,
     /// The source of the ids of channels and consumers.
@@ -108,7 +114,7 @@ struct Connection {
 pub(crate) async fn serve(amqp: Amqp, stream: Stream, link: Link, login_deadline: Duration) {
     let closer = Closer::default();
     let _counted = amqp.state.connections.enter();
-    let _awaited = amqp.state.layer.clients.enter();
+    let _awaited = amqp.layer.clients().enter();
     let id = amqp.service.connections.next_id();
     let _registered = amqp.service.connections.register(id, closer.clone());
     let listed = amqp.service.clients.list_connection(id, crate::AmqpProtocol::NAME, &link);
@@ -189,7 +195,7 @@ impl Connection {
         let aborted = closer.aborted.clone();
         Box::new(Connection {
             unsent: session.unsent(move || aborted.trigger()),
-            links: Links::new(&host.amqp.queues()),
+            links: Links::new(&host.amqp.layer),
             publishing: Publishing::new(&host),
             blocking: Blocking::default(),
             timer: Timer::new(Arc::clone(&host.amqp.service.clock)),
@@ -474,7 +480,7 @@ impl Connection {
         drop(links);
         // The deletions are retried in a task of their own, so that the client need not wait for the metadata store.
         let (done, deleted) = tokio::sync::oneshot::channel::<()>();
-        amqp.spawn(delete_exclusive_queues(amqp.clone(), exclusive, done));
+        amqp.layer.spawn(delete_exclusive_queues(amqp.clone(), exclusive, done));
         tokio::select! {
             biased;
             () = aborted.triggered() => {}
@@ -493,12 +499,13 @@ impl Connection {
 /// Deletes queues. `first_attempt` is dropped when all are deleted, or at the first failure.
 async fn delete_exclusive_queues(
     amqp: Amqp,
-    queues: Vec<Arc<Queue>>,
+    queues: Vec<Arc<DeclaredQueue>>,
     first_attempt: tokio::sync::oneshot::Sender<()>,
 ) {
     let mut first_attempt = Some(first_attempt);
     for queue in queues {
-        while amqp.delete_queue_record(&queue).await.is_err() && amqp.state.topology.current(&queue).is_some()
+        while amqp.layer.delete_queue_record(&queue).await.is_err()
+            && amqp.layer.topology().current(&queue).is_some()
         {
             first_attempt.take();
             amqp.service.clock.sleep(RETRY_DELAY).await;

@@ -2,11 +2,11 @@
 
 use bytes::BufMut;
 use magnetar_broker_core::session::{Socket, Unsent};
+use magnetar_broker_queue::forms::amqp::Message;
 use magnetar_proto_amqp::frame::{self, Frame, MethodId};
 use magnetar_proto_amqp::{Method, ShortString, channel, connection};
 
 use crate::exception::Exception;
-use crate::message::Message;
 
 /// Size of the output from which consumers get no more credit.
 const CONGESTED_BYTES: usize = 512 << 10;

@@ -5,6 +5,10 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use magnetar_broker_core::session::{Payer, Permit, RequestCharge, UNCHARGED_BYTES};
+use magnetar_broker_queue::Outcome;
+use magnetar_broker_queue::forms::amqp::{MESSAGE_COST_BYTES, Message};
+use magnetar_broker_queue::host::{Publisher, may_produce};
+use magnetar_broker_queue::topology::DeclaredQueue;
 use magnetar_broker_topic::accounts::{Charge, Purpose};
 use magnetar_broker_topic::transactions::Claim;
 use magnetar_proto_amqp::frame::{self, Frame, MethodId};
@@ -14,11 +18,8 @@ use magnetar_proto_amqp::{Method, basic};
 use super::output::short;
 use super::{Connection, Handled};
 use crate::exception::{Code, Exception};
-use crate::host::{Host, Publisher, may_produce};
-use crate::message::{MESSAGE_COST_BYTES, Message};
+use crate::host::Host;
 use crate::publication::{Publication, View};
-use crate::topology::Queue;
-use magnetar_broker_queue::Outcome;
 
 /// Size of a connection's messages without an outcome from which its frames are no longer read.
 const WINDOW_BYTES: usize = 4 << 20;
@@ -277,7 +278,7 @@ impl Connection {
         Ok(publisher)
     }
 
-    async fn permit(&mut self, queue: &Queue, publisher: Publisher) -> Result<(), Exception> {
+    async fn permit(&mut self, queue: &DeclaredQueue, publisher: Publisher) -> Result<(), Exception> {
         if !self.publishing.permits.contains_key(&(queue.id(), publisher)) {
             let permit = Box::pin(self.session.permit(vec![may_produce(queue, publisher)])).await?;
             self.publishing.permits.insert((queue.id(), publisher), permit);
@@ -339,7 +340,7 @@ impl Connection {
     pub(super) fn send_copy(
         &mut self,
         publication: &Publication,
-        queue: &Arc<Queue>,
+        queue: &Arc<DeclaredQueue>,
         awaiting: Awaiting,
         claim: Option<&Claim>,
         charge: Option<Arc<RequestCharge>>,

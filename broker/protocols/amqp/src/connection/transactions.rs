@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use magnetar_broker_queue::forms::amqp::{MESSAGE_COST_BYTES, Message};
+use magnetar_broker_queue::{Commit, LinkId, Queue, REQUEST_TIMEOUT, Request, Settlement};
 use magnetar_broker_topic::transactions::Claim;
 use magnetar_proto_amqp::Method;
 use magnetar_proto_amqp::tx::AMQPMethod;
@@ -13,10 +15,7 @@ use super::consuming::Unacknowledged;
 use super::publishing::{Awaiting, Publishing};
 use super::{Connection, Failure, Handled};
 use crate::exception::{Code, Exception};
-use crate::message::{MESSAGE_COST_BYTES, Message};
 use crate::publication::Publication;
-use magnetar_broker_queue::REQUEST_TIMEOUT;
-use magnetar_broker_queue::{Commit, LinkId, Queue, Request, Settlement};
 
 /// Maximum size of the uncommitted messages of one connection, and that size if its tenant's memory is exhausted.
 const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;

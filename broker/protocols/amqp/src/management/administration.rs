@@ -55,7 +55,7 @@ impl Call {
     pub(super) async fn administered(&self, name: &str) -> Result<Host, Exception> {
         let host = self.named_host(name)?;
         host.check(Permission::Administer(host.namespace.tenant().into())).await?;
-        self.amqp.check_virtual_host(&host.namespace).await?;
+        self.amqp.layer.check_namespace(&host.namespace).await?;
         Ok(host)
     }
 
@@ -64,7 +64,7 @@ impl Call {
         if let Some(name) = name {
             return Ok(vec![self.administered(name).await?]);
         }
-        self.amqp.state.layer.started.triggered().await;
+        self.amqp.layer.started().triggered().await;
         let mut administered = self.amqp.service.access.administered_by(&self.caller);
         let mut hosts = Vec::new();
         for namespace in self.amqp.service.store.all_namespaces().await? {
@@ -81,7 +81,7 @@ impl Call {
         let host = self.administered(name).await?;
         service.access.check_has_no_users(&host.namespace).await?;
         host.check_has_only_queues().await?;
-        match service.deletions.delete(&Target::Namespace(host.namespace), true).await {
+        match service.deletions.delete(&Target::Namespace(host.access.namespace), true).await {
             Ok(()) => Ok(Answer::Done { is_created: false }),
             Err(error) if error.is_not_found() => Err(missing("vhost", name)),
             Err(error) => Err(Code::InternalError.because(error)),

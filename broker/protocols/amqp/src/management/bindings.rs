@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use magnetar_broker_metadata::definitions::Described;
+use magnetar_broker_queue::names;
+use magnetar_broker_queue::topology::{Arguments, Binding, BindingRecord, Destination};
 use magnetar_common::topic_name::{decode, encode};
 
 use super::{Answer, Answered, Call, objects, views};
 use crate::exception::Exception;
 use crate::host::Host;
-use crate::names;
-use crate::topology::{Arguments, Binding, BindingRecord, Destination};
 
 /// Number of bindings that are compared with a name before other tasks may run.
 const BINDINGS_PER_TURN: usize = 1_024;
@@ -94,7 +94,7 @@ impl Call {
         name: &str,
     ) -> Result<Arc<BindingRecord>, Exception> {
         let exchange = host.exchange(source).await?;
-        let topology = &self.amqp.state.topology;
+        let topology = self.amqp.layer.topology();
         let bindings = topology.read(&host.namespace, |found| found.bindings_from(&exchange));
         let account = self.amqp.account_of(&host.namespace);
         let mut similar = None;
@@ -112,6 +112,6 @@ impl Call {
             }
             account.next_turn().await;
         }
-        similar.ok_or_else(|| names::not_found("binding", name, &host.namespace))
+        similar.ok_or_else(|| names::not_found("binding", name, &host.namespace).into())
     }
 }

@@ -1,13 +1,14 @@
 //! Lists and closes the connections of AMQP's clients on all brokers.
 
 use magnetar_broker_core::clients::ConnectionView;
+use magnetar_broker_queue::names;
 use magnetar_common::topic_name::NamespaceName;
 use serde_json::{Value, json};
 
 use super::administration::missing;
 use super::{Answer, Answered, Call};
+use crate::AmqpProtocol;
 use crate::exception::{Code, Exception};
-use crate::{AmqpProtocol, names};
 
 impl Call {
     /// Returns the open connections that the caller may see, each with its virtual host.
@@ -44,7 +45,7 @@ impl Call {
     pub(super) async fn list_connections(&self, host: Option<&str>) -> Answered {
         let mut only = None;
         if let Some(name) = host {
-            only = Some(self.administered(name).await?.namespace);
+            only = Some(self.administered(name).await?.access.namespace);
         }
         let mut rows = self.rows(&[])?;
         for (connection, namespace) in self.connections().await? {

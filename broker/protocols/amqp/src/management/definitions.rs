@@ -1,17 +1,18 @@
 //! Exports definitions in RabbitMQ's format.
 
 use magnetar_broker_metadata::definitions::is_declared;
+use magnetar_broker_queue::topology::{DeclaredQueue, Destination, PolicyKind};
 use serde_json::Value;
 
 use super::policies::{policy_views, push_parameters};
 use super::{Answer, Answered, Call, views};
 use crate::RABBITMQ_VERSION;
-use crate::topology::{Destination, PolicyKind, Queue};
 
 impl Call {
     pub(super) async fn export(&self, host: Option<&str>) -> Answered {
         let hosts = self.members(host).await?;
-        let is_lasting = |queue: &Queue| queue.record.exclusive_to.is_none() && is_declared(queue.name());
+        let is_lasting =
+            |queue: &DeclaredQueue| queue.record.exclusive_to.is_none() && is_declared(queue.name());
         let virtual_hosts = Value::from_iter(hosts.iter().map(views::virtual_host));
         let start = format!(
             r#"{{"rabbit_version":"{RABBITMQ_VERSION}","rabbitmq_version":"{RABBITMQ_VERSION}","vhosts":{virtual_hosts},"exchanges":["#
@@ -37,8 +38,8 @@ impl Call {
             let is_wanted = |_: &str, destination: &Destination| match destination {
                 Destination::Queue(name) => self
                     .amqp
-                    .state
-                    .topology
+                    .layer
+                    .topology()
                     .queue(&host.namespace, name)
                     .is_some_and(|queue| is_lasting(&queue)),
                 Destination::Exchange(_) => true,

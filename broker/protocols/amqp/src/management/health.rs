@@ -32,7 +32,7 @@ impl Call {
             return Ok(Answer::Unhealthy(reason));
         }
         let outcome = match check {
-            Check::Started if self.amqp.state.layer.started.is_triggered() => Ok(()),
+            Check::Started if self.amqp.layer.started().is_triggered() => Ok(()),
             Check::Started => Err("the broker has not read its queues and exchanges yet".to_owned()),
             Check::Storage => self.check_storage().await,
             Check::Port(number) if self.is_http_port(number) => Ok(()),

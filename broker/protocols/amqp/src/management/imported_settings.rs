@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashSet};
 
+use magnetar_broker_queue::topology::{PolicyKind, PolicyRecord, has_effect};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -10,7 +11,6 @@ use super::Call;
 use super::policies::{DescribedPolicy, limit_of};
 use super::users::{DescribedPermission, DescribedUser};
 use crate::exception::{Code, Exception};
-use crate::topology::{PolicyKind, PolicyRecord, has_effect};
 
 /// The user with a well-known password that every RabbitMQ has. RabbitMQ accepts it only on loopback, and Magnetar has
 /// no such restriction.
@@ -204,8 +204,8 @@ impl Call {
     pub(super) async fn take_late_policies(&self, plan: &mut Plan) -> Result<Vec<PlannedPolicy>, Exception> {
         let mut late = Vec::new();
         for (host, kind, record) in std::mem::take(&mut plan.policies) {
-            let namespace = self.named_host(&host)?.namespace;
-            let has_queues = self.amqp.state.topology.read(&namespace, |known| !known.queues.is_empty());
+            let namespace = self.named_host(&host)?.access.namespace;
+            let has_queues = self.amqp.layer.topology().read(&namespace, |known| !known.queues.is_empty());
             if has_queues {
                 late.push((host, kind, record));
             } else {
@@ -222,7 +222,10 @@ impl Call {
         });
         for (host, kind, record) in policies {
             let name = record.name.clone();
-            let set = async { self.administered(&host).await?.set_policy(kind, &name, Some(record)).await };
+            let set = async {
+                let administered = self.administered(&host).await?;
+                administered.set_policy(kind, &name, Some(record)).await.map_err(Exception::from)
+            };
             self.audited(&format!("import policy {host} {name}"), set).await?;
         }
         Ok(())
@@ -231,7 +234,9 @@ impl Call {
     pub(super) async fn apply_settings(&self, plan: Plan) -> Result<Skipped, Exception> {
         self.apply_policies(plan.policies).await?;
         for (host, name, max) in plan.limits {
-            let set = async { self.administered(&host).await?.set_limit(&name, max).await };
+            let set = async {
+                self.administered(&host).await?.set_limit(&name, max).await.map_err(Exception::from)
+            };
             self.audited(&format!("import limit {host} {name}"), set).await?;
         }
         for user in plan.users {

@@ -6,6 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use magnetar_broker_metadata::access::Permission;
 use magnetar_broker_metadata::definitions::{Described, is_declared};
+use magnetar_broker_queue::host::{check_binding, check_same_queue};
+use magnetar_broker_queue::names;
+use magnetar_broker_queue::topology::{DeclaredQueue, Destination, Exchange, PolicyKind};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -13,10 +16,6 @@ use super::imported_settings::{Plan, Skipped};
 use super::{Answer, Answered, Call, imported_file, objects};
 use crate::exception::{Code, Exception};
 use crate::host::Host;
-use crate::host::bindings::check_binding;
-use crate::host::queues::check_same_queue;
-use crate::names;
-use crate::topology::{Destination, Exchange, PolicyKind, Queue};
 
 /// The exchange of RabbitMQ's firehose, which Magnetar does not have.
 const TRACE_EXCHANGE: &str = "amq.rabbitmq.trace";
@@ -60,7 +59,7 @@ impl Imported {
         let exists = store.namespace(&host.namespace).await?.is_some();
         if exists {
             host.check_member().await?;
-            host.amqp.check_virtual_host(&host.namespace).await?;
+            host.amqp.layer.check_namespace(&host.namespace).await?;
         } else {
             // An administrator may declare anything in it.
             let tenant = host.namespace.tenant();
@@ -90,8 +89,11 @@ impl Imported {
         let mut new_topics = 0;
         for described in &self.queues {
             let record = objects::queue_record(&described.name, described);
-            let queue =
-                if exists { host.plan_queue(record).await? } else { Queue::new(&host.namespace, record)? };
+            let queue = if exists {
+                host.plan_queue(record).await?
+            } else {
+                DeclaredQueue::new(&host.namespace, record)?
+            };
             let is_new = !exists || host.check_queue_declaration(&queue).await?;
             let is_first = is_new && new_queues.insert(&described.name);
             if is_first && exists && queue.is_stored() && !store.topic_exists(&queue.topic).await? {
@@ -104,7 +106,7 @@ impl Imported {
         }
         let queues_max = queues_max.unwrap_or(host.limits()?.max_queues);
         let count =
-            host.amqp.state.topology.read(&host.namespace, |known| known.queues.len()) + new_queues.len();
+            host.amqp.layer.topology().read(&host.namespace, |known| known.queues.len()) + new_queues.len();
         if let Some(max) = queues_max.filter(|max| !new_queues.is_empty() && count as u64 > *max) {
             return Err(Code::PreconditionFailed.because(format_args!(
                 "vhost '{}' would have {count} queues, above its limit of {max}",

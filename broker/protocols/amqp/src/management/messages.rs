@@ -3,6 +3,11 @@
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use magnetar_broker_queue::forms::amqp::Message;
+use magnetar_broker_queue::host::{may_consume, may_produce};
+use magnetar_broker_queue::{
+    Delivery, LinkEvent, Links, Outcome, REQUEST_TIMEOUT, Reply, Request, Settlement,
+};
 use magnetar_proto_amqp::properties::{Kind, NAMED, Properties, Property};
 use magnetar_proto_amqp::table;
 use serde::Deserialize;
@@ -10,11 +15,7 @@ use serde_json::{Map, Value, json};
 
 use super::{Answer, Answered, Call};
 use crate::exception::{Code, Exception};
-use crate::host::{may_consume, may_produce};
-use crate::message::Message;
 use crate::publication::View;
-use magnetar_broker_queue::{Delivery, Outcome, Reply, Request, Settlement};
-use magnetar_broker_queue::{LinkEvent, Links, REQUEST_TIMEOUT};
 
 /// The size after which a get takes no further message.
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
@@ -120,7 +121,7 @@ impl Call {
         for queue in &publication.queues {
             host.check(may_produce(queue, publisher)).await?;
         }
-        let mut links = Links::new(&self.amqp.queues());
+        let mut links = Links::new(&self.amqp.layer);
         for queue in &publication.queues {
             links.publish(queue, publication.entry.clone(), None, ());
         }
@@ -163,7 +164,7 @@ impl Call {
             }
         };
         let count = whole_number(&get.count).ok_or_else(|| invalid("count must be a whole number"))?;
-        let mut links = Links::new(&self.amqp.queues());
+        let mut links = Links::new(&self.amqp.layer);
         let mut listing = self.listing(std::slice::from_ref(&host), "[");
         let mut taken = Vec::new();
         let mut bytes = 0;

@@ -27,6 +27,7 @@ use axum::http::{HeaderValue, Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use magnetar_broker_metadata::access::{Caller, Permission, Scope};
+use magnetar_broker_queue::names;
 use magnetar_common::net::Link;
 use magnetar_common::topic_name::NamespaceName;
 use serde::de::DeserializeOwned;
@@ -34,9 +35,9 @@ use serde_json::{Value, json};
 
 use self::listing::Listing;
 pub use self::routes::management_routes;
+use crate::Amqp;
 use crate::exception::{Code, Exception};
 use crate::host::{Host, if_found};
-use crate::{Amqp, names};
 
 pub(crate) const PREFIX: &str = "/api/";
 
@@ -153,26 +154,21 @@ impl Call {
     }
 
     fn host_of(&self, namespace: NamespaceName) -> Host {
-        Host {
-            amqp: self.amqp.clone(),
-            namespace,
-            caller: self.caller.clone(),
-            peer: self.peer.clone(),
-            connection: None,
-            named_as: None,
-        }
+        Host::new(&self.amqp, namespace, &self.caller, &self.peer, None)
     }
 
     fn named_host(&self, name: &str) -> Result<Host, Exception> {
         let namespace = names::namespace_of(name, &self.home);
         let namespace = namespace.ok_or_else(|| Code::NotFound.because(format_args!("no vhost '{name}'")))?;
-        Ok(Host { named_as: Some(name.into()), ..self.host_of(namespace) })
+        let mut host = self.host_of(namespace);
+        host.access.named_as = Some(name.into());
+        Ok(host)
     }
 
     async fn host(&self, name: &str) -> Result<Host, Exception> {
         let host = self.named_host(name)?;
         host.check(Permission::Enter(host.namespace.clone())).await?;
-        self.amqp.check_virtual_host(&host.namespace).await?;
+        self.amqp.layer.check_namespace(&host.namespace).await?;
         Ok(host)
     }
 
@@ -192,7 +188,7 @@ impl Call {
         for namespace in self.amqp.service.store.all_namespaces().await? {
             let listing = Permission::Lookup(Scope::Namespace(namespace.clone()));
             if self.amqp.service.access.allows(&self.caller, &listing).await?
-                && if_found(self.amqp.check_virtual_host(&namespace).await)?.is_some()
+                && if_found(self.amqp.layer.check_namespace(&namespace).await)?.is_some()
             {
                 hosts.push(self.host_of(namespace));
             }

@@ -5,8 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_metadata::access::{Permission, Scope};
-use magnetar_broker_queue::{LinkEvent, Links, REQUEST_TIMEOUT};
-use magnetar_broker_queue::{LinkId, Outcome, Reply, Request, Settlement};
+use magnetar_broker_queue::forms::amqp::Message;
+use magnetar_broker_queue::host::may_consume;
+use magnetar_broker_queue::topology::{DeclaredQueue, Destination};
+use magnetar_broker_queue::{
+    LinkEvent, LinkId, Links, Outcome, Overflow, REQUEST_TIMEOUT, Reply, Request, Settlement, names,
+};
 use magnetar_proto_amqp::properties::Properties;
 use magnetar_proto_amqp::{Table, table};
 use serde::Deserialize;
@@ -14,10 +18,7 @@ use serde_json::json;
 
 use super::{Answer, Answered, Call};
 use crate::exception::{Code, Exception};
-use crate::host::{Host, may_consume};
-use crate::message::Message;
-use crate::names;
-use crate::topology::{Destination, Overflow, Queue};
+use crate::host::Host;
 
 /// Time after which a move takes no further messages, so that it responds before a client gives up.
 const MOVE_TIME: Duration = Duration::from_secs(20);
@@ -36,8 +37,8 @@ struct MoveRequest {
 /// A move in progress. A message leaves the source only after the destination has stored it.
 struct Move<'a> {
     host: &'a Host,
-    source: Arc<Queue>,
-    destination: Arc<Queue>,
+    source: Arc<DeclaredQueue>,
+    destination: Arc<DeclaredQueue>,
     /// Each publish carries the delivery that it copies. Unsettled deliveries return to the source when this is dropped.
     publishing: Links<(LinkId, u64)>,
     getting: Links<()>,
@@ -148,7 +149,7 @@ impl Move<'_> {
 }
 
 /// Refuses a destination that would confirm messages and then lose them.
-fn check_destination(source: &Queue, destination: &Queue) -> Result<(), Exception> {
+fn check_destination(source: &DeclaredQueue, destination: &DeclaredQueue) -> Result<(), Exception> {
     let settings = &destination.settings;
     let has_size_limit = settings.has_length_limit() && settings.bytes_max.is_some();
     let rule = if source.id() == destination.id() {
@@ -175,8 +176,8 @@ impl Call {
         host.check(Permission::Produce(Scope::Topic(destination.topic.clone()))).await?;
         check_destination(&source, &destination)?;
         host.audit_queue("move the messages of", &source);
-        let publishing = Links::new(&self.amqp.queues());
-        let getting = Links::new(&self.amqp.queues());
+        let publishing = Links::new(&self.amqp.layer);
+        let getting = Links::new(&self.amqp.layer);
         let mut moving = Move { host: &host, source, destination, publishing, getting, moved: 0 };
         match moving.run(request.count.unwrap_or(u64::MAX)).await {
             Ok(left) => Ok(Answer::Json(json!({ "moved": moving.moved, "left": left }))),
@@ -205,8 +206,8 @@ impl Call {
 }
 
 /// Returns the queues that can get the dead letters of a virtual host's queues.
-pub(super) async fn dead_letter_queues(host: &Host) -> Vec<Arc<Queue>> {
-    let topology = &host.amqp.state.topology;
+pub(super) async fn dead_letter_queues(host: &Host) -> Vec<Arc<DeclaredQueue>> {
+    let topology = host.amqp.layer.topology();
     let mut queues = super::views::queues(host);
     let mut targets = BTreeSet::new();
     for target in queues.iter().filter_map(|queue| queue.settings.dead_letters.as_ref()) {
@@ -219,6 +220,7 @@ pub(super) async fn dead_letter_queues(host: &Host) -> Vec<Arc<Queue>> {
         if let Some(key) = routing_key {
             let route = host
                 .amqp
+                .layer
                 .route(&host.namespace, exchange, &key, &Properties::default(), &Table::default())
                 .await;
             found.extend(route.queues.iter().map(|queue| queue.name().to_owned()));

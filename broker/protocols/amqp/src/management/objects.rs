@@ -3,14 +3,14 @@
 use magnetar_broker_metadata::access::Permission;
 use magnetar_broker_metadata::definitions::{Described, QUEUE_TYPE};
 use magnetar_broker_metadata::namespace::{Policies, StoreError};
-use magnetar_broker_queue::Request;
+use magnetar_broker_queue::host::may_consume;
+use magnetar_broker_queue::topology::{Arguments, Destination, ExchangeRecord, QueueRecord};
+use magnetar_broker_queue::{Request, names};
 use magnetar_common::bundles::Bundles;
 
 use super::{Answer, Answered, Call, exchange_name};
 use crate::exception::{Code, Exception};
-use crate::host::{Host, may_consume};
-use crate::names;
-use crate::topology::{Arguments, Destination, ExchangeRecord, QueueRecord};
+use crate::host::Host;
 
 pub(super) fn exchange_record(name: &str, described: &Described) -> ExchangeRecord {
     ExchangeRecord {
@@ -51,7 +51,7 @@ pub(super) async fn declare_queue(host: &Host, name: &str, described: Described)
     let is_created = queue.id() == planned.id();
     // A declaration postpones the expiry. Other queues need not be loaded for it.
     if !is_created && queue.settings.expires_ms.is_some() {
-        Box::pin(host.amqp.ask(&queue, Request::Count { is_use: true })).await?;
+        Box::pin(host.amqp.layer.ask(&queue, Request::Count { is_use: true })).await?;
     }
     Ok(Answer::Done { is_created })
 }
@@ -62,8 +62,8 @@ pub(super) async fn bind(
     destination: &Destination,
     described: Described,
 ) -> Result<(), Exception> {
-    host.bind_for(described.created_by, source, destination, &described.routing_key, described.arguments)
-        .await
+    let Described { created_by, routing_key, arguments, .. } = described;
+    Ok(host.bind_for(created_by, source, destination, &routing_key, arguments).await?)
 }
 
 impl Call {
@@ -86,7 +86,8 @@ impl Call {
         let host = self.host_of(names::namespace_of(name, &self.home).ok_or_else(rule)?);
         let service = &self.amqp.service;
         if service.store.namespace(&host.namespace).await?.is_some() {
-            return host.check_member().await.map(|()| false);
+            host.check_member().await?;
+            return Ok(false);
         }
         host.check(Permission::Administer(host.namespace.tenant().into())).await?;
         let policies = Policies {
@@ -113,7 +114,7 @@ impl Call {
     pub(super) async fn delete_exchange(&self, host: &str, name: &str) -> Answered {
         let host = self.host(host).await?;
         if !host.delete_exchange(exchange_name(name), self.flag("if-unused")).await? {
-            return Err(names::not_found("exchange", name, &host.namespace));
+            return Err(names::not_found("exchange", name, &host.namespace).into());
         }
         Ok(Answer::Done { is_created: false })
     }
@@ -128,7 +129,7 @@ impl Call {
         host.check_deleter(&queue).await?;
         let request =
             Request::Delete { only_if_unused: self.flag("if-unused"), only_if_empty: self.flag("if-empty") };
-        self.amqp.ask(&queue, request).await?;
+        self.amqp.layer.ask(&queue, request).await?;
         host.audit_queue("delete", &queue);
         Ok(Answer::Done { is_created: false })
     }
@@ -137,7 +138,7 @@ impl Call {
         let host = self.host(host).await?;
         let queue = host.queue(name).await?;
         host.check(may_consume(&queue)).await?;
-        self.amqp.ask(&queue, Request::Purge).await?;
+        self.amqp.layer.ask(&queue, Request::Purge).await?;
         host.audit_queue("purge", &queue);
         Ok(Answer::Done { is_created: false })
     }

@@ -1,5 +1,8 @@
 //! Shows and changes the policies and the limits of virtual hosts.
 
+use magnetar_broker_queue::topology::{
+    ApplyTo, Arguments, HostLimits, Policy, PolicyKind, PolicyRecord, Tool,
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -8,7 +11,6 @@ use super::listing::Listing;
 use super::{Answer, Answered, Call};
 use crate::exception::{Code, Exception};
 use crate::host::Host;
-use crate::topology::{ApplyTo, Arguments, HostLimits, Policy, PolicyKind, PolicyRecord, Tool};
 
 /// A policy in a request or in a file of definitions.
 #[derive(Deserialize)]
@@ -54,7 +56,7 @@ impl DescribedPolicy {
 pub(super) fn policy_views(host: &Host, kind: PolicyKind) -> Vec<Value> {
     let mut views = Vec::new();
     for policy in
-        host.amqp.state.topology.read(&host.namespace, |found| found.policies.of_kind(kind).to_vec())
+        host.amqp.layer.topology().read(&host.namespace, |found| found.policies.of_kind(kind).to_vec())
     {
         let mut view = json!(policy.record);
         view["vhost"] = host.name().into();

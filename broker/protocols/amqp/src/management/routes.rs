@@ -5,14 +5,14 @@ use std::sync::LazyLock;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use magnetar_broker_queue::topology::Destination;
+use magnetar_broker_queue::topology::PolicyKind::{Operator, Regular};
 use magnetar_common::topic_name::decode;
 use matchit::Router;
 
 use super::health::Check;
 use super::{Answer, Answered, Call, PREFIX, exchange_name};
 use crate::exception::Code;
-use crate::topology::Destination;
-use crate::topology::PolicyKind::{Operator, Regular};
 
 /// The decoded parameters of a path, by their names in the route's pattern.
 type Parameters = BTreeMap<&'static str, String>;

@@ -3,6 +3,10 @@
 use std::sync::Arc;
 
 use futures::{StreamExt, stream};
+use magnetar_broker_queue::topology::{
+    Applied, Arguments, DeclaredQueue, Destination, Exchange, ExchangeRecord, Tool,
+};
+use magnetar_broker_queue::{QueueKind, Request, names};
 use serde_json::{Value, json};
 
 use super::bindings::properties_key;
@@ -11,9 +15,6 @@ use super::{Answer, Answered, Call};
 use crate::RABBITMQ_VERSION;
 use crate::exception::Exception;
 use crate::host::Host;
-use crate::names;
-use crate::topology::{Applied, Arguments, Destination, Exchange, ExchangeRecord, Queue, QueueKind, Tool};
-use magnetar_broker_queue::Request;
 
 /// Number of queues that a listing asks for their counts at the same time.
 const CONCURRENT_COUNTS: usize = 16;
@@ -38,7 +39,7 @@ pub(super) fn exchange(host: &Host, record: &ExchangeRecord) -> Value {
     with_tool(described, record.created_by)
 }
 
-pub(super) fn queue(host: &Host, queue: &Queue) -> Value {
+pub(super) fn queue(host: &Host, queue: &DeclaredQueue) -> Value {
     let record = &queue.record;
     let described = json!({
         "name": record.name, "vhost": host.name(), "type": queue.settings.kind.name(),
@@ -66,7 +67,7 @@ fn with_policies(mut described: Value, policies: &Applied) -> Value {
 }
 
 /// Describes a queue with everything that is known without asking it.
-fn queue_with_settings(host: &Host, found: &Queue) -> Value {
+fn queue_with_settings(host: &Host, found: &DeclaredQueue) -> Value {
     let mut described = with_policies(queue(host, found), &found.policies);
     described["exclusive"] = found.record.exclusive_to.is_some().into();
     described
@@ -87,7 +88,7 @@ pub(super) fn binding(
 }
 
 pub(super) fn exchanges(host: &Host) -> Vec<Arc<Exchange>> {
-    host.amqp.state.topology.read(&host.namespace, |found| found.exchanges.values().cloned().collect())
+    host.amqp.layer.topology().read(&host.namespace, |found| found.exchanges.values().cloned().collect())
 }
 
 /// Lists the declared bindings whose source and destination pass a test.
@@ -96,7 +97,7 @@ pub(super) async fn push_bindings(
     host: &Host,
     is_wanted: &(dyn Fn(&str, &Destination) -> bool + Sync),
 ) -> Result<(), Exception> {
-    let topology = &host.amqp.state.topology;
+    let topology = host.amqp.layer.topology();
     for record in topology.read(&host.namespace, |found| found.bindings()) {
         let own = &record.binding;
         if is_wanted(&own.source, &record.destination) && topology.is_in_force(&host.namespace, &record) {
@@ -109,8 +110,8 @@ pub(super) async fn push_bindings(
     Ok(())
 }
 
-pub(super) fn queues(host: &Host) -> Vec<Arc<Queue>> {
-    host.amqp.state.topology.read(&host.namespace, |found| found.queues.values().cloned().collect())
+pub(super) fn queues(host: &Host) -> Vec<Arc<DeclaredQueue>> {
+    host.amqp.layer.topology().read(&host.namespace, |found| found.queues.values().cloned().collect())
 }
 
 impl Call {
@@ -185,9 +186,11 @@ impl Call {
         Ok(Answer::Listed(listing))
     }
 
-    async fn counted(&self, host: &Host, found: &Arc<Queue>) -> Result<Value, Exception> {
-        let asked =
-            self.amqp.within(COUNT_TIMEOUT, self.amqp.ask(found, Request::Count { is_use: false })).await;
+    async fn counted(&self, host: &Host, found: &Arc<DeclaredQueue>) -> Result<Value, Exception> {
+        let asked = self
+            .amqp
+            .within(COUNT_TIMEOUT, self.amqp.layer.ask(found, Request::Count { is_use: false }))
+            .await;
         let counts = asked.ok_or_else(|| Exception::from(found.timed_out()))??.counts();
         let mut described = queue_with_settings(host, found);
         let state = json!({
@@ -207,7 +210,7 @@ impl Call {
         let host = self.host(host).await?;
         let missing = || names::not_found("queue", name, &host.namespace);
         host.check_describer(names::topic_of(&host.namespace, name).ok_or_else(missing)?).await?;
-        let found = self.amqp.state.topology.queue(&host.namespace, name).ok_or_else(missing)?;
+        let found = self.amqp.layer.topology().queue(&host.namespace, name).ok_or_else(missing)?;
         if !self.wants_counts() {
             return Ok(Answer::Json(queue_with_settings(&host, &found)));
         }
@@ -236,7 +239,7 @@ impl Call {
             }
         }
         let all_hosts = &hosts;
-        let describe = |(index, one): (usize, Arc<Queue>)| async move {
+        let describe = |(index, one): (usize, Arc<DeclaredQueue>)| async move {
             let host = &all_hosts[index];
             if !self.wants_counts() {
                 return queue_with_settings(host, &one);

@@ -23,7 +23,7 @@ use super::Closed;
 use crate::QueueLayer;
 use crate::SUBSCRIPTION;
 use crate::definition::{Home, Queue, QueueKind};
-use crate::handler::Decoded;
+use crate::forms::{Decoded, amqp};
 use crate::neutral::{self, Form};
 use crate::schedules;
 
@@ -168,7 +168,7 @@ impl Log {
 }
 
 /// Returns the change that registers a stored queue in its topic.
-pub fn registration(queue: &Queue) -> ReaderChange {
+pub(crate) fn registration(queue: &Queue) -> ReaderChange {
     match (queue.settings.kind, &queue.home) {
         (QueueKind::Stream, _) => ReaderChange::Add(ReaderKind::AmqpStream, SUBSCRIPTION.into()),
         (_, Home::Topic) => ReaderChange::AddOwningQueue(SUBSCRIPTION.into()),
@@ -210,7 +210,7 @@ fn retention_of(stream: &Queue) -> Value {
 }
 
 /// Gives a topic that is older than its stream the stream's retention, for as long as the stream exists.
-pub async fn lend_retention(node: &Node, stream: &Queue) -> Result<(), StoreError> {
+pub(crate) async fn lend_retention(node: &Node, stream: &Queue) -> Result<(), StoreError> {
     let retention = retention_of(stream);
     let set = |policies: &mut Map<_, _>| {
         policies.insert(RETENTION.into(), retention.clone());
@@ -233,16 +233,14 @@ async fn take_retention_back(layer: &QueueLayer, topic: &TopicName) -> Result<()
 
 /// Decodes an entry in Pulsar's format.
 pub(super) async fn decode(
-    layer: &QueueLayer,
     converter: &Converter,
     entry: &bytes::Bytes,
     queue: &Arc<Queue>,
     form: Form,
 ) -> Result<Decoded, TopicError> {
-    let codec = layer.handler.codec();
     let decode = move |entry: &bytes::Bytes, queue: &Queue, expansion: &mut Expansion| match form {
-        Form::OfHandler => (codec.decode)(entry, queue, expansion),
-        Form::Neutral => neutral::decode(entry, codec, expansion),
+        Form::Amqp => amqp::decode_for_delivery(entry, queue.name(), expansion),
+        Form::Neutral => neutral::decode(entry, expansion),
     };
     let mut expansion = Expansion::new(INLINE_DECODING_BYTES);
     let decoded = decode(entry, queue, &mut expansion);
