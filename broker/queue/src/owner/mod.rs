@@ -6,6 +6,7 @@
 mod browsing;
 mod dead_letters;
 mod delivering;
+mod emptiness;
 mod log;
 mod paging;
 mod publishing;

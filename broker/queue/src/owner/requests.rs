@@ -237,6 +237,9 @@ impl Task {
             Request::Delete { only_if_empty: true, .. } if has_dead_letters => {
                 refuse("has dead letters that are not stored yet")
             }
+            Request::Delete { only_if_empty: true, .. } => {
+                return Box::pin(self.delete_if_empty(client, counts)).await;
+            }
             Request::Delete { .. } => match self.delete().await {
                 Ok(()) => {
                     self.reply(client, Ok(Reply::Counts(counts)));
@@ -250,7 +253,7 @@ impl Task {
         Ok(())
     }
 
-    fn reply(&self, client: ClientId, reply: Result<Reply, QueueError>) {
+    pub(super) fn reply(&self, client: ClientId, reply: Result<Reply, QueueError>) {
         self.send(client, Event::Reply(reply));
     }
 
