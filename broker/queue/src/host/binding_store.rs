@@ -14,13 +14,13 @@ use crate::topology::{Bindable, BindingRecord, Destination, ExchangeRecord, Queu
 use crate::{QueueLayer, names};
 
 /// Maximum number of attempts to change the bindings of a record that other clients change too.
-const ATTEMPTS_MAX: usize = 100;
+pub(super) const ATTEMPTS_MAX: usize = 100;
 /// Interval between searches for the records of bindings that have ended.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(300);
 /// Number of bindings that a sweep checks before other tasks may run.
 const CHECKS_PER_TURN: usize = 1_024;
 
-fn contended() -> QueueError {
+pub(super) fn contended() -> QueueError {
     ErrorCode::Unavailable.because("too many clients are changing the same exchange or queue; retry")
 }
 
@@ -58,6 +58,8 @@ impl QueueLayer {
         for _ in 0..ATTEMPTS_MAX {
             let parent = self.read_destination::<T>(namespace, new).await?.ok_or_else(not_found)?;
             if records.add_part(namespace, &parent, &key, new).await? {
+                // A binding whose source has ended is never in force, and the next sweep removes its record.
+                self.keep_source(namespace, &new.binding).await?;
                 self.refresh_others(&key).await?;
                 return Ok(());
             }

@@ -96,6 +96,16 @@ impl HostAccess {
             ..BindingRecord::new(destination.clone(), destination_id, binding)
         };
         if self.layer.state.topology.read(&self.namespace, |host| host.has_binding(&record)) {
+            // The client that has stored the binding may not have kept its source yet. A repeated binding also succeeds
+            // while the metadata store is unavailable, and then nobody can delete the source.
+            if exchange.record.auto_delete {
+                let kept = Box::pin(self.layer.keep_source(&self.namespace, &record.binding));
+                if let Ok(Err(error)) = self.layer.service.reads.unless_silent(kept).await
+                    && error.code == ErrorCode::NotFound
+                {
+                    return Err(error);
+                }
+            }
             return Ok(());
         }
         self.check(self.exchange_object(source).permission(Operation::Read)).await?;

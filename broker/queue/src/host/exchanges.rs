@@ -87,10 +87,12 @@ impl HostAccess {
             self.check(self.exchange_object(name).needs(Operation::Delete, Otherwise::Refuse)).await?;
         }
         let topology = &self.layer.state.topology;
-        if only_if_unused && topology.read(&self.namespace, |host| host.is_used(&exchange)) {
-            return Err(ErrorCode::Refused.because(format_args!("{described} in use")));
-        }
-        let incoming = self.layer.delete_record(&self.namespace, &exchange.record).await?;
+        let incoming = if only_if_unused {
+            let deleted = Box::pin(self.layer.delete_if_unused(&self.namespace, &exchange)).await?;
+            deleted.ok_or_else(|| ErrorCode::Refused.because(format_args!("{described} in use")))?
+        } else {
+            self.layer.delete_record(&self.namespace, &exchange.record).await?
+        };
         self.audit("delete", "exchange", name);
         // The bindings have ended with the exchange. Removing them only frees their space.
         let outgoing = topology.read(&self.namespace, |host| host.bindings_from(&exchange));

@@ -10,6 +10,7 @@ mod permissions;
 mod queues;
 mod settings;
 mod store;
+mod unused;
 
 use std::sync::Arc;
 

@@ -1,6 +1,5 @@
 //! Writes the records of exchanges and queues, and has all brokers read them again.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::FutureExt;
@@ -12,7 +11,7 @@ use magnetar_common::topic_name::NamespaceName;
 use crate::QueueLayer;
 use crate::definition::Queue;
 use crate::error::QueueError;
-use crate::topology::{Bindable, BindingRecord, DeclaredQueue, ExchangeRecord, QueueRecord, is_part_of};
+use crate::topology::{Bindable, BindingRecord, DeclaredQueue, QueueRecord, is_part_of};
 
 impl QueueLayer {
     /// Changes a record, and returns whether it differed. `change` gets the stored record, and may run several times.
@@ -67,31 +66,6 @@ impl QueueLayer {
         self.delete_unused_sources(queue.namespace(), bindings).await
     }
 
-    /// Deletes each auto-delete exchange whose last binding was one of `removed`, and so on up the chain.
-    pub(crate) async fn delete_unused_sources(
-        &self,
-        namespace: &NamespaceName,
-        mut removed: Vec<Arc<BindingRecord>>,
-    ) -> Result<(), QueueError> {
-        let topology = &self.state.topology;
-        while !removed.is_empty() {
-            let mut sources = BTreeSet::new();
-            for record in std::mem::take(&mut removed) {
-                sources.insert((record.binding.source.clone(), record.binding.source_id));
-            }
-            for (name, id) in sources {
-                if let Some(source) = topology.exchange(namespace, &name)
-                    && source.record.auto_delete
-                    && source.record.id == id
-                    && !topology.read(namespace, |host| host.is_used(&source))
-                {
-                    removed.extend(self.delete_record::<ExchangeRecord>(namespace, &source.record).await?);
-                }
-            }
-        }
-        Ok(())
-    }
-
     /// Deletes the record of a queue or an exchange, and then the bindings that led to it, which it returns. The bindings
     /// end with the record, so a failure in between only leaves records for the next sweep.
     pub(super) async fn delete_record<T: Bindable>(
@@ -107,11 +81,21 @@ impl QueueLayer {
         };
         self.change_record(namespace, &key, None, delete).await?;
         let Some(deleted) = deleted else { return Ok(Vec::new()) };
-        let bindings = self.bindings_to(namespace, &deleted);
+        self.delete_bindings_to(namespace, &deleted).await
+    }
+
+    /// Deletes the records of the bindings that led to a deleted queue or exchange, and returns those bindings.
+    pub(super) async fn delete_bindings_to<T: Bindable>(
+        &self,
+        namespace: &NamespaceName,
+        deleted: &T,
+    ) -> Result<Vec<Arc<BindingRecord>>, QueueError> {
+        let key = deleted.destination().key(namespace);
+        let bindings = self.bindings_to(namespace, deleted);
         let mut parts = self.service.records.unreadable(namespace, &[BindingRecord::KIND]);
         parts.retain(|part| is_part_of(part, &key));
         for part in self.service.records.parts::<BindingRecord>(&key) {
-            if part.destination_id == known.id() {
+            if part.destination_id == deleted.id() {
                 parts.push(part.key(namespace));
             }
         }
