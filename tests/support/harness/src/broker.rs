@@ -28,6 +28,7 @@ use crate::process::Process;
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Simulated time between two checks in [`TestBroker::wait_until`].
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const WITH_AMQP: AmqpPorts = AmqpPorts { plain: Some(0), tls: None };
 
 /// A listener of the broker.
 #[derive(Clone, Copy, Debug)]
@@ -74,7 +75,7 @@ impl TestBroker {
             clock,
         }));
         test_broker.start_bookie();
-        test_broker.start_broker();
+        test_broker.start_broker(WITH_AMQP);
         test_broker
     }
 
@@ -93,7 +94,7 @@ impl TestBroker {
         self.0.bookie.replace(Some(started.expect("the bookie starts")));
     }
 
-    fn start_broker(&self) {
+    fn start_broker(&self, amqp: AmqpPorts) {
         let metadata = Arc::clone(&self.0.metadata);
         let environment = self.0.environment.clone();
         let config = BrokerConfig { ensemble: 1, write_quorum: 1, ack_quorum: 1, ..BrokerConfig::default() };
@@ -104,7 +105,7 @@ impl TestBroker {
                 namespace: "public/default".parse().expect("the name is valid"),
                 partitions: 1,
             }),
-            amqp: AmqpPorts { plain: Some(0), tls: None },
+            amqp,
             openwire: OpenWirePorts { plain: Some(0), tls: None },
             rocketmq: RocketMqSettings { port: Some(0), ..RocketMqSettings::default() },
         };
@@ -118,9 +119,18 @@ impl TestBroker {
 
     /// Kills the broker and starts a new one. The bookie and the metadata store keep running.
     pub fn kill_and_restart(&self) {
+        self.replace_broker(WITH_AMQP);
+    }
+
+    /// Works like [`Self::kill_and_restart`], and gives the new broker no port for AMQP.
+    pub fn restart_without_amqp(&self) {
+        self.replace_broker(AmqpPorts::default());
+    }
+
+    fn replace_broker(&self, amqp: AmqpPorts) {
         self.0.broker_process.replace(Process::new());
         self.0.broker.take();
-        self.start_broker();
+        self.start_broker(amqp);
     }
 
     /// Opens a connection, and sends nothing.

@@ -43,6 +43,7 @@ pub(crate) struct Publication<'a> {
     pub(crate) body: &'a str,
     pub(crate) headers: Value,
     pub(crate) expiration: Option<&'a str>,
+    pub(crate) is_mandatory: bool,
 }
 
 /// The frames that have arrived on one channel, and that the test has not taken yet.
@@ -129,6 +130,9 @@ impl Connection {
                 if let Method::Basic(basic::AMQPMethod::GetOk(got)) = &reply {
                     self.inbox(number).got = Some(self.read_content(got.delivery_tag, got.redelivered));
                 }
+                if let Method::Basic(basic::AMQPMethod::Return(_)) = &reply {
+                    self.read_content(0, false);
+                }
                 self.inbox(number).replies.push_back(reply);
             }
         }
@@ -175,6 +179,11 @@ impl Channel {
     }
 
     pub(crate) fn open_in(broker: &TestBroker, virtual_host: &str) -> Channel {
+        Channel::open_with_limit(broker, virtual_host, 0)
+    }
+
+    /// Works like [`Self::open_in`], and agrees on a `channel_max`.
+    pub(crate) fn open_with_limit(broker: &TestBroker, virtual_host: &str, channel_max: u16) -> Channel {
         use connection::AMQPMethod::{Open, StartOk, TuneOk};
         let mut wire = broker.connect(Port::Amqp);
         wire.send(&PROTOCOL_HEADER);
@@ -187,7 +196,7 @@ impl Channel {
             ..Default::default()
         };
         control.call(Method::Connection(StartOk(login))).unwrap();
-        let tuning = connection::TuneOk { channel_max: 0, frame_max: 0, heartbeat: 0 };
+        let tuning = connection::TuneOk { channel_max, frame_max: 0, heartbeat: 0 };
         control.send(Method::Connection(TuneOk(tuning)));
         control
             .call(Method::Connection(Open(connection::Open { virtual_host: virtual_host.into() })))
@@ -200,9 +209,13 @@ impl Channel {
     /// Opens another channel on the same connection, without confirms.
     pub(crate) fn sibling(&self) -> Channel {
         let number = self.connection.borrow().inboxes.len() as u16;
+        self.try_sibling(number).unwrap()
+    }
+
+    /// Opens the channel with this number on the same connection.
+    pub(crate) fn try_sibling(&self, number: u16) -> Result<Channel, Closed> {
         let channel = Channel { connection: Rc::clone(&self.connection), number };
-        channel.call(Method::Channel(channel::AMQPMethod::Open(Default::default()))).unwrap();
-        channel
+        channel.call(Method::Channel(channel::AMQPMethod::Open(Default::default()))).map(|_| channel)
     }
 
     /// Opens another channel on the same connection, in transactional mode.
@@ -323,6 +336,7 @@ impl Channel {
         let publish = basic::Publish {
             exchange: message.exchange.into(),
             routing_key: message.key.into(),
+            mandatory: message.is_mandatory,
             ..Default::default()
         };
         self.send(Method::Basic(basic::AMQPMethod::Publish(publish)));

@@ -52,3 +52,12 @@ fn a_channel_whose_close_waits_for_its_messages_holds_up_no_other() {
     assert_eq!(unconfirmed.reply(), Ok(Method::Channel(channel::AMQPMethod::CloseOk(Default::default()))));
     assert_eq!(channel.count("throttled"), 1_000);
 }
+
+#[test]
+fn a_channel_beyond_the_agreed_channel_max_closes_the_connection() {
+    let broker = TestBroker::start();
+    let first = Channel::open_with_limit(&broker, "/", 2);
+    // RabbitMQ limits the count of the channels, and not their numbers.
+    first.try_sibling(9).unwrap();
+    assert_closed(first.try_sibling(2).map(drop), 530, "has reached the negotiated channel_max (2)");
+}

@@ -209,3 +209,24 @@ fn an_imported_limit_waits_for_its_dead_letter_queue_and_for_higher_policies() {
     letters.sort();
     assert_eq!(letters, ["1", "2"]);
 }
+
+#[test]
+fn dead_letters_keep_their_routing_and_headers_on_a_broker_that_serves_only_openwire() {
+    let (broker, channel) = start();
+    channel.declare_exchange("graves", "topic", json!({}));
+    channel.declare("dead", json!({}));
+    channel.bind("dead", "graves", "#");
+    channel.declare("work", json!({ "x-dead-letter-exchange": "graves", "x-message-ttl": 60_000 }));
+    channel.publish_all("work", &["late"]);
+
+    broker.restart_without_amqp();
+    broker.pass_seconds(90);
+    let get = json!({ "count": 2, "ackmode": "ack_requeue_false" });
+    let letters = broker.http("POST", "/api/queues/%2F/dead/get", get).body;
+    let [letter] = &letters.as_array().unwrap()[..] else { panic!("{letters}") };
+    let death = &letter["properties"]["headers"]["x-death"][0];
+    assert_eq!(
+        json!([letter["payload"], death["queue"], death["reason"]]),
+        json!(["late", "work", "expired"])
+    );
+}

@@ -2,6 +2,7 @@
 //! tests whose point is a real client, or a comparison with RabbitMQ.
 
 mod client;
+mod conditional_deletions;
 mod connections;
 mod consuming;
 mod dead_letters;
