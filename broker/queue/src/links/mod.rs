@@ -192,7 +192,7 @@ pub struct Links<T> {
 
 impl<T> Links<T> {
     pub fn new(layer: &QueueLayer) -> Self {
-        Self::with_form(layer, Form::OfHandler)
+        Self::with_form(layer, Form::Amqp)
     }
 
     pub fn with_form(layer: &QueueLayer, form: Form) -> Self {

@@ -23,7 +23,7 @@ use crate::QueueLayer;
 use crate::contract::{Message, Place};
 use crate::definition::{Overflow, Queue, QueueKind};
 use crate::error::{ErrorCode, QueueError};
-use crate::handler::Mark;
+use crate::forms::{Mark, amqp};
 use crate::neutral::{self, Form};
 use crate::subscribers::selector_properties;
 
@@ -96,8 +96,7 @@ pub(super) struct Holder {
     checkpoint: (u64, u64),
 }
 
-fn options_of(layer: &QueueLayer, queue: &Queue, dead_letters: Option<DeadLetters>) -> QueueOptions {
-    let codec = layer.handler.codec();
+fn options_of(queue: &Queue, dead_letters: Option<DeadLetters>) -> QueueOptions {
     let settings = &queue.settings;
     let target = dead_letters.map(|target| Arc::new(target) as Arc<dyn topic::DeadLetterTarget>);
     QueueOptions {
@@ -109,8 +108,8 @@ fn options_of(layer: &QueueLayer, queue: &Queue, dead_letters: Option<DeadLetter
         has_single_active_consumer: settings.has_single_active_consumer,
         is_deleted_when_unused: queue.is_auto_deleted || settings.expires_ms.is_some(),
         retry_delay: settings.retry_delay,
-        groups_of: settings.has_groups.then_some(codec.groups_of),
-        describe: if settings.follows_jms { neutral::jms_traits } else { codec.traits },
+        groups_of: settings.has_groups.then_some(amqp::groups_of as topic::GroupsOf),
+        describe: if settings.follows_jms { neutral::jms_traits } else { amqp::traits },
         dead_letters: target.clone().filter(|_| settings.dead_letters.is_some()),
         poisoned_letters: target,
         keeps_exhausted: false,
@@ -126,7 +125,7 @@ impl Engine {
         dead_letters: Option<DeadLetters>,
         start: Option<Place>,
     ) -> Result<Engine, Closed> {
-        let options = options_of(layer, queue, dead_letters);
+        let options = options_of(queue, dead_letters);
         let key = ConsumerKey { connection: layer.service.new_client_id(), consumer_id: 0 };
         let events =
             InProcess::new(topic.clone(), key.connection).charged_to(layer.account_of(queue.namespace()));
@@ -155,8 +154,8 @@ impl Engine {
         })
     }
 
-    pub(super) fn configure(&mut self, layer: &QueueLayer, queue: &Queue, dead_letters: Option<DeadLetters>) {
-        self.commands.push(QueueCommand::Configure(Box::new(options_of(layer, queue, dead_letters))));
+    pub(super) fn configure(&mut self, queue: &Queue, dead_letters: Option<DeadLetters>) {
+        self.commands.push(QueueCommand::Configure(Box::new(options_of(queue, dead_letters))));
         self.flush();
     }
 
@@ -344,13 +343,12 @@ impl Engine {
         form: Form,
     ) -> Result<Option<Message>, TopicError> {
         let Some(part) = id.part else {
-            return Ok(log::decode(layer, &self.converter, &stored.bytes, queue, form).await?.messages.pop());
+            return Ok(log::decode(&self.converter, &stored.bytes, queue, form).await?.messages.pop());
         };
         let batch = match self.batch.take().filter(|(known, ..)| *known == (id.position, form)) {
             Some(known) => known,
             None => {
-                let messages =
-                    log::decode(layer, &self.converter, &stored.bytes, queue, form).await?.messages;
+                let messages = log::decode(&self.converter, &stored.bytes, queue, form).await?.messages;
                 let charge = layer
                     .account_of(queue.namespace())
                     .charge(Purpose::Queues, messages.iter().map(Message::cost).sum());
@@ -447,8 +445,7 @@ impl Task {
         if stored.redelivery_count > 0 && form == Form::Neutral {
             message = neutral::with_failed_attempts(message, stored.redelivery_count);
         } else if stored.redelivery_count > 0 && self.queue.settings.kind == QueueKind::Quorum {
-            message =
-                (self.layer.handler.codec().mark)(message, Mark::FailedAttempts(stored.redelivery_count));
+            message = amqp::mark(message, Mark::FailedAttempts(stored.redelivery_count));
         }
         let holder = &mut found.holder;
         holder.last_id = holder.last_id.max(FIRST_DELIVERY_ID) + 1;

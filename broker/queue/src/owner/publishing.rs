@@ -13,6 +13,7 @@ use super::requests::Answer;
 use super::task::Task;
 use super::{ClientId, Event, Outcome, Publish};
 use crate::error::ErrorCode;
+use crate::forms::amqp;
 
 use crate::definition::Overflow;
 
@@ -82,7 +83,7 @@ impl Task {
         let mut credit = status.credit;
         while let Some((client, publish)) = self.admitting.pop_front() {
             let decoded =
-                (self.layer.handler.codec().decode)(&publish.entry, &self.queue, &mut Expansion::largest());
+                amqp::decode_for_delivery(&publish.entry, self.queue.name(), &mut Expansion::largest());
             let bytes = decoded.messages.iter().map(|message| message.body.len() as u64).sum();
             let amount = Amount { messages: 1, bytes };
             if decoded.deliver_at_ms > now_ms || self.queue.settings.overflow == Overflow::DropHead {

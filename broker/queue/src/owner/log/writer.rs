@@ -19,6 +19,7 @@ use tokio::sync::mpsc;
 use crate::QueueLayer;
 use crate::contract::Publish;
 use crate::definition::Queue;
+use crate::forms::amqp;
 use crate::owner::ClientId;
 
 /// Delay before the writer attaches again after the topic has detached it or made it wait.
@@ -183,8 +184,7 @@ impl Writer {
 
     fn attach(&mut self, delay: Duration) {
         let service = Arc::clone(&self.layer.service);
-        let client_version =
-            if self.queue.settings.follows_jms { "JMS" } else { self.layer.handler.codec().client_version };
+        let client_version = if self.queue.settings.follows_jms { "JMS" } else { amqp::CLIENT_VERSION };
         let queue = Arc::clone(&self.queue);
         let topic = self.topic.clone();
         let writes_dead_letters = self.writes_dead_letters;
