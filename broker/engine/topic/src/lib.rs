@@ -86,7 +86,9 @@ use magnetar_broker_policy::rates;
 pub use magnetar_broker_policy::{accounts, policies};
 pub use memory_log::{MemoryLog, Page, StoredPage};
 pub use opening::{Purpose, TopicEnv, TopicLimits, open, open_if, open_in_memory};
-pub use publishing::{Copies, ENCRYPTION_REQUIRED, MESSAGE_SIZE_FLAG, PUBLISH_COST_BYTES, ProducerNames};
+pub use publishing::{
+    Copies, ENCRYPTION_REQUIRED, MESSAGE_SIZE_FLAG, PUBLISH_COST_BYTES, ProducerNames, PublishingPause,
+};
 pub use rates::{RateQuota, ResourceGroups};
 pub use readers::{GroupOffset, GroupsAnswer, ReaderRegistry};
 pub use request::{

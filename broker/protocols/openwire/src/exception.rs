@@ -68,7 +68,9 @@ impl From<QueueError> for Exception {
     fn from(QueueError { code, reason }: QueueError) -> Self {
         let code = match code {
             ErrorCode::NotFound => Code::InvalidDestination,
-            ErrorCode::Forbidden | ErrorCode::Refused | ErrorCode::Unsupported => Code::Refused,
+            ErrorCode::Forbidden | ErrorCode::Refused | ErrorCode::Unsupported | ErrorCode::Locked => {
+                Code::Refused
+            }
             ErrorCode::Unavailable => Code::Unavailable,
         };
         Exception { code, reason }

@@ -160,6 +160,7 @@ impl Publishing {
 
     pub(crate) fn pause(&mut self) {
         self.is_paused = true;
+        self.is_paused_by_operation = true;
     }
 
     pub(crate) fn is_paused(&self) -> bool {
@@ -167,6 +168,14 @@ impl Publishing {
     }
 
     pub(crate) fn resume(&mut self, state: &mut TopicState) {
+        self.is_paused_by_operation = false;
+        self.resume_unless_paused(state);
+    }
+
+    pub(super) fn resume_unless_paused(&mut self, state: &mut TopicState) {
+        if self.is_paused_by_operation || self.outside_pauses > 0 {
+            return;
+        }
         if std::mem::take(&mut self.is_paused) && state.failed.is_none() {
             state.due.trim = true;
             self.append_markers(state);

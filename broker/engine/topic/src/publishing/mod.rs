@@ -12,6 +12,7 @@ mod joining;
 mod markers;
 mod mirroring;
 mod names;
+mod pausing;
 mod producers;
 mod progress;
 mod sequences;
@@ -30,6 +31,7 @@ pub use encryption::ENCRYPTION_REQUIRED;
 pub(super) use identity::source_of;
 pub use mirroring::Copies;
 pub use names::ProducerNames;
+pub use pausing::PublishingPause;
 use producers::{Producer, Producers};
 pub use sizes::MESSAGE_SIZE_FLAG;
 pub(crate) use stamping::NewEntry;
@@ -62,8 +64,11 @@ pub(super) struct Publishing {
     deferred_bytes: usize,
     /// Whether the first deferred message is waiting for [`Self::throttle`].
     is_throttled: bool,
-    /// Whether an operation keeps all entries from being appended.
+    /// Whether no entry may be appended, because of the running operation or a [`PublishingPause`].
     is_paused: bool,
+    is_paused_by_operation: bool,
+    /// Number of the [`PublishingPause`] values that exist.
+    outside_pauses: u32,
     gate: Gate,
     throttle: Throttle,
     /// The deduplication state, or `None` if deduplication is disabled.
@@ -87,6 +92,8 @@ impl Publishing {
             deferred_bytes: 0,
             is_throttled: false,
             is_paused: false,
+            is_paused_by_operation: false,
+            outside_pauses: 0,
             gate,
             throttle: Throttle::default(),
             deduplication: None,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_metadata::access::Caller;
-use magnetar_broker_queue::{Declaration, ErrorCode, Queue, Request};
+use magnetar_broker_queue::{Declaration, DeclaredSettings, ErrorCode, Queue, Request};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_openwire::commands::DestinationInfo;
 
@@ -50,8 +50,9 @@ impl OpenWire {
         owner: Option<u64>,
     ) -> Result<Arc<Queue>, Exception> {
         let caller = client.session.caller();
+        let settings = DeclaredSettings::of_jms();
         let declaration =
-            Declaration { namespace: &client.namespace, name, caller, peer: &client.peer, owner };
+            Declaration { namespace: &client.namespace, name, caller, peer: &client.peer, owner, settings };
         self.layer.declare(declaration).await.map_err(|error| match error.code {
             ErrorCode::Forbidden => Code::Security.because(error),
             _ => error.into(),
