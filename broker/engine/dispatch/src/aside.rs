@@ -5,6 +5,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use magnetar_proto_base::ids::Position;
 
@@ -57,12 +58,19 @@ impl Aside {
 
     /// Closes a lane, and lets its entries wait for every consumer and for pulls.
     pub fn hand_over(&mut self, lane: Lane) {
+        self.share(lane);
+        self.close(lane);
+    }
+
+    /// Lets the entries of a lane also wait for every consumer and for pulls.
+    pub fn share(&mut self, lane: Lane) {
         let Some(entries) = self.lanes.remove(&lane) else { return };
         for (other, waiting) in &mut self.lanes {
             if matches!(other, Lane::Consumer(_) | Lane::Pulls) {
                 waiting.add_entries_of(&entries);
             }
         }
+        self.lanes.insert(lane, entries);
     }
 
     /// Sets an entry aside. The caller has opened the lanes of all takers.
@@ -91,6 +99,11 @@ impl Aside {
     /// Makes every taker new again, because the entries may have other takers now.
     pub fn close_all(&mut self) {
         self.lanes.clear();
+    }
+
+    /// Returns whether an entry of this range was set aside with this priority.
+    pub fn has_any(&self, priority: u8, range: RangeInclusive<Position>) -> bool {
+        self.all.has_any(priority, range)
     }
 
     /// Returns the entries of a lane, or those of all lanes.

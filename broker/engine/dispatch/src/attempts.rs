@@ -50,6 +50,12 @@ impl Attempts {
         self.0.get(&message).copied().unwrap_or(0)
     }
 
+    /// Returns the counts of an entry's messages by their indexes in its batch. That of the whole entry has the key `None`.
+    pub fn of_entry(&self, position: Position) -> BTreeMap<Option<u32>, u32> {
+        let counts = self.0.range(MessageId::all_of(position));
+        counts.map(|(message, count)| (message.part.map(|part| part.index), *count)).collect()
+    }
+
     pub fn set(&mut self, message: MessageId, count: u32) {
         if count == 0 {
             self.0.remove(&message);

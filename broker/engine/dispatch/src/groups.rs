@@ -1,16 +1,18 @@
 //! Keeps each group of a queue's messages with one consumer.
 //!
-//! A group stays with its consumer until that consumer leaves. It then gets another one only when all its delivered messages
-//! are settled, so two consumers never work on one group at the same time.
+//! A group stays with its consumer until that consumer leaves or a message closes the group. It then gets another one only
+//! when all its delivered messages are settled, so two consumers never work on one group at the same time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{ConsumerId, MessageId};
+use magnetar_proto_base::ids::Position;
+
+use super::{ConsumerId, Lane, MessageId};
 
 /// Number of groups from which a queue forgets the consumers of those without an unsettled message.
 const REMEMBERED_MIN: usize = 4_096;
 /// The memory of a group. Its messages are charged with their leases.
-const GROUP_BYTES: usize = 160;
+const GROUP_BYTES: usize = 208;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GroupOwner {
@@ -25,6 +27,8 @@ struct Group {
     consumer: Option<ConsumerId>,
     /// The delivered messages, mixed with some that are settled.
     lent: Vec<MessageId>,
+    /// The last entry of the group that may wait in the lane of its consumer alone.
+    last_aside: Option<Position>,
 }
 
 #[derive(Debug, Default)]
@@ -36,6 +40,8 @@ pub struct Groups {
     blocked: BTreeSet<u32>,
     /// The paused groups, each with its messages that wait for a retry or that a returning client holds.
     paused: BTreeMap<u32, BTreeSet<MessageId>>,
+    /// The groups whose consumers have got a closing message and no later one, each with the entry of that message.
+    closing: BTreeMap<u32, Position>,
 }
 
 impl Groups {
@@ -57,7 +63,15 @@ impl Groups {
         message: MessageId,
         is_held: impl Fn(MessageId) -> bool,
     ) {
-        let group = self.by_hash.entry(hash).or_insert(Group { consumer, lent: Vec::new() });
+        let group =
+            self.by_hash.entry(hash).or_insert(Group { consumer, lent: Vec::new(), last_aside: None });
+        if consumer.is_some() {
+            group.last_aside.take_if(|last| *last <= message.position);
+            // A later message opens the group again. Holding it back would stall a consumer that settles many at a time.
+            if self.closing.get(&hash).is_some_and(|closing| *closing < message.position) {
+                self.closing.remove(&hash);
+            }
+        }
         if group.lent.len() == group.lent.capacity() {
             group.lent.retain(|lent| is_held(*lent));
             group.lent.sort_unstable();
@@ -69,6 +83,43 @@ impl Groups {
         if group.consumer.is_none() {
             self.blocked.insert(hash);
         }
+    }
+
+    /// Records that an entry with a message of a group was set aside.
+    pub fn note_aside(&mut self, hash: u32, position: Position) {
+        if let Some(group) = self.by_hash.get_mut(&hash) {
+            group.last_aside = group.last_aside.max(Some(position));
+        }
+    }
+
+    /// Records that the entry which a group has just lent closes that group.
+    pub fn close(&mut self, hash: u32, position: Position) {
+        self.closing.insert(hash, position);
+    }
+
+    /// Frees the groups whose closing entries are acknowledged, and whose other messages are all settled. Returns the lanes
+    /// in which their later messages may wait. The caller must show those to all takers, or newer ones would overtake them.
+    pub fn free_closed(
+        &mut self,
+        is_held: impl Fn(MessageId) -> bool,
+        is_acked: impl Fn(Position) -> bool,
+    ) -> BTreeSet<Lane> {
+        let mut lanes = BTreeSet::new();
+        self.closing.retain(|hash, closing| {
+            let Some(group) = self.by_hash.get_mut(hash) else { return false };
+            let Some(consumer) = group.consumer else { return false };
+            while group.lent.pop_if(|last| !is_held(*last)).is_some() {}
+            if !group.lent.is_empty() || !is_acked(*closing) {
+                return true;
+            }
+            lanes.insert(Lane::BlockedGroups);
+            if group.last_aside.is_some() {
+                lanes.insert(Lane::Consumer(consumer));
+            }
+            self.by_hash.remove(hash);
+            false
+        });
+        lanes
     }
 
     /// Gives nobody a message of a group while this one is held by no consumer, as during the delay of a retry.
@@ -128,19 +179,59 @@ impl Groups {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        GROUP_BYTES * (self.by_hash.len() + 2 * self.paused.len())
+        GROUP_BYTES * (self.by_hash.len() + 2 * self.paused.len() + self.closing.len())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
+    use magnetar_proto_base::ids::{EntryId, LedgerId};
 
     use super::*;
 
+    const OWNER: ConsumerId = ConsumerId(1);
+
+    fn message(number: u32) -> MessageId {
+        Position::new(LedgerId(1), EntryId(number.into())).into()
+    }
+
+    /// Returns a group 7 whose consumer has got the messages 0 and 1, of which the second closes it.
+    fn closed_group() -> Groups {
+        let mut groups = Groups::default();
+        for number in [0, 1] {
+            groups.note_lease(7, Some(OWNER), message(number), |_| true);
+        }
+        groups.close(7, message(1).position);
+        groups
+    }
+
+    #[test]
+    fn a_closed_group_is_free_once_its_closing_message_is_acknowledged_and_the_others_are_settled() {
+        for (held, is_acked, expected) in [
+            (Some(message(0)), true, GroupOwner::Consumer(OWNER)),
+            (None, false, GroupOwner::Consumer(OWNER)),
+            (None, true, GroupOwner::Nobody),
+        ] {
+            let mut groups = closed_group();
+            let lanes = groups.free_closed(|lent| Some(lent) == held, |_| is_acked);
+            assert_eq!((groups.owner(7), lanes.contains(&Lane::Consumer(OWNER))), (expected, false));
+        }
+    }
+
+    #[test]
+    fn a_later_message_opens_a_closed_group_again_or_is_shown_to_all_takers() {
+        let mut groups = closed_group();
+        groups.note_lease(7, Some(OWNER), message(2), |_| true);
+        groups.free_closed(|_| false, |_| true);
+        assert_eq!(groups.owner(7), GroupOwner::Consumer(OWNER));
+
+        let mut groups = closed_group();
+        groups.note_aside(7, message(2).position);
+        assert!(groups.free_closed(|_| false, |_| true).contains(&Lane::Consumer(OWNER)));
+    }
+
     #[test]
     fn the_memory_follows_the_held_messages_and_not_the_groups_or_the_offers() {
-        let message = |number: u32| MessageId::from(Position::new(LedgerId(1), EntryId(number.into())));
         let is_held = |lent| lent == message(0);
         let mut groups = Groups::default();
         for number in 0..100_000 {

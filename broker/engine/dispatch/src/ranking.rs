@@ -4,6 +4,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use roaring::RoaringBitmap;
@@ -82,6 +83,24 @@ impl Ranking {
     pub fn first_rank(&self) -> Option<(Reverse<u8>, Position)> {
         let (priority, level) = self.levels.first_key_value()?;
         Some((*priority, positions(level).next()?))
+    }
+
+    pub fn priority_of(&self, position: Position) -> Option<u8> {
+        let has_entry = |level: &Level| {
+            level.get(&position.ledger_id).is_some_and(|entries| entries.contains(entry_number(position)))
+        };
+        self.levels.iter().find(|(_, level)| has_entry(level)).map(|(priority, _)| priority.0)
+    }
+
+    /// Returns whether an entry of this range has this priority. The range must not be empty.
+    pub fn has_any(&self, priority: u8, range: RangeInclusive<Position>) -> bool {
+        let Some(level) = self.levels.get(&Reverse(priority)) else { return false };
+        let (first, last) = range.into_inner();
+        level.range(first.ledger_id..=last.ledger_id).any(|(ledger, entries)| {
+            let start = if *ledger == first.ledger_id { entry_number(first) } else { 0 };
+            let end = if *ledger == last.ledger_id { entry_number(last) } else { u32::MAX };
+            entries.range_cardinality(start..=end) > 0
+        })
     }
 
     /// Returns whether the entry was there.

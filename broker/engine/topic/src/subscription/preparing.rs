@@ -38,7 +38,7 @@ const NON_PERSISTENT_BYTES: usize = 1 << 20;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-static JOB_FAILURES: FailureLog = FailureLog::new("decompress entries for a subscription");
+static JOB_FAILURES: FailureLog = FailureLog::new("examine entries for a subscription");
 
 /// An entry in Pulsar's format, with the result of the entry filter.
 pub(super) struct Prepared<'a> {

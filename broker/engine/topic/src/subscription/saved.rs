@@ -49,6 +49,8 @@ pub(super) struct QueueHistory {
     pub(super) deadlines: Deadlines,
     /// The rejected messages whose dead letters the last queue had not stored when it ended.
     pub(super) rejected: BTreeSet<MessageId>,
+    /// The position from which the next queue must look for messages that expire behind the first one, if it is known.
+    pub(super) expiring_from: Option<Position>,
 }
 
 #[derive(Message)]
@@ -90,6 +92,10 @@ struct Stored {
     ttl_ms_plus_one: Option<u64>,
     #[prost(message, repeated, tag = "16")]
     earlier_ttls: Vec<StoredTtl>,
+    #[prost(uint64, optional, tag = "17")]
+    expiring_ledger: Option<u64>,
+    #[prost(uint64, tag = "18")]
+    expiring_entry: u64,
 }
 
 /// The stored form of an [`EarlierTtl`].
@@ -229,6 +235,8 @@ impl Subscription {
             earlier_ttls: Vec::from_iter(self.queue_ttl.earlier.iter().map(|&EarlierTtl { through, ms }| {
                 StoredTtl { ledger: through.ledger_id.0, entry: through.entry_id.0, ms }
             })),
+            expiring_ledger: history.expiring_from.map(|first| first.ledger_id.0),
+            expiring_entry: history.expiring_from.map_or(0, |first| first.entry_id.0),
             version: VERSION,
             set_at_ms: self.set_at_ms,
             protocol_state: self.protocol_state.clone(),
@@ -303,6 +311,9 @@ impl Subscription {
                 overdue: None,
                 deadlines,
                 rejected,
+                expiring_from: stored
+                    .expiring_ledger
+                    .map(|ledger| Position::new(LedgerId(ledger), EntryId(stored.expiring_entry))),
             }));
         }
     }

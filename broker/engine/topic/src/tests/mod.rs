@@ -16,6 +16,7 @@ mod outages;
 mod pausing;
 mod policies;
 mod producing;
+mod queue_expiry;
 mod queue_options;
 mod queues;
 mod rates;

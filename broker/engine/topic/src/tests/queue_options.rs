@@ -88,6 +88,7 @@ struct Sent {
     colour: &'static str,
     group: Option<u64>,
     priority: u64,
+    closes_group: bool,
 }
 
 struct Taker {
@@ -102,6 +103,9 @@ struct Model {
     held: BTreeMap<MessageId, (u64, Sent)>,
     consumers: BTreeMap<u64, Taker>,
     owners: BTreeMap<u64, u64>,
+    /// The message that closes each group, while its consumer has got no later one.
+    closing: BTreeMap<u64, MessageId>,
+    has_priorities: bool,
 }
 
 impl Model {
@@ -115,18 +119,45 @@ impl Model {
             && sent.group.is_none_or(is_free)
     }
 
-    fn first_for(&self, consumer: u64) -> Option<MessageId> {
-        let wanted = self.ready.iter().filter(|(_, sent)| self.may_get(consumer, **sent));
-        wanted.min_by_key(|(id, sent)| (std::cmp::Reverse(sent.priority), **id)).map(|(id, _)| *id)
+    fn wanted_by(&self, consumer: u64) -> Vec<MessageId> {
+        self.ready.iter().filter(|(_, sent)| self.may_get(consumer, **sent)).map(|(id, _)| *id).collect()
+    }
+
+    /// Returns whether one ready message must come before another. A group may change the priority of its messages.
+    fn precedes(&self, first: MessageId, second: MessageId) -> bool {
+        let rank = |id: MessageId| (std::cmp::Reverse(self.ready[&id].priority), id);
+        match (self.ready[&first].group, self.ready[&second].group) {
+            (None, None) => rank(first) < rank(second),
+            (one, other) => (one == other || !self.has_priorities) && first < second,
+        }
+    }
+
+    fn free_closed_groups(&mut self) {
+        self.closing.retain(|group, closing| {
+            let is_held = self.held.values().any(|(_, held)| held.group == Some(*group));
+            let is_open = self.owners.contains_key(group) && (is_held || self.ready.contains_key(closing));
+            if !is_open {
+                self.owners.remove(group);
+            }
+            is_open
+        });
     }
 
     fn deliver(&mut self, delivery: &Delivery, seed: u64) {
         let consumer = delivery.consumer_id;
         let message = MessageId::from(delivery.position);
-        assert_eq!(Some(message), self.first_for(consumer), "seed {seed}: a consumer gets its first message");
+        let wanted = self.wanted_by(consumer);
+        assert!(
+            wanted.contains(&message) && !wanted.iter().any(|other| self.precedes(*other, message)),
+            "seed {seed}: a consumer gets its first message"
+        );
         let sent = self.ready.remove(&message).unwrap();
         self.consumers.get_mut(&consumer).unwrap().credit -= 1;
-        self.owners.extend(sent.group.map(|group| (group, consumer)));
+        if let Some(group) = sent.group {
+            self.owners.insert(group, consumer);
+            self.closing.retain(|closed, closing| *closed != group || *closing >= message);
+            self.closing.extend(sent.closes_group.then_some((group, message)));
+        }
         self.held.insert(message, (consumer, sent));
     }
 }
@@ -134,7 +165,7 @@ impl Model {
 async fn run_random_steps(topic: &Handle, seed: u64) {
     let random = SeededRandom::new(seed);
     let below = |count: u64| random.next_u64() % count;
-    let priority_max = below(2);
+    let priority_max = below(3);
     let has_groups = below(2) == 0;
     let options = QueueOptions {
         priority_max: priority_max as u8,
@@ -143,7 +174,7 @@ async fn run_random_steps(topic: &Handle, seed: u64) {
     };
     let mut queue = Protocol::attach(topic, options).await;
     let mut producer = Peer::producing(topic).await;
-    let mut model = Model::default();
+    let mut model = Model { has_priorities: priority_max > 0, ..Model::default() };
     let mut published = 0;
     for step in 100..250 {
         let consumer = model.consumers.keys().nth(below(4) as usize).copied();
@@ -176,24 +207,30 @@ async fn run_random_steps(topic: &Handle, seed: u64) {
             }
             _ => {
                 let group = Some(below(4)).filter(|group| has_groups && *group > 0);
-                let sent =
-                    Sent { colour: COLOURS[below(3) as usize], group, priority: below(priority_max + 1) };
+                let sent = Sent {
+                    colour: COLOURS[below(3) as usize],
+                    group,
+                    priority: below(priority_max + 1),
+                    closes_group: below(5) == 0,
+                };
                 let partition_key = group.map(|group| group.to_string());
                 let metadata =
                     MessageMetadata { properties: colour(sent.colour), partition_key, ..Default::default() };
-                producer.send_with(&"!".repeat(sent.priority as usize), metadata);
+                let text = "!".repeat(sent.priority as usize) + if sent.closes_group { "." } else { "" };
+                producer.send_with(&text, metadata);
                 // The receipts of a topic in memory name only its ledger.
                 let ledger_id = producer.receipts(1).await[0].ledger_id;
                 model.ready.insert(Position::new(ledger_id, EntryId(published)).into(), sent);
                 published += 1;
             }
         }
+        model.free_closed_groups();
         for delivery in queue.deliveries().await {
             model.deliver(&delivery, seed);
         }
         for (consumer, taker) in &model.consumers {
             assert!(
-                taker.credit == 0 || model.first_for(*consumer).is_none(),
+                taker.credit == 0 || model.wanted_by(*consumer).is_empty(),
                 "seed {seed}: {consumer} is not served"
             );
         }
@@ -213,6 +250,73 @@ async fn each_consumer_gets_the_first_message_that_its_selector_and_the_groups_a
             run_random_steps(&topic, seed).await;
         }
     }
+}
+
+#[tokio::test]
+async fn an_urgent_message_overtakes_other_groups_but_never_its_own() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let mut producer = Peer::producing(&topic).await;
+    let options = QueueOptions { groups_of: Some(groups_of), priority_max: 2, ..plain() };
+    let _first_queue = Protocol::attach(&topic, options.clone()).await;
+    for text in ["a1", "a2!!", "b1!", "b2!!", "c1!!"] {
+        producer.send_with(text, keyed(&text[..1]));
+    }
+    producer.receipts(5).await;
+    let mut moved = Protocol::attach(&world.reload(&topic).await, options).await;
+    moved.add(1, None, false).await;
+    moved.credit(1, 9);
+    let texts = Vec::from_iter(moved.texts().await.into_iter().map(|(_, text)| text));
+    assert_eq!(texts, ["c1!!", "b1!", "b2!!", "a1", "a2!!"]);
+}
+
+#[tokio::test]
+async fn a_returned_batch_of_two_groups_keeps_its_place_in_both() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let both_in_batch = |entry: &Entry| {
+        if entry.summary.is_batch {
+            vec![Some(key_hash(b"a")), Some(key_hash(b"b"))]
+        } else {
+            groups_of(entry)
+        }
+    };
+    let options = QueueOptions { groups_of: Some(both_in_batch), priority_max: 1, ..plain() };
+    let mut queue = Protocol::attach(&topic, options).await;
+    let mut producer = Peer::producing(&topic).await;
+    queue.add(1, None, false).await;
+    queue.credit(1, 3);
+    producer.send_with("a", keyed("a"));
+    producer.receipts(1).await;
+    publish_batch(&topic, &["red"; 2]).await;
+    assert_eq!(queue.deliveries().await.len(), 3);
+    producer.send_with("b!", keyed("b"));
+    producer.receipts(1).await;
+    queue.status(true).await;
+    queue.command(QueueCommand::Leave { holder: 1 });
+    queue.add(2, None, false).await;
+    queue.credit(2, 9);
+    let positions = Vec::from_iter(queue.deliveries().await.iter().map(|delivery| delivery.position));
+    assert!(positions.len() == 4 && positions.is_sorted(), "{positions:?}");
+}
+
+#[tokio::test]
+async fn a_closed_group_goes_to_another_consumer_in_its_order_once_its_messages_are_settled() {
+    let world = World::start().await;
+    let topic = world.topic().await;
+    let mut queue =
+        Protocol::attach(&topic, QueueOptions { groups_of: Some(|_| vec![Some(7)]), ..plain() }).await;
+    queue.add(1, None, false).await;
+    queue.credit(1, 2);
+    let sent = publish(&topic, &["first", "last.", "next"]).await;
+    assert_eq!(queue.texts().await.len(), 2);
+    queue.add(2, None, false).await;
+    queue.credit(2, 9);
+    queue.settle(1, sent[1], Settlement::Acknowledge);
+    assert_eq!(queue.texts().await, []);
+    queue.settle(1, sent[0], Settlement::Acknowledge);
+    publish(&topic, &["newest"]).await;
+    assert_eq!(queue.texts().await, [(2, "next".into()), (2, "newest".into())]);
 }
 
 #[tokio::test]

@@ -21,9 +21,15 @@ pub(super) fn text_of(entry: &Bytes) -> String {
     String::from_utf8_lossy(&entry::split(entry).unwrap().payload).into_owned()
 }
 
-/// Gives a message one level of priority for each exclamation mark.
-fn describe(entry: &Entry) -> Traits {
-    Traits { priority: text_of(&entry.bytes).matches('!').count() as u8, ttl_ms: None }
+/// Gives a message one level of priority for each exclamation mark. One that starts with a tilde lives for a minute, and
+/// one that ends with a full stop closes its group.
+pub(super) fn describe(entry: &Entry) -> Traits {
+    let text = text_of(&entry.bytes);
+    Traits {
+        priority: text.matches('!').count() as u8,
+        ttl_ms: text.starts_with('~').then_some(60_000),
+        closes_group: text.ends_with('.'),
+    }
 }
 
 pub(super) fn plain() -> QueueOptions {
@@ -32,9 +38,9 @@ pub(super) fn plain() -> QueueOptions {
 
 /// Records dead letters, and refuses them while `is_full` is set.
 #[derive(Default)]
-struct Letters {
-    stored: Mutex<Vec<(String, Exit)>>,
-    is_full: Mutex<bool>,
+pub(super) struct Letters {
+    pub(super) stored: Mutex<Vec<(String, Exit)>>,
+    pub(super) is_full: Mutex<bool>,
 }
 
 impl DeadLetterTarget for Letters {

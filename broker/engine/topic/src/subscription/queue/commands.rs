@@ -118,11 +118,7 @@ impl Subscription {
         }
         queue.options = options;
         if needs_ranking {
-            // As after a move, the backlog is read again, and the messages that clients hold are skipped.
-            queue.ranking = Some(Ranking::default());
-            queue.inherited = cx.topic.readable_up_to();
-            queue.sorting = None;
-            self.rewind(cx.topic.log.ledgers());
+            self.restart_ranking(cx);
         }
         self.note_options(cx.topic);
         if self.queue().dead_letter_target().is_none() {
@@ -173,7 +169,7 @@ impl Subscription {
     }
 
     /// Returns whether a message exists and waits for a consumer.
-    fn is_ready(&self, message: MessageId, cx: &Context<'_>) -> bool {
+    pub(super) fn is_ready(&self, message: MessageId, cx: &Context<'_>) -> bool {
         let position = message.position;
         if !cx.topic.is_readable(position) || self.cursor.is_acked(position) || self.is_taken(position.into())
         {

@@ -18,9 +18,12 @@ pub const NO_HOLDER: u64 = u64::MAX;
 /// The options that make a Shared subscription a queue.
 #[derive(Clone)]
 pub struct QueueOptions {
-    /// The highest priority. A message with a higher one counts as having this one.
+    /// The highest priority. A message with a higher one counts as having this one. Priorities never reorder a group.
     pub priority_max: u8,
     pub message_ttl_ms: Option<u64>,
+    /// Whether a message with [`Traits::ttl_ms`] expires wherever it waits. Otherwise it expires when it is the first in line,
+    /// as a batch of several messages and a message with a delivery time always do.
+    pub expires_anywhere: bool,
     pub limit: LengthLimit,
     /// Whether the oldest messages leave while the limit is exceeded. Otherwise the protocol must refuse new ones.
     pub drops_head: bool,
@@ -29,7 +32,7 @@ pub struct QueueOptions {
     pub has_single_active_consumer: bool,
     /// The time for which a requeued message waits before it is delivered again.
     pub retry_delay: Option<RetryDelay>,
-    /// The source of the messages' groups. A group stays with one consumer until that consumer leaves.
+    /// The source of the messages' groups. A group stays with one consumer until that consumer leaves or the group is closed.
     pub groups_of: Option<GroupsOf>,
     /// Whether the protocol deletes the queue when it has no consumer. Its next owner must then know of idle holders too.
     pub is_deleted_when_unused: bool,
@@ -55,6 +58,7 @@ impl Default for QueueOptions {
         QueueOptions {
             priority_max: 0,
             message_ttl_ms: None,
+            expires_anywhere: false,
             limit: LengthLimit::default(),
             drops_head: false,
             failed_attempts_max: None,
@@ -135,6 +139,8 @@ impl LengthLimit {
 pub struct Traits {
     pub priority: u8,
     pub ttl_ms: Option<u64>,
+    /// Whether the message is the last of its group, which may then go to another consumer. A batch closes no group.
+    pub closes_group: bool,
 }
 
 /// The reason why a message leaves its queue without an acknowledgement.
@@ -190,7 +196,7 @@ pub enum Settlement {
 #[derive(Debug)]
 pub enum QueueCommand {
     /// Replaces the options, which then also apply to the messages that are waiting, except for a shorter time to live. The
-    /// priorities, the groups and the single active consumer must stay the same.
+    /// priorities, the groups, `expires_anywhere` and the single active consumer must stay the same.
     Configure(Box<QueueOptions>),
     /// Adds a holder, with the messages that it got from an earlier owner. A `name` other than 0 is stored, and the next
     /// owner delivers nothing until [`Self::Resumed`] has named it or a timeout has passed.

@@ -17,6 +17,7 @@ mod pulling;
 mod rejections;
 mod retrying;
 mod sorting;
+mod sweeping;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -81,6 +82,10 @@ pub(super) struct Queue {
     ranking: Option<Ranking>,
     /// The groups and the entries that were set aside, if the queue needs either.
     sorting: Option<Box<sorting::Sorting>>,
+    /// Whether the groups of a returned batch need different priorities, so that the backlog must be ranked again.
+    has_conflicting_ranks: bool,
+    /// The search for expired messages behind the first one, if the options ask for it.
+    sweep: Option<Box<sweeping::Sweep>>,
     /// The end of the log when the queue was attached. Nothing is delivered before the ranking includes it.
     inherited: Option<Position>,
     stage: Stage,
@@ -226,14 +231,19 @@ impl Queue {
         self.wakes_at = Some(self.wakes_at.map_or(at, |known| known.min(at)));
     }
 
-    /// Forgets an entry that was acknowledged.
-    pub(super) fn forget(&mut self, position: Position) {
+    /// Takes an entry out of those that wait for a consumer.
+    fn withdraw(&mut self, position: Position) {
         if let Some(ranking) = &mut self.ranking {
             ranking.remove(position);
         }
         if let Some(sorting) = &mut self.sorting {
             sorting.aside.remove(position);
         }
+    }
+
+    /// Forgets an entry that was acknowledged.
+    pub(super) fn forget(&mut self, position: Position) {
+        self.withdraw(position);
         self.split.remove(&position);
         while let Some((&message, _)) = self.leaving.range(MessageId::all_of(position)).next() {
             self.leaving.remove(&message);
@@ -360,6 +370,7 @@ impl Subscriptions {
             awaited_holders: history.holders.len(),
         };
         let had_clients = history.had_consumers || !history.holders.is_empty();
+        let sweep = options.expires_anywhere.then(|| Box::new(sweeping::Sweep::new(history, state)));
         subscription.mode = Mode::Queue(Box::new(Queue {
             key,
             id,
@@ -376,6 +387,8 @@ impl Subscriptions {
             reservation: None,
             turns: 0,
             ranking: (options.priority_max > 0 || options.limit.is_set()).then(Ranking::default),
+            has_conflicting_ranks: false,
+            sweep,
             inherited: state.readable_up_to(),
             stage: Stage::Delivering,
             leaving: BTreeMap::new(),
@@ -435,6 +448,16 @@ impl Subscription {
         pool.replay = Default::default();
         self.dead_letters.clear();
         self.rewind(state.log.ledgers());
+    }
+
+    /// Ranks the backlog again from its start. As after a move, the messages that clients hold are skipped.
+    fn restart_ranking(&mut self, cx: &Context<'_>) {
+        let queue = self.queue_mut();
+        queue.ranking = Some(Ranking::default());
+        queue.has_conflicting_ranks = false;
+        queue.inherited = cx.topic.readable_up_to();
+        queue.sorting = None;
+        self.rewind(cx.ledgers());
     }
 
     /// Turns the queue back into a plain subscription, whose cursor keeps what the next queue must know.

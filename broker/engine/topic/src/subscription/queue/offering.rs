@@ -50,6 +50,9 @@ impl Subscription {
         let is_opening = self.is_opening(cx);
         self.choose_active();
         self.end_overdue_leases(cx);
+        if self.queue().has_conflicting_ranks {
+            self.restart_ranking(cx);
+        }
         self.prepare_sorting(cx);
         let queue = self.queue_mut();
         if !is_opening && std::mem::take(&mut queue.succession.is_resuming) {
@@ -64,7 +67,7 @@ impl Subscription {
             }
             let has_left = self.move_leaving(cx);
             let has_moved = self.rank(cx, runs) && !is_opening && self.deliver_first(cx, runs);
-            if !has_left && !has_moved {
+            if !has_left && !has_moved && (is_opening || !self.sweep(cx)) {
                 break;
             }
         }
@@ -74,7 +77,8 @@ impl Subscription {
         let queue = self.queue_mut();
         let ranking_bytes = queue.ranking.as_ref().map_or(0, Ranking::memory_bytes);
         let sorting_bytes = queue.sorting.as_ref().map_or(0, |sorting| sorting.memory_bytes());
-        queue.charge.set(LEASE_BYTES * leases + ranking_bytes + sorting_bytes);
+        let sweep_bytes = queue.sweep.as_ref().map_or(0, |sweep| sweep.memory_bytes());
+        queue.charge.set(LEASE_BYTES * leases + ranking_bytes + sorting_bytes + sweep_bytes);
         self.close_gaps(cx);
         self.answer(is_opening, cx);
         self.wake_for_next_deadline(cx);
@@ -180,6 +184,9 @@ impl Subscription {
         }
         self.dispatch_new(cx, runs);
         let queue = self.queue();
+        if queue.has_conflicting_ranks {
+            return false;
+        }
         queue.options.priority_max == 0 || self.has_read_all(cx) || Some(self.read_position) > queue.inherited
     }
 
@@ -240,10 +247,13 @@ impl Subscription {
         let groups = self.groups_of(entry);
         self.note_held_messages(position, &groups);
 
+        let mut traits = (self.queue().options.describe)(entry);
+        if let Some(sweep) = &mut self.queue_mut().sweep {
+            sweep.note(entry, traits);
+        }
         if self.is_taken(position.into()) {
             return Outcome::Handled;
         }
-        let mut traits = (self.queue().options.describe)(entry);
         traits.priority = traits.priority.min(self.queue().options.priority_max);
         let size = entry.summary.num_messages;
         let is_batch = entry.summary.is_batch && size > 1 && !entry.summary.is_encrypted;
@@ -252,6 +262,7 @@ impl Subscription {
         }
         let parts = if is_batch { self.ready_parts(position, size) } else { Vec::new() };
         let mut left = if is_batch { count_parts(&parts) } else { 1 };
+        traits.priority = self.priority_in_groups(position, traits.priority, &groups, cx);
         if self.queue().stage == Stage::Ranking {
             self.set_rank(entry, traits, left);
             return Outcome::Handled;
@@ -267,6 +278,7 @@ impl Subscription {
             match self.offer_message(entry, message, traits, audience.as_ref(), cx) {
                 Placement::Stays => return Outcome::Refused,
                 Placement::Aside => {
+                    self.queue_mut().note_aside(audience.as_ref());
                     lanes.extend(audience.into_iter().flat_map(|audience| audience.lanes));
                     lanes.sort_unstable();
                     lanes.dedup();
@@ -389,6 +401,9 @@ impl Subscription {
         } else if let Some(taker) = taker {
             self.hand_out(entry, message, taker, audience, cx);
             let queue = self.queue_mut();
+            if traits.closes_group && message.part.is_none() {
+                queue.close_group(audience);
+            }
             queue.reservation = queue.reservation.and_then(Reservation::after_delivery);
             return Placement::Taken;
         } else if spares_head || (!overflows && self.makes_way(audience, cx)) {

@@ -3,6 +3,7 @@
 //! A message that none of its takers can take now is set aside, so that it does not hold up the others. It still counts as
 //! ready, and is recalled when one of its takers has room.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,8 +11,8 @@ use magnetar_broker_log::cursor::Cursor;
 use magnetar_broker_message::Entry;
 use magnetar_proto_base::ids::Position;
 
-use super::{Queue, is_lease_holder};
-use crate::dispatch::{Amount, Aside, ConsumerId, GroupOwner, Groups, Lane, MessageId, Ranking};
+use super::{Queue, Stage, is_lease_holder};
+use crate::dispatch::{Amount, Aside, ConsumerId, GroupOwner, GroupRanks, Groups, Lane, MessageId, Ranking};
 use crate::subscription::Context;
 use crate::subscription::filter::Verdict;
 use crate::subscription::state::Subscription;
@@ -23,11 +24,15 @@ const RECALLED_MAX: usize = 100;
 const REVIEW_INTERVAL_MS: u64 = 30_000;
 /// Number of messages that may be set aside although the tenant's memory for queues is exhausted.
 const GUARANTEED_MESSAGES: u64 = 10_000;
+/// Number of groups with waiting messages whose priorities are kept apart, and that number while memory is scarce.
+const RANKED_GROUPS_MAX: usize = 65_536;
+const GUARANTEED_RANKED_GROUPS: usize = 1_024;
 
 #[derive(Default)]
 pub(super) struct Sorting {
     pub(super) aside: Aside,
     groups: Groups,
+    ranks: GroupRanks,
     /// The groups of the last entry, because a batch may be offered once for each of its messages.
     last_opened: Option<(Position, Arc<[Option<u32>]>)>,
 
@@ -63,7 +68,7 @@ fn is_in_transaction(cursor: &Cursor, message: MessageId) -> bool {
 
 impl Sorting {
     pub(super) fn memory_bytes(&self) -> usize {
-        self.aside.memory_bytes() + self.groups.memory_bytes()
+        self.aside.memory_bytes() + self.groups.memory_bytes() + self.ranks.memory_bytes()
     }
 }
 
@@ -84,6 +89,24 @@ impl Queue {
             sorting.aside.hand_over(Lane::Consumer(id));
         } else {
             sorting.aside.close(Lane::Consumer(id));
+        }
+    }
+
+    /// Tells a message's group that its entry is set aside.
+    pub(super) fn note_aside(&mut self, audience: Option<&Audience>) {
+        if let Some((audience, sorting)) = audience.zip(self.sorting.as_mut())
+            && let Some(group) = audience.group
+        {
+            sorting.groups.note_aside(group, audience.position);
+        }
+    }
+
+    /// Closes the group of a message that was just handed out.
+    pub(super) fn close_group(&mut self, audience: Option<&Audience>) {
+        if let Some((audience, sorting)) = audience.zip(self.sorting.as_mut())
+            && let Some(group) = audience.group
+        {
+            sorting.groups.close(group, audience.position);
         }
     }
 
@@ -135,6 +158,12 @@ impl Subscription {
             pool.pending.holder(message).is_some_and(is_lease_holder)
                 || is_in_transaction(&self.cursor, message)
         });
+        for lane in sorting.groups.free_closed(is_held, |position| self.cursor.is_acked(position)) {
+            sorting.aside.share(lane);
+        }
+        if sorting.aside.is_empty() && queue.ranking.as_ref().and_then(Ranking::first_rank).is_none() {
+            sorting.ranks = GroupRanks::default();
+        }
         if sorting.groups.free_settled(is_held) || has_resumed {
             sorting.aside.hand_over(Lane::BlockedGroups);
         }
@@ -214,6 +243,39 @@ impl Subscription {
         let (_, groups) =
             sorting.last_opened.get_or_insert_with(|| (entry.position, groups_of(entry).into()));
         EntryGroups(Some(Arc::clone(groups)))
+    }
+
+    /// Returns the priority at which an entry waits without overtaking a message of its groups, or being overtaken by one.
+    pub(super) fn priority_in_groups(
+        &mut self,
+        position: Position,
+        own_priority: u8,
+        groups: &EntryGroups,
+        cx: &Context<'_>,
+    ) -> u8 {
+        let queue = self.queue_mut();
+        let (Some(groups), Some(ranking), Some(sorting)) = (&groups.0, &queue.ranking, &mut queue.sorting)
+        else {
+            return own_priority;
+        };
+        if queue.options.priority_max == 0 {
+            return own_priority;
+        }
+        if queue.stage != Stage::Ranking {
+            return ranking.priority_of(position).unwrap_or(own_priority);
+        }
+        let groups_max = if queue.charge.is_scarce() { GUARANTEED_RANKED_GROUPS } else { RANKED_GROUPS_MAX };
+        let Sorting { aside, ranks, .. } = &mut **sorting;
+        let is_waiting = |priority, range: RangeInclusive<Position>| {
+            ranking.has_any(priority, range.clone()) || aside.has_any(priority, range)
+        };
+        let priority =
+            ranks.rank(groups.iter().flatten().copied(), position, own_priority, groups_max, is_waiting);
+        if priority.is_none() {
+            queue.has_conflicting_ranks = true;
+            queue.wake_by(cx.now);
+        }
+        priority.unwrap_or(own_priority)
     }
 
     /// Returns the takers that may have a message, or `None` if the queue is not sorted.
