@@ -160,11 +160,22 @@ pub fn text_of_content(content: &Bytes) -> Option<Bytes> {
     }
 }
 
-/// Returns the content of a text message.
+/// Returns whether the text of a content is in plain UTF-8 where Java's modified UTF-8 differs, as the C++ client sends it.
+/// Java's form has neither a zero byte nor a sequence of four bytes.
+pub fn is_plain_utf8(content: &[u8]) -> bool {
+    let text = content.get(size_of::<u32>()..).unwrap_or_default();
+    text.contains(&0) || (!text.is_ascii() && text.iter().any(|byte| *byte >= 0xf0))
+}
+
+/// Returns the content of a text message in Java's modified UTF-8.
 pub fn content_of_text(text: &str) -> Bytes {
-    let encoded = cesu8::to_java_cesu8(text);
+    content_of_encoded_text(&cesu8::to_java_cesu8(text))
+}
+
+/// Returns the content of a text message with exactly these bytes.
+pub fn content_of_encoded_text(encoded: &[u8]) -> Bytes {
     let mut content = BytesMut::with_capacity(4 + encoded.len());
     content.put_u32(encoded.len() as u32);
-    content.put_slice(&encoded);
+    content.put_slice(encoded);
     content.freeze()
 }

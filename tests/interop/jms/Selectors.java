@@ -82,6 +82,7 @@ public class Selectors {
         String text = pick(List.of("s", "s", "order_id", "TAGS", "absent"));
         String any = pick(List.of("n", "m", "N", "f", "g", "s", "order_id", "b", "c", "absent", "narrow", "narrow"));
         boolean whole = chance(60);
+        if (jms && chance(15)) return extension(equality, text);
         return switch (random.nextInt(11)) {
             case 0 -> number(whole) + equality + (jms && chance(30) ? pick(List.of("n", "f")) : literal(whole));
             case 1 -> number(whole) + order + (jms ? number(chance(60)) : literal(whole));
@@ -102,6 +103,19 @@ public class Selectors {
             // These comparisons can have operands of unlike types.
             default -> jms ? pick(List.of("b", "NOT c", "TRUE", "FALSE", any + equality + string(), any + equality + literal(whole), any + order + literal(whole)))
                     : pick(List.of("TRUE", "FALSE", any + equality + string()));
+        };
+    }
+
+    /** Returns a test with one of ActiveMQ's additions to the specification. */
+    String extension(String equality, String text) {
+        String regex = quote(pick(List.of("a", "^a", "c$", "b*", "[a-b]+", "a.c", "(?i)abc", "\\w\\W", "\\s|_", "(ab)?c", "")));
+        return switch (random.nextInt(6)) {
+            case 0 -> pick(List.of("n", "m", "f")) + " % " + pick(List.of("2", "3", "0.5")) + " + 0" + equality + literal(true);
+            case 1 -> text + " + " + pick(List.of("''", "'abc'", "n", "b")) + equality + string();
+            case 2 -> "REGEX(" + regex + ", " + text + ")";
+            case 3 -> "REPLACE(s, " + regex + ", " + pick(List.of("''", "'a'", "'$0$0'")) + ")" + equality + string();
+            case 4 -> "INLIST(SPLIT(s, " + regex + pick(List.of("", ", 2", ", -1")) + "), " + string() + ")";
+            default -> "INLIST(MAKELIST(" + string() + ", s), " + text + ")";
         };
     }
 

@@ -59,6 +59,13 @@ pub fn open_within(stored: &Bytes, expansion: &mut Expansion) -> Result<(Message
     Ok((metadata, parts.payload))
 }
 
+/// Returns false if an entry in Pulsar's format has none of these properties. It is much cheaper than decoding the metadata.
+pub fn may_have_property(stored: &Bytes, names: &[&str]) -> bool {
+    let is_in =
+        |metadata: &[u8]| names.iter().any(|name| memchr::memmem::find(metadata, name.as_bytes()).is_some());
+    entry::split(stored).is_ok_and(|parts| is_in(&parts.metadata))
+}
+
 fn properties_bytes(properties: &[KeyValue]) -> usize {
     properties.len() * PROPERTY_BYTES
 }

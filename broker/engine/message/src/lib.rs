@@ -1,5 +1,5 @@
 //! Provides entries as values, their conversion between the Pulsar and Kafka formats, compression,
-//! schemas and selectors.
+//! schemas, JMS's headers and selectors.
 //!
 //! The topic crate, the protocol handlers and the admin API call this crate. It must never depend on topics,
 //! storage or connections.
@@ -9,6 +9,7 @@ pub mod contents;
 pub mod conversion;
 pub mod entry;
 pub mod expansion;
+pub mod jms;
 pub mod keyed;
 pub mod marker;
 pub mod schemas;

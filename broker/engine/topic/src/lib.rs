@@ -125,7 +125,7 @@ impl SubscriptionFilters {
         let Some(filters) = self.0.clone() else { return Ok(false) };
         let place = (entry.position, None);
         let rejects = move |bytes: &bytes::Bytes, expansion: &mut magnetar_broker_message::Expansion| {
-            filters.judge(bytes, place, expansion).is_rejected
+            filters.judge(bytes, place, &Default::default(), expansion).is_rejected
         };
         converter.run(entry.headers_and_payload.clone(), rejects).await
     }

@@ -9,12 +9,15 @@ use std::io::Read;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use flate2::read::ZlibDecoder;
+pub(crate) use magnetar_broker_message::jms::HEADER_BYTES_MAX;
+use magnetar_broker_message::jms::{ADDRESSEE, ENCODED_MESSAGE, GROUP_SEQUENCE, PRODUCER_NAME};
 use magnetar_broker_queue::neutral::{
     JMS_DEFAULT_PRIORITY, JMS_DELIVERY_MODE, JMS_EXPIRATION, JMS_PRIORITY, NON_PERSISTENT,
 };
 use magnetar_broker_queue::schedules::{LISTING, OCCURRENCE, PARKED, SENDER, Timing};
 use magnetar_broker_topic::dead_letter_notes;
-use magnetar_proto_openwire::message::{MessageFields, text_of_content};
+use magnetar_proto_openwire::ids::DestinationKind;
+use magnetar_proto_openwire::message::{MessageFields, is_plain_utf8, text_of_content};
 use magnetar_proto_openwire::{Map, Message, MessageKind, Value};
 use magnetar_proto_pulsar::api::{KeyValue, MessageMetadata};
 use magnetar_proto_pulsar::entry;
@@ -22,26 +25,25 @@ use magnetar_proto_pulsar::entry;
 use crate::exception::{Code, Exception};
 use crate::scheduling;
 
-/// The producer name in each entry of this protocol. It is part of the stored format.
-pub(crate) const PRODUCER_NAME: &str = "openwire";
 /// The names of the entry's properties. They are part of the stored format.
-pub(crate) const ENCODED_MESSAGE: &str = "openwire.message";
 pub(crate) const MESSAGE_ID: &str = "JMSMessageId";
 pub(crate) const CORRELATION_ID: &str = "JMSCorrelationID";
 pub(crate) const JMS_TYPE: &str = "JMSType";
-pub(crate) const GROUP_SEQUENCE: &str = "JMSXGroupSeq";
 /// The property that is `text` or `bytes` if the payload is readable.
 pub(crate) const BODY_TYPE: &str = "JMSPulsarMessageType";
 /// The suffix of the property that states the type of another one.
 pub(crate) const TYPE_SUFFIX: &str = "_jsmtype";
 pub(crate) const AMQP_PREFIX: &str = "amqp.";
 
-/// Maximum size of a message without its body. With more, a dead letter would lose its headers.
-pub(crate) const HEADER_BYTES_MAX: usize = 70 << 10;
+/// The content of an encoded text message whose sender has used plain UTF-8. Any other content is empty or null there.
+pub(crate) const PLAIN_UTF8: &[u8] = &[1];
+
+/// The property with which a client sends a message to only one subscription of a topic.
+const SUBSCRIPTION: &str = "MagnetarSubscription";
 
 /// Returns whether a property of an entry has a meaning of its own, and so is none of the application's.
 pub(crate) fn is_reserved(name: &str) -> bool {
-    let own = [ENCODED_MESSAGE, MESSAGE_ID, CORRELATION_ID, JMS_TYPE, GROUP_SEQUENCE, BODY_TYPE];
+    let own = [ENCODED_MESSAGE, MESSAGE_ID, CORRELATION_ID, JMS_TYPE, GROUP_SEQUENCE, BODY_TYPE, ADDRESSEE];
     let of_queues = [
         JMS_PRIORITY,
         JMS_EXPIRATION,
@@ -79,6 +81,7 @@ pub(crate) fn to_entry(
         properties.set(scheduling::JOB_ID, Value::Text(id.to_string()));
         message.fields.properties = Some(properties.encode());
     }
+    let addressee = take_addressee(&mut message.fields, &mut properties, timing.is_some())?;
     let (payload, body_type) = take_body(&mut message, body_bytes_max);
     message.fields.original_transaction = message.fields.transaction.take();
     let encoded = message.encode();
@@ -87,6 +90,7 @@ pub(crate) fn to_entry(
     }
     let mut stored = vec![property(ENCODED_MESSAGE, BASE64_STANDARD.encode(encoded))];
     stored.extend(body_type.map(|name| property(BODY_TYPE, name)));
+    stored.extend(addressee.map(|name| property(ADDRESSEE, name)));
     add_headers(&message.fields, &mut stored);
     for (name, value) in properties.0 {
         add_property(name, value, &mut stored);
@@ -106,15 +110,47 @@ fn property(key: &str, value: impl ToString) -> KeyValue {
     KeyValue { key: key.to_owned(), value: value.to_string() }
 }
 
-/// Takes the content out of a message, and returns the payload with the value of [`BODY_TYPE`]. An empty content stays
-/// behind, to tell the body from a null one.
+/// Takes the name of the only subscription that gets a message out of its properties. In a queue, it is a property like any other.
+fn take_addressee(
+    fields: &mut MessageFields,
+    properties: &mut Map,
+    is_scheduled: bool,
+) -> Result<Option<String>, Exception> {
+    let Some((value, destination)) = properties.get(SUBSCRIPTION).zip(fields.destination.as_ref()) else {
+        return Ok(None);
+    };
+    let is_composite = destination.name.contains(',');
+    if destination.kind != DestinationKind::Topic && !is_composite {
+        return Ok(None);
+    }
+    // The entry must reach no other log, because the readers there would skip it.
+    let name = match value {
+        Value::Text(name) if !is_composite && !is_scheduled => name.clone(),
+        _ => {
+            let rule = format!(
+                "{SUBSCRIPTION} must be a string, and its message must go to one topic without a schedule"
+            );
+            return Err(Code::MessageFormat.because(rule));
+        }
+    };
+    properties.0.retain(|(other, _)| other != SUBSCRIPTION);
+    fields.properties = Some(properties.encode());
+    Ok(Some(name))
+}
+
+/// Takes the content out of a message, and returns the payload with the value of [`BODY_TYPE`]. An empty content or
+/// [`PLAIN_UTF8`] stays behind, to tell the body from a null one.
 fn take_body(message: &mut Message, bytes_max: usize) -> (Bytes, Option<&'static str>) {
     let fields = &mut message.fields;
     let Some(content) = fields.content.as_mut().map(std::mem::take) else { return (Bytes::new(), None) };
     let readable = match (&message.kind, fields.is_compressed) {
-        (MessageKind::Text, false) => text_of_content(&content).zip(Some("text")),
-        (MessageKind::Text, true) => {
-            inflate(&content, bytes_max).as_ref().and_then(text_of_content).zip(Some("text"))
+        (MessageKind::Text, is_compressed) => {
+            let uncompressed =
+                if is_compressed { inflate(&content, bytes_max) } else { Some(content.clone()) };
+            if uncompressed.as_deref().is_some_and(is_plain_utf8) {
+                fields.content = Some(Bytes::from_static(PLAIN_UTF8));
+            }
+            uncompressed.as_ref().and_then(text_of_content).zip(Some("text"))
         }
         (MessageKind::Bytes, false) => Some((content.clone(), "bytes")),
         (MessageKind::Bytes, true) => inflate_bytes(&content, bytes_max).zip(Some("bytes")),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
+use magnetar_broker_message::jms::{self, Death, GROUP_SEQUENCE, PRODUCER_NAME};
 use magnetar_broker_message::selector::properties::find;
 use magnetar_broker_queue::Delivery;
 use magnetar_broker_queue::neutral::{
@@ -12,13 +13,12 @@ use magnetar_broker_queue::neutral::{
 use magnetar_broker_queue::schedules::{LISTING, OCCURRENCE, PARKED, SENDER};
 use magnetar_broker_topic::dead_letter_notes;
 use magnetar_proto_openwire::ids::{Destination, MessageId, ProducerId};
-use magnetar_proto_openwire::message::{MessageFields, content_of_text};
+use magnetar_proto_openwire::message::{MessageFields, content_of_encoded_text, content_of_text};
 use magnetar_proto_openwire::{Map, Message, MessageKind, Value};
 use magnetar_proto_pulsar::api::KeyValue;
 
 use crate::incoming::{
-    AMQP_PREFIX, BODY_TYPE, CORRELATION_ID, ENCODED_MESSAGE, GROUP_SEQUENCE, HEADER_BYTES_MAX, JMS_TYPE,
-    MESSAGE_ID, PRODUCER_NAME, TYPE_SUFFIX, is_reserved,
+    AMQP_PREFIX, BODY_TYPE, CORRELATION_ID, JMS_TYPE, MESSAGE_ID, PLAIN_UTF8, TYPE_SUFFIX, is_reserved,
 };
 use crate::names;
 use crate::scheduling::OF_TIMING;
@@ -38,8 +38,8 @@ pub(crate) fn to_message(
     let body = &delivery.message.body;
     let mut message = native(headers, body).unwrap_or_else(|| foreign(delivery, headers, queue));
     let fields = &mut message.fields;
-    if let Some(reason) = find(&headers.metadata.properties, dead_letter_notes::REASON) {
-        mark_dead_letter(fields, reason);
+    if let Some(death) = Death::of(&headers.metadata.properties, headers.publish_ms) {
+        mark_dead_letter(fields, death);
     }
     if fields.destination.as_ref() != Some(destination) {
         fields.original_destination = fields.destination.replace(destination.clone());
@@ -53,31 +53,43 @@ pub(crate) fn to_message(
 /// Returns whether a message was sent to the topic that has the name of its queue, or the other way round. ActiveMQ keeps
 /// those apart, while both are one topic here.
 pub(crate) fn is_for_namesake(message: &Message, headers: &Headers) -> bool {
-    let (Some(here), Some(original)) = (&message.fields.destination, &message.fields.original_destination)
-    else {
-        return false;
+    let Some(here) = &message.fields.destination else { return false };
+    let is_namesake = |sent_to: &Destination| {
+        let members = names::members(sent_to).unwrap_or_default();
+        members.iter().any(|member| member.name == here.name) && !members.contains(here)
     };
-    let members = names::members(original).unwrap_or_default();
-    members.iter().any(|member| member.name == here.name)
-        && !members.contains(here)
+    // A stored destination that differs has become the original one, which spares most messages the second decoding. But a
+    // sender may set that field too, so only the stored destination decides.
+    message.fields.original_destination.as_ref().is_some_and(is_namesake)
         && find(&headers.metadata.properties, dead_letter_notes::REASON).is_none()
+        && sent_message(headers).is_some_and(|sent| sent.fields.destination.as_ref().is_some_and(is_namesake))
 }
 
 /// Returns `None` unless the entry has a valid message. A producer of another protocol may have set the property to anything.
-fn native(headers: &Headers, body: &Bytes) -> Option<Message> {
+fn sent_message(headers: &Headers) -> Option<Message> {
     let properties = &headers.metadata.properties;
     // A client of another protocol that passes the properties on has made a new message, which must have a new id.
     if headers.producer_name != PRODUCER_NAME && find(properties, dead_letter_notes::REASON).is_none() {
         return None;
     }
-    let encoded = find(properties, ENCODED_MESSAGE).filter(|_| headers.undecoded.is_none())?;
-    let encoded = BASE64_STANDARD.decode(encoded).ok().filter(|encoded| encoded.len() <= HEADER_BYTES_MAX)?;
-    let mut message = Message::decode(encoded.into()).ok()?;
+    let message = jms::stored_message(properties).filter(|_| headers.undecoded.is_none())?;
     message.fields.id.as_ref()?.producer.as_ref()?;
+    Some(message)
+}
+
+/// Returns the message that a client of this protocol has sent, with its body in the bytes that it had then.
+fn native(headers: &Headers, body: &Bytes) -> Option<Message> {
+    let properties = &headers.metadata.properties;
+    let mut message = sent_message(headers)?;
     if message.fields.content.is_some() || !body.is_empty() {
-        let is_text = find(properties, BODY_TYPE) == Some("text");
-        message.fields.content =
-            Some(if is_text { content_of_text(str::from_utf8(body).ok()?) } else { body.clone() });
+        let content = if find(properties, BODY_TYPE) != Some("text") {
+            body.clone()
+        } else if message.fields.content.as_deref() == Some(PLAIN_UTF8) {
+            content_of_encoded_text(body)
+        } else {
+            content_of_text(str::from_utf8(body).ok()?)
+        };
+        message.fields.content = Some(content);
     }
     adapt_to_schedule(&mut message.fields, properties)?;
     Some(message)
@@ -195,12 +207,82 @@ fn typed(text: &str, type_name: &str) -> Option<Value> {
 }
 
 /// Adds the properties that ActiveMQ gives a dead letter, and keeps the client from finding it expired.
-fn mark_dead_letter(fields: &mut MessageFields, reason: &str) {
-    let expiration_ms = std::mem::take(&mut fields.expiration_ms);
+fn mark_dead_letter(fields: &mut MessageFields, death: Death<'_>) {
+    fields.expiration_ms = 0;
     let Ok(mut properties) = fields.properties.clone().map_or_else(|| Ok(Map::default()), Map::decode) else {
         return;
     };
-    properties.set("originalExpiration", Value::Long(expiration_ms));
-    properties.set("dlqDeliveryFailureCause", Value::Text(reason.to_owned()));
+    properties.set(jms::ORIGINAL_EXPIRATION, Value::Long(death.expiration_ms));
+    properties.set(jms::FAILURE_CAUSE, Value::Text(death.cause.to_owned()));
     fields.properties = Some(properties.encode());
+}
+
+#[cfg(test)]
+mod tests {
+    use magnetar_broker_message::contents;
+    use magnetar_proto_openwire::ids::DestinationKind;
+
+    use super::*;
+    use crate::exception::Exception;
+    use crate::incoming::to_entry;
+
+    fn named(kind: DestinationKind, name: &str) -> Option<Destination> {
+        Some(Destination { kind, name: name.into() })
+    }
+
+    fn sent_to(kind: DestinationKind, name: &str) -> Message {
+        let id = MessageId { producer: Some(ProducerId::default()), ..Default::default() };
+        let fields = MessageFields { id: Some(id), destination: named(kind, name), ..Default::default() };
+        Message { kind: MessageKind::Text, fields }
+    }
+
+    /// Returns the headers and the body that a queue delivers for a message.
+    fn store(message: Message) -> Result<(Headers, Bytes), Exception> {
+        let (entry, _) = to_entry(message, 1, 1 << 20)?;
+        let (metadata, body) = contents::open(&entry).unwrap();
+        let single = contents::single_message_metadata(&metadata);
+        Ok((Headers { metadata: single, producer_name: metadata.producer_name, ..Default::default() }, body))
+    }
+
+    #[test]
+    fn a_text_comes_back_byte_for_byte_and_is_stored_in_utf8() {
+        let plain = "a\0\u{1f600}".as_bytes();
+        let of_java: &[u8] = b"a\xc0\x80\xed\xa0\xbd\xed\xb8\x80";
+        let mixed: &[u8] = b"\0\xc0\x80";
+        for (sent, payload) in
+            [(plain, plain), (of_java, plain), (mixed, &content_of_encoded_text(mixed)[..])]
+        {
+            let mut message = sent_to(DestinationKind::Queue, "q");
+            message.fields.content = Some(content_of_encoded_text(sent));
+            let (headers, body) = store(message.clone()).unwrap();
+            assert_eq!(&body[..], payload);
+            assert_eq!(native(&headers, &body), Some(message));
+        }
+    }
+
+    #[test]
+    fn the_original_destination_of_a_sender_does_not_make_a_namesake() {
+        for (kind, expected) in [(DestinationKind::Queue, false), (DestinationKind::Topic, true)] {
+            let mut message = sent_to(kind, "orders");
+            message.fields.original_destination = named(DestinationKind::Topic, "orders");
+            let (headers, _) = store(message.clone()).unwrap();
+            message.fields.destination = named(DestinationKind::Queue, "orders");
+            assert_eq!(is_for_namesake(&message, &headers), expected);
+        }
+    }
+
+    #[test]
+    fn only_a_message_to_one_topic_is_for_one_subscription_and_loses_that_property() {
+        let properties = Map(vec![("MagnetarSubscription".into(), Value::Text("c:s".into()))]);
+        let addressed = |kind, name: &str| {
+            let mut message = sent_to(kind, name);
+            message.fields.properties = Some(properties.encode());
+            let (headers, body) = store(message).ok()?;
+            let delivered = Map::decode(native(&headers, &body)?.fields.properties?).ok()?;
+            Some((find(&headers.metadata.properties, jms::ADDRESSEE).map(str::to_owned), delivered))
+        };
+        assert_eq!(addressed(DestinationKind::Topic, "t"), Some((Some("c:s".to_owned()), Map::default())));
+        assert_eq!(addressed(DestinationKind::Queue, "q"), Some((None, properties.clone())));
+        assert_eq!(addressed(DestinationKind::Topic, "t,queue://q"), None);
+    }
 }

@@ -2,7 +2,9 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use magnetar_proto_openwire::frame::{self, Frame};
-use magnetar_proto_openwire::message::{content_of_text, text_of_content};
+use magnetar_proto_openwire::message::{
+    content_of_encoded_text, content_of_text, is_plain_utf8, text_of_content,
+};
 use magnetar_proto_openwire::{Command, Map, Message, VERSION_MAX, VERSION_MIN};
 
 use crate::memory::Meter;
@@ -54,9 +56,13 @@ fn check_message(message: &Message, meter: &mut Meter) {
     if let Some(properties) = &message.fields.properties {
         check_map(properties.clone(), meter);
     }
-    if let Some(text) = message.fields.content.as_ref().and_then(text_of_content) {
-        let content = content_of_text(str::from_utf8(&text).expect("a text is UTF-8"));
-        assert_eq!(text_of_content(&content), Some(text), "a round trip changed a text");
+    if let Some(content) = &message.fields.content
+        && let Some(text) = text_of_content(content)
+    {
+        let of_java = content_of_text(str::from_utf8(&text).expect("a text is UTF-8"));
+        assert_eq!(text_of_content(&of_java).as_ref(), Some(&text), "a round trip changed a text");
+        let again = if is_plain_utf8(content) { content_of_encoded_text(&text) } else { of_java };
+        assert_eq!(&again, content, "a round trip changed the bytes of a text");
     }
 }
 

@@ -6,6 +6,7 @@
 mod evaluate;
 mod parse;
 pub mod properties;
+mod regular;
 #[cfg(test)]
 mod tests;
 mod tokens;
@@ -21,7 +22,8 @@ const NAMES_MAX: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
-    /// Properties have types, and values of different types are unequal.
+    /// Properties have types, and values of different types are unequal. This is ActiveMQ's dialect, which also has `%`,
+    /// `+` of texts, functions, comments, and options before the condition.
     Jms,
     /// Every property is text, and takes the type of the value that it meets. This is RocketMQ's dialect, which also
     /// has CONTAINS, STARTSWITH and ENDSWITH.
@@ -49,6 +51,8 @@ pub struct SelectorError {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Selector {
     dialect: Dialect,
+    /// Whether a text is converted when it is compared with a number or a boolean, although the dialect is JMS's.
+    converts_texts: bool,
     /// The properties that the condition refers to by their index.
     names: Vec<String>,
     /// An empty selector has no condition, and selects every message.
@@ -72,6 +76,18 @@ enum Expression {
     In(Box<Expression>, Vec<String>),
     Like(Box<Expression>, Pattern),
     IsNull(Box<Expression>),
+    /// The regular expression and the text.
+    Regex(Box<[Expression; 2]>),
+    /// The text, the regular expression and the replacement.
+    Replace(Box<[Expression; 3]>),
+    InList(Box<List>, Box<Expression>),
+}
+
+#[derive(Clone, Debug, PartialEq)]
+enum List {
+    Items(Vec<Expression>),
+    /// The text, the regular expression and the limit on the pieces.
+    Split([Expression; 3]),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,6 +96,7 @@ enum Arithmetic {
     Subtract,
     Multiply,
     Divide,
+    Remainder,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,7 +130,7 @@ impl Selector {
     ) -> bool {
         let Some(condition) = &self.condition else { return true };
         let values = Vec::from_iter(self.names.iter().map(String::as_str).map(lookup));
-        let evaluation = evaluate::Evaluation::new(self.dialect, &values);
+        let evaluation = evaluate::Evaluation::new(self.dialect, self.converts_texts, &values);
         let is_true = evaluation.truth(condition) == Some(true);
         *steps += evaluation.steps();
         is_true

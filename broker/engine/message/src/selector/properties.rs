@@ -8,11 +8,21 @@ use magnetar_proto_pulsar::api::{KeyValue, SingleMessageMetadata};
 
 use super::{Dialect, Selector, Value};
 use crate::Expansion;
+use crate::jms::{self, Death};
 
 /// The suffix of the property in which the JMS client states the type of another property.
 const TYPE_SUFFIX: &str = "_jsmtype";
 const JMS_ID: &str = "JMSMessageId";
 const DEFAULT_PRIORITY: i64 = 4;
+
+/// The facts that the broker knows about a message, besides its metadata. JMS's dialect has headers for them.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BrokerFacts {
+    /// The time at which the message's entry was published, in ms since 1970, or 0 if that is unknown.
+    pub publish_ms: u64,
+    /// Number of times that the message has come back from a consumer.
+    pub failed_attempts: u32,
+}
 
 /// Returns a property. Of several with the same name, the last one counts.
 pub fn find<'a>(properties: &'a [KeyValue], name: &str) -> Option<&'a str> {
@@ -25,27 +35,48 @@ impl Selector {
         self.dialect == Dialect::Jms && self.names.iter().any(|name| name == "JMSMessageID")
     }
 
-    /// Returns whether the selector selects a message.
-    pub fn selects(&self, message: &SingleMessageMetadata) -> bool {
-        self.selects_counting(message, &mut 0)
+    /// Returns whether the result may change when a message comes back from a consumer.
+    pub fn needs_attempts(&self) -> bool {
+        let counts = |name: &String| matches!(name.as_str(), "JMSXDeliveryCount" | "JMSRedelivered");
+        self.dialect == Dialect::Jms && self.names.iter().any(counts)
     }
 
-    /// Works like [`Self::selects`], and charges the work to `expansion`. The result means nothing if `expansion` is
+    /// Returns whether the selector selects a message about which the broker knows nothing else.
+    pub fn selects(&self, message: &SingleMessageMetadata) -> bool {
+        self.selects_with(message, BrokerFacts::default())
+    }
+
+    /// Returns whether the selector selects a message.
+    pub fn selects_with(&self, message: &SingleMessageMetadata, facts: BrokerFacts) -> bool {
+        self.selects_counting(message, facts, &mut 0)
+    }
+
+    /// Works like [`Self::selects_with`], and charges the work to `expansion`. The result means nothing if `expansion` is
     /// exceeded afterwards.
-    pub fn selects_within(&self, message: &SingleMessageMetadata, expansion: &mut Expansion) -> bool {
+    pub fn selects_within(
+        &self,
+        message: &SingleMessageMetadata,
+        facts: BrokerFacts,
+        expansion: &mut Expansion,
+    ) -> bool {
         if expansion.is_exceeded() {
             return false;
         }
         let mut steps = self.names.len() * message.properties.len();
-        let is_selected = self.selects_counting(message, &mut steps);
+        let is_selected = self.selects_counting(message, facts, &mut steps);
         expansion.take_time(steps);
         is_selected
     }
 
-    fn selects_counting(&self, message: &SingleMessageMetadata, steps: &mut usize) -> bool {
+    fn selects_counting(
+        &self,
+        message: &SingleMessageMetadata,
+        facts: BrokerFacts,
+        steps: &mut usize,
+    ) -> bool {
         match self.dialect {
             Dialect::Text => self.matches_counting(|name| find(&message.properties, name).map(text), steps),
-            Dialect::Jms => self.matches_counting(|name| jms_value(message, name), steps),
+            Dialect::Jms => self.matches_counting(|name| jms_value(message, facts, name), steps),
         }
     }
 }
@@ -67,8 +98,11 @@ fn text(text: &str) -> Value<'_> {
     Value::Text(Cow::Borrowed(text))
 }
 
-/// Returns a header or a property as the `pulsar-jms` client stores it.
-fn jms_value<'a>(message: &'a SingleMessageMetadata, name: &str) -> Option<Value<'a>> {
+/// Returns a header or a property. The `pulsar-jms` client and OpenWire's handler store them in the same way.
+fn jms_value<'a>(message: &'a SingleMessageMetadata, facts: BrokerFacts, name: &str) -> Option<Value<'a>> {
+    if let Some(value) = openwire_header(&message.properties, facts, name) {
+        return Some(value);
+    }
     let property = |name| find(&message.properties, name);
     let integer = |name, default| {
         Some(Value::Integer(property(name).and_then(|text| text.parse().ok()).unwrap_or(default)))
@@ -81,24 +115,54 @@ fn jms_value<'a>(message: &'a SingleMessageMetadata, name: &str) -> Option<Value
         }
         "JMSTimestamp" => Some(Value::Integer(message.event_time().cast_signed())),
         "JMSPriority" => integer(name, DEFAULT_PRIORITY),
-        "JMSExpiration" | "JMSXGroupSeq" => integer(name, 0),
+        jms::EXPIRATION | jms::GROUP_SEQUENCE => integer(name, 0),
         "JMSDeliveryMode" => {
             Some(text(if property(name) == Some("1") { "NON_PERSISTENT" } else { "PERSISTENT" }))
         }
-        // A message is selected before its first delivery.
-        "JMSXDeliveryCount" => Some(Value::Integer(1)),
-        "JMSRedelivered" => Some(Value::Boolean(false)),
+        "JMSXDeliveryCount" => Some(Value::Integer(i64::from(facts.failed_attempts) + 1)),
+        "JMSRedelivered" => Some(Value::Boolean(facts.failed_attempts > 0)),
         "JMSXGroupID" => message.partition_key.as_deref().map(text),
-        _ => {
-            let value = property(name)?;
-            let is_type = |property: &&KeyValue| property.key.strip_suffix(TYPE_SUFFIX) == Some(name);
-            match message.properties.iter().rev().find(is_type).map(|property| &*property.value) {
-                Some("boolean") => Some(Value::Boolean(value.eq_ignore_ascii_case("true"))),
-                Some("byte" | "short" | "int" | "long") => value.parse().ok().map(Value::Integer),
-                Some("float") => value.parse::<f32>().ok().map(|number| Value::Float(number.into())),
-                Some("double") => value.parse().ok().map(Value::Float),
-                _ => Some(text(value)),
-            }
+        _ => typed_property(&message.properties, name),
+    }
+}
+
+/// Returns a header that OpenWire's clients see, if it has no property of its own or differs from that. A dead letter has lost
+/// the key and the event time of its entry.
+fn openwire_header<'a>(properties: &'a [KeyValue], facts: BrokerFacts, name: &str) -> Option<Value<'a>> {
+    let death = || Death::of(properties, facts.publish_ms);
+    let sent = || jms::stored_message(properties).map(|message| message.fields);
+    let of_letter = || death().and_then(|_| sent());
+    let owned = |text: String| Value::Text(Cow::Owned(text));
+    match name {
+        "JMSDestination" => {
+            let fields = sent()?;
+            // The original destination of a dead letter is the one that it has died in.
+            let original = fields.original_destination.filter(|_| death().is_none());
+            Some(owned(original.or(fields.destination)?.to_string()))
         }
+        "JMSReplyTo" => Some(owned(sent()?.reply_to?.to_string())),
+        "JMSXUserID" => sent()?.user_id.map(owned),
+        "JMSActiveMQBrokerInTime" => {
+            (facts.publish_ms > 0).then_some(Value::Integer(facts.publish_ms.cast_signed()))
+        }
+        "JMSTimestamp" => Some(Value::Integer(of_letter()?.timestamp_ms)),
+        "JMSXGroupID" => of_letter()?.group.map(owned),
+        jms::EXPIRATION => of_letter().map(|_| Value::Integer(0)),
+        jms::FAILURE_CAUSE => Some(text(death()?.cause)),
+        jms::ORIGINAL_EXPIRATION => Some(Value::Integer(death()?.expiration_ms)),
+        _ => None,
+    }
+}
+
+/// Returns a property of the application, with the type that its producer has given it.
+fn typed_property<'a>(properties: &'a [KeyValue], name: &str) -> Option<Value<'a>> {
+    let value = find(properties, name)?;
+    let is_type = |property: &&KeyValue| property.key.strip_suffix(TYPE_SUFFIX) == Some(name);
+    match properties.iter().rev().find(is_type).map(|property| &*property.value) {
+        Some("boolean") => Some(Value::Boolean(value.eq_ignore_ascii_case("true"))),
+        Some("byte" | "short" | "int" | "long") => value.parse().ok().map(Value::Integer),
+        Some("float") => value.parse::<f32>().ok().map(|number| Value::Float(number.into())),
+        Some("double") => value.parse().ok().map(Value::Float),
+        _ => Some(text(value)),
     }
 }

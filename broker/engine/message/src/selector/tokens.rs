@@ -1,6 +1,6 @@
 //! Splits a selector into tokens.
 
-use super::SelectorError;
+use super::{Dialect, SelectorError};
 
 const SYMBOLS: [&str; 13] = ["<>", "<=", ">=", "=", "<", ">", "+", "-", "*", "/", "(", ")", ","];
 
@@ -20,10 +20,61 @@ pub(super) fn error(selector: &str, at: usize, reason: impl Into<String>) -> Sel
     SelectorError { reason: reason.into(), at: selector[..at].chars().count() + 1 }
 }
 
-/// Returns the tokens with their byte offsets.
-pub(super) fn split(selector: &str) -> Result<Vec<(usize, Token<'_>)>, SelectorError> {
+/// The options that may precede the condition in JMS's dialect.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Options {
+    pub(super) converts_texts: bool,
+    /// Whether a name may contain hyphens.
+    has_hyphens: bool,
+    /// The byte offset of the condition.
+    end: usize,
+}
+
+impl Options {
+    pub(super) fn of(selector: &str, dialect: Dialect) -> Options {
+        let mut options = Options::default();
+        while dialect == Dialect::Jms
+            && let Some((word, _)) = selector[options.end..].split_once(':')
+        {
+            let negated = word.strip_prefix("no_");
+            match negated.unwrap_or(word) {
+                "convert_string_expressions" => options.converts_texts = negated.is_none(),
+                "hyphenated_props" => options.has_hyphens = negated.is_none(),
+                _ => break,
+            }
+            options.end += word.len() + 1;
+        }
+        options
+    }
+}
+
+/// Skips white space, and the comments of JMS's dialect. Two hyphens begin a comment only if a line break follows.
+fn skip_blanks(mut rest: &str, dialect: Dialect) -> &str {
+    loop {
+        rest = rest.trim_start();
+        let after_comment = if let Some(comment) = rest.strip_prefix("--") {
+            memchr::memchr2(b'\n', b'\r', comment.as_bytes()).map(|end| &comment[end..])
+        } else {
+            rest.strip_prefix("/*").and_then(|comment| comment.split_once("*/")).map(|(_, after)| after)
+        };
+        match after_comment.filter(|_| dialect == Dialect::Jms) {
+            Some(after) => rest = after,
+            None => return rest,
+        }
+    }
+}
+
+/// Returns the tokens of the condition with their byte offsets.
+pub(super) fn split(
+    selector: &str,
+    dialect: Dialect,
+    options: Options,
+) -> Result<Vec<(usize, Token<'_>)>, SelectorError> {
+    let is_in_name = |next: char| {
+        next.is_alphanumeric() || matches!(next, '_' | '$') || (next == '-' && options.has_hyphens)
+    };
     let mut tokens = Vec::new();
-    let mut rest = selector.trim_start();
+    let mut rest = skip_blanks(&selector[options.end..], dialect);
     while let Some(first) = rest.chars().next() {
         let at = selector.len() - rest.len();
         let is_number =
@@ -33,12 +84,12 @@ pub(super) fn split(selector: &str) -> Result<Vec<(usize, Token<'_>)>, SelectorE
         } else if is_number {
             number(rest).ok_or_else(|| error(selector, at, "the number is malformed or too large"))?
         } else if first.is_alphabetic() || matches!(first, '_' | '$') {
-            let length = rest
-                .find(|next: char| !next.is_alphanumeric() && !matches!(next, '_' | '$'))
-                .unwrap_or(rest.len());
+            let length = rest.find(|next: char| !is_in_name(next)).unwrap_or(rest.len());
             (Token::Word(&rest[..length]), length)
         } else if let Some(symbol) = SYMBOLS.into_iter().find(|symbol| rest.starts_with(symbol)) {
             (Token::Symbol(symbol), symbol.len())
+        } else if first == '%' && dialect == Dialect::Jms {
+            (Token::Symbol("%"), 1)
         } else {
             let hint = match first {
                 '"' => "; write text in single quotation marks",
@@ -48,7 +99,7 @@ pub(super) fn split(selector: &str) -> Result<Vec<(usize, Token<'_>)>, SelectorE
             return Err(error(selector, at, format!("{first:?} is not allowed{hint}")));
         };
         tokens.push((at, token));
-        rest = rest[length..].trim_start();
+        rest = skip_blanks(&rest[length..], dialect);
     }
     Ok(tokens)
 }

@@ -9,8 +9,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-use magnetar_broker_message::Entry;
-use magnetar_broker_message::Form;
+use magnetar_broker_message::{Entry, Form, jms};
 use magnetar_proto_base::ids::{EntryId, Position};
 
 use super::tail_cache::{TailBudget, TailCache};
@@ -45,7 +44,7 @@ pub(crate) struct RunRequest {
     pub expired_before_ms: u64,
 }
 
-/// Encoded consecutive entries of one ledger. A run is never empty and contains no marker.
+/// Encoded consecutive entries of one ledger. A run is never empty, and all its entries are messages for every subscription.
 #[derive(Debug)]
 pub(crate) struct Run {
     first: Position,
@@ -76,7 +75,7 @@ pub(crate) struct RunSlice {
 
 impl Run {
     /// Encodes a run from the requested entry up to the entry that reaches `messages_max` messages. Returns
-    /// `None` if the first entry is not cached, is too old or is a marker. An entry that needs the converter
+    /// `None` if the first entry is not cached, is too old or is not for every subscription. An entry that needs the converter
     /// also ends the run, because a cached run would keep it charged to its tenant.
     fn make(
         wanted: &RunRequest,
@@ -87,7 +86,9 @@ impl Run {
         let mut bytes_left = RUN_BYTES;
         let mut messages = 0;
         let entries = cache.run_from(wanted.from).map_while(|entry| {
-            let is_plain = entry.summary.marker_type.is_none() && entry.time_ms() >= wanted.expired_before_ms;
+            let is_plain = entry.summary.marker_type.is_none()
+                && entry.time_ms() >= wanted.expired_before_ms
+                && jms::addressee_of(entry).is_none();
             let is_small = entry.bytes.len() <= ENTRY_BYTES_MAX;
             let entry = (is_plain && is_small && bytes_left > 0 && messages < messages_max)
                 .then(|| Form::Pulsar.inline(entry))??;
@@ -162,7 +163,7 @@ impl Runs {
     }
 
     /// Returns a run that contains the requested entry, or `None` if that entry is not cached, is too old or
-    /// is a marker.
+    /// is not for every subscription.
     ///
     /// A run that cannot be cached contains only the entries that will be sent from it. It then uses no more
     /// memory than the connection's queue does, and encoding it costs no more than sending it.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use magnetar_broker_message::{Entry, Format};
+use magnetar_broker_message::{Entry, Format, jms};
 use magnetar_proto_base::ids::Position;
 
 use super::dead_letter::Verdict;
@@ -442,6 +442,10 @@ impl Subscription {
         }
         let is_wanted = |kind| replication::MARKERS.contains(&kind) && replication::is_replicator(&self.name);
         if entry.summary.marker_type.is_some_and(|kind| !is_wanted(kind)) || cx.topic.is_aborted(position) {
+            self.ack_entry(position, cx);
+            return Outcome::Handled;
+        }
+        if jms::addressee_of(entry).is_some_and(|name| *name != *self.name) {
             self.ack_entry(position, cx);
             return Outcome::Handled;
         }

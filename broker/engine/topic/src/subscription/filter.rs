@@ -20,11 +20,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use magnetar_broker_message::Expansion;
 use magnetar_broker_message::contents::{for_each_message_within, open_within, single_message_metadata};
-use magnetar_broker_message::selector::properties::{add_jms_id, find};
+use magnetar_broker_message::selector::properties::{BrokerFacts, add_jms_id, find};
 use magnetar_broker_message::selector::{Dialect, Selector};
 use magnetar_proto_base::ids::Position;
-use magnetar_proto_pulsar::api::SingleMessageMetadata;
+use magnetar_proto_pulsar::api::{MessageMetadata, SingleMessageMetadata};
 
+use crate::dispatch::Attempts;
 use crate::error::TopicError;
 
 const OF_PROPERTY: &str = "filter.property.";
@@ -42,6 +43,8 @@ const JMS_CONNECTION: &str = "JMSConnectionID";
 type Arguments = BTreeMap<String, String>;
 /// An entry's position, and the number of its partition.
 type Place = (Position, Option<i32>);
+/// The failed attempts of an entry's messages, as [`Attempts::of_entry`] returns them.
+pub(crate) type EntryAttempts = BTreeMap<Option<u32>, u32>;
 
 /// The selectors of a consumer or of a subscription. The default selects every message.
 #[derive(Debug, Default, PartialEq)]
@@ -76,11 +79,11 @@ impl Selectors {
         self.selectors.is_empty() && self.own_connection.is_none()
     }
 
-    fn wants(&self, message: &SingleMessageMetadata, expansion: &mut Expansion) -> bool {
+    fn wants(&self, message: &SingleMessageMetadata, facts: BrokerFacts, expansion: &mut Expansion) -> bool {
         self.own_connection
             .as_deref()
             .is_none_or(|own| find(&message.properties, JMS_CONNECTION) != Some(own))
-            && self.selectors.iter().all(|selector| selector.selects_within(message, expansion))
+            && self.selectors.iter().all(|selector| selector.selects_within(message, facts, expansion))
     }
 }
 
@@ -91,6 +94,8 @@ pub(crate) struct Filters {
     own: Selectors,
     /// The different wishes of the consumers, or none if all consumers want everything.
     wishes: Vec<Arc<Selectors>>,
+    /// Whether the wishes see how often a message has failed.
+    needs_attempts: bool,
 }
 
 #[derive(Clone)]
@@ -124,49 +129,63 @@ impl Filters {
         let conditions: Arguments = conditions.map(|(name, values)| (name.clone(), values.clone())).collect();
         // An earlier release stored any text. Such a subscription gets every message, as it did then.
         let own = Selectors::parse(properties).unwrap_or_default();
+        // The consumers of a JMS topic repeat the subscription's selector, which judges a message as it was when it was sent.
+        let needs_attempts =
+            own.is_all() && wishes.iter().flat_map(|wish| &wish.selectors).any(Selector::needs_attempts);
         (!conditions.is_empty() || !own.is_all() || !wishes.is_empty()).then_some(Filters {
             conditions,
             own,
             wishes,
+            needs_attempts,
         })
+    }
+
+    /// Returns the attempts on which the verdict about an entry of a queue depends.
+    pub(super) fn attempts_at(&self, position: Position, attempts: &Attempts) -> EntryAttempts {
+        if self.needs_attempts { attempts.of_entry(position) } else { EntryAttempts::new() }
     }
 
     pub(crate) fn judge(
         &self,
         headers_and_payload: &Bytes,
         (position, partition): Place,
+        attempts: &EntryAttempts,
         expansion: &mut Expansion,
     ) -> Verdict {
         let mut verdict = Verdict { is_rejected: true, wanted: vec![Vec::new(); self.wishes.len()] };
         let mut selectors =
             self.wishes.iter().map(Arc::as_ref).chain([&self.own]).flat_map(|selectors| &selectors.selectors);
         let needs_id = selectors.any(Selector::needs_jms_id);
-        let mut index = 0;
-        let mut add = |mut message: SingleMessageMetadata, is_batched: bool, expansion: &mut Expansion| {
-            if needs_id {
-                add_jms_id(&mut message, position, partition, is_batched.then_some(index));
-            }
-            if self.meets_conditions(&message) && self.own.wants(&message, expansion) {
-                verdict.is_rejected = false;
-                for (words, _) in verdict
-                    .wanted
-                    .iter_mut()
-                    .zip(&self.wishes)
-                    .filter(|(_, selectors)| selectors.wants(&message, expansion))
-                {
-                    words.resize(index / 64 + 1, 0);
-                    words[index / 64] |= 1 << (index % 64);
+        let mut index: usize = 0;
+        let mut add =
+            |mut message: SingleMessageMetadata, entry: &MessageMetadata, expansion: &mut Expansion| {
+                let failed_attempts =
+                    attempts.get(&Some(index as u32)).or(attempts.get(&None)).copied().unwrap_or(0);
+                let facts = BrokerFacts { publish_ms: entry.publish_time, failed_attempts };
+                if needs_id {
+                    add_jms_id(&mut message, position, partition, entry.num_messages_in_batch.map(|_| index));
                 }
-            }
-            index += 1;
-        };
+                if self.meets_conditions(&message) && self.own.wants(&message, facts, expansion) {
+                    verdict.is_rejected = false;
+                    for (words, _) in verdict
+                        .wanted
+                        .iter_mut()
+                        .zip(&self.wishes)
+                        .filter(|(_, selectors)| selectors.wants(&message, facts, expansion))
+                    {
+                        words.resize(index / 64 + 1, 0);
+                        words[index / 64] |= 1 << (index % 64);
+                    }
+                }
+                index += 1;
+            };
         let inspected = open_within(headers_and_payload, expansion).ok().and_then(|(metadata, payload)| {
             if metadata.num_messages_in_batch.is_some() {
                 return for_each_message_within(&metadata, &payload, expansion, |message, _, expansion| {
-                    add(message, true, expansion)
+                    add(message, &metadata, expansion)
                 });
             }
-            add(single_message_metadata(&metadata), false, expansion);
+            add(single_message_metadata(&metadata), &metadata, expansion);
             Some(())
         });
         if inspected.is_some() && !expansion.is_exceeded() {
@@ -191,7 +210,7 @@ impl Filters {
 mod tests {
     use bytes::BytesMut;
     use magnetar_proto_base::ids::{EntryId, LedgerId};
-    use magnetar_proto_pulsar::api::{KeyValue, MessageMetadata};
+    use magnetar_proto_pulsar::api::KeyValue;
     use magnetar_proto_pulsar::{batch, entry};
 
     use super::*;
@@ -199,7 +218,12 @@ mod tests {
     fn rejects(arguments: &BTreeMap<String, String>, entry: &Bytes) -> bool {
         Filters::new(arguments, true, Vec::new()).is_some_and(|filters| {
             filters
-                .judge(entry, (Position::new(LedgerId(1), EntryId(0)), None), &mut Expansion::largest())
+                .judge(
+                    entry,
+                    (Position::new(LedgerId(1), EntryId(0)), None),
+                    &EntryAttempts::new(),
+                    &mut Expansion::largest(),
+                )
                 .is_rejected
         })
     }
@@ -242,7 +266,12 @@ mod tests {
             assert!(rejects(&wanted, &entry));
             let mut inline = Expansion::new(Expansion::INLINE_BYTES);
             let place = (Position::new(LedgerId(1), EntryId(0)), None);
-            Filters::new(&wanted, true, Vec::new()).unwrap().judge(&entry, place, &mut inline);
+            Filters::new(&wanted, true, Vec::new()).unwrap().judge(
+                &entry,
+                place,
+                &EntryAttempts::new(),
+                &mut inline,
+            );
             inline.needs_retry()
         };
         assert!(!needs_worker("text = 'b'"));

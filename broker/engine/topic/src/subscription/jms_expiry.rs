@@ -3,7 +3,7 @@
 
 use magnetar_broker_message::contents::{for_each_message_within, open_within};
 use magnetar_broker_message::selector::properties::find;
-use magnetar_broker_message::{Entry, Expansion};
+use magnetar_broker_message::{Entry, Expansion, jms};
 use magnetar_proto_pulsar::api::KeyValue;
 
 use super::Context;
@@ -11,8 +11,6 @@ use super::filter::JMS_FILTERING;
 use super::state::Subscription;
 use crate::request::Acked;
 
-/// The property with the time at which a message expires, in ms since 1970. 0 means never.
-const JMS_EXPIRATION: &str = "JMSExpiration";
 /// Maximum size of a decompressed batch that is examined. It is examined in the topic's task.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
@@ -48,7 +46,7 @@ impl Subscription {
 /// Returns the bit set of the messages that have not expired, or `None` if the entry cannot be examined.
 fn unexpired_messages(entry: &Entry, now_ms: u64) -> Option<Vec<u64>> {
     let is_alive = |properties: &[KeyValue]| {
-        let expires_ms = find(properties, JMS_EXPIRATION).and_then(|text| text.parse::<u64>().ok());
+        let expires_ms = find(properties, jms::EXPIRATION).and_then(|text| text.parse::<u64>().ok());
         expires_ms.is_none_or(|at_ms| at_ms == 0 || now_ms < at_ms)
     };
     let mut expansion = Expansion::new(BATCH_BYTES_MAX);

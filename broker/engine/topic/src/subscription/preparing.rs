@@ -20,7 +20,7 @@ use tokio::task::AbortHandle;
 
 use super::Context;
 use super::dead_letter::Draft;
-use super::filter::{Filters, Verdict};
+use super::filter::{EntryAttempts, Filters, Verdict};
 use super::state::Subscription;
 use crate::converter::Converter;
 use crate::delivery::after;
@@ -106,7 +106,8 @@ impl<T> Drop for Job<T> {
 struct Verdicts {
     /// The filters when the job began.
     filters: Arc<Filters>,
-    by_position: BTreeMap<Position, Verdict>,
+    /// Each verdict with the attempts for which it holds.
+    by_position: BTreeMap<Position, (EntryAttempts, Verdict)>,
 }
 
 impl Preparation {
@@ -135,9 +136,15 @@ impl Preparation {
         Some(self.converted[at].clone())
     }
 
-    fn verdict(&self, position: Position, filters: &Arc<Filters>) -> Option<Verdict> {
+    fn verdict(
+        &self,
+        position: Position,
+        filters: &Arc<Filters>,
+        attempts: &EntryAttempts,
+    ) -> Option<Verdict> {
         let verdicts = self.verdicts.as_ref().filter(|verdicts| Arc::ptr_eq(&verdicts.filters, filters))?;
-        verdicts.by_position.get(&position).cloned()
+        let (judged, verdict) = verdicts.by_position.get(&position)?;
+        (judged == attempts).then(|| verdict.clone())
     }
 }
 
@@ -168,21 +175,43 @@ impl Subscription {
             Cow::Owned(converted.or_else(|| cx.topic.converter().ready(stored, Form::Pulsar))?)
         };
         let Some(filters) = filters else { return Some(Prepared { entry, verdict: None }) };
-        let verdict = known.and_then(|known| known.verdict(stored.position, filters)).or_else(|| {
-            let can_wait = cx.topic.log.keeps_entries();
-            let mut expansion =
-                Expansion::new(if can_wait { Expansion::INLINE_BYTES } else { NON_PERSISTENT_BYTES });
-            let verdict = filters.judge(&entry.bytes, (entry.position, cx.topic.partition), &mut expansion);
-            (!can_wait || !expansion.needs_retry()).then_some(verdict)
-        })?;
+        let attempts = self.attempts_for(filters, stored.position);
+        let verdict =
+            known.and_then(|known| known.verdict(stored.position, filters, &attempts)).or_else(|| {
+                let can_wait = cx.topic.log.keeps_entries();
+                let mut expansion =
+                    Expansion::new(if can_wait { Expansion::INLINE_BYTES } else { NON_PERSISTENT_BYTES });
+                let verdict = filters.judge(
+                    &entry.bytes,
+                    (entry.position, cx.topic.partition),
+                    &attempts,
+                    &mut expansion,
+                );
+                (!can_wait || !expansion.needs_retry()).then_some(verdict)
+            })?;
         Some(Prepared { entry, verdict: Some(verdict) })
+    }
+
+    /// Returns the attempts that the filters see. Only a queue selects a message anew after it has come back.
+    pub(super) fn attempts_for(&self, filters: &Filters, position: Position) -> EntryAttempts {
+        if self.mode.is_queue() {
+            filters.attempts_at(position, self.dispatcher.attempts())
+        } else {
+            EntryAttempts::new()
+        }
     }
 
     fn start_job(&self, first: &Entry, filters: Option<Arc<Filters>>, cx: &Context<'_>) -> Job<Results> {
         let entries = self.upcoming(first, cx);
+        let attempts_of = |entry: &Entry| Some(self.attempts_for(filters.as_ref()?, entry.position));
+        let attempts = Vec::from_iter(entries.iter().filter_map(attempts_of));
         let converter = cx.topic.converter().clone();
         let partition = cx.topic.partition;
-        Job::spawn(&self.name, cx, async move { run(&converter, &entries, filters, partition).await })
+        Job::spawn(
+            &self.name,
+            cx,
+            async move { run(&converter, &entries, filters, attempts, partition).await },
+        )
     }
 
     /// Returns `first` and the entries in memory that will probably be sent after it.
@@ -201,19 +230,25 @@ impl Subscription {
     }
 }
 
+/// Converts a prefix of the entries. With filters, it also judges them, each with its item of `attempts`.
 async fn run(
     converter: &Converter,
     entries: &[Entry],
     filters: Option<Arc<Filters>>,
+    attempts: Vec<EntryAttempts>,
     partition: Option<i32>,
 ) -> Result<Results, TopicError> {
     let converted = converter.convert(entries, Form::Pulsar, pending()).await?;
     let Some(filters) = filters else { return Ok((converted, None)) };
     let used = Arc::clone(&filters);
-    let judge = move |entry: &Entry, expansion: &mut Expansion| {
-        used.judge(&entry.bytes, (entry.position, partition), expansion)
+    let judge = move |(entry, attempts): &(Entry, EntryAttempts), expansion: &mut Expansion| {
+        used.judge(&entry.bytes, (entry.position, partition), attempts, expansion)
     };
-    let judged = converter.run_some(&mut VecDeque::from(converted.clone()), judge).await?;
-    let by_position = judged.into_iter().map(|(entry, verdict)| (entry.position, verdict)).collect();
+    let mut items = VecDeque::from_iter(converted.iter().cloned().zip(attempts));
+    let judged = converter.run_some(&mut items, judge).await?;
+    let by_position = judged
+        .into_iter()
+        .map(|((entry, attempts), verdict)| (entry.position, (attempts, verdict)))
+        .collect();
     Ok((converted, Some(Verdicts { filters, by_position })))
 }

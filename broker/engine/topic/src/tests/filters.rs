@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use magnetar_broker_message::jms;
 use magnetar_proto_pulsar::api::{KeyValue, MessageMetadata};
+use magnetar_proto_pulsar::entry;
 
 use crate::policies::{Fixed, TopicPolicies};
 use crate::testing::*;
@@ -157,4 +159,29 @@ async fn an_expired_message_that_a_jms_consumer_returns_is_removed() {
     topic.redeliver(peer.consumer(0), sent, None);
     assert_eq!(peer.texts(2).await, ["0", "99999999999999"]);
     assert_eq!(topic.stats().await.unwrap().subscriptions["s"].msg_backlog, 2);
+}
+
+#[tokio::test]
+async fn a_message_for_one_subscription_counts_as_acknowledged_in_the_others() {
+    for kind in [SubscriptionType::Exclusive, SubscriptionType::Shared] {
+        let world = World::start().await;
+        let topic = world.topic().await;
+        let mut addressee = Peer::consuming(&topic, kind).await;
+        let mut other = Peer::new(&topic);
+        other.join(0, "other", kind, 10).await;
+        let mut producer = Peer::producing(&topic).await;
+        producer.send("before");
+        let metadata = MessageMetadata {
+            producer_name: jms::PRODUCER_NAME.into(),
+            publish_time: 1,
+            properties: vec![KeyValue { key: jms::ADDRESSEE.into(), value: "s".into() }],
+            ..Default::default()
+        };
+        let headers_and_payload = entry::build(&metadata, b"own");
+        topic.publish(Publish { headers_and_payload, ..producer.next_publish("", metadata) });
+        producer.send("after");
+        assert_eq!(addressee.texts(3).await, ["before", "own", "after"]);
+        assert_eq!(other.texts(2).await, ["before", "after"]);
+        assert_eq!(topic.stats().await.unwrap().subscriptions["other"].msg_backlog, 2);
+    }
 }

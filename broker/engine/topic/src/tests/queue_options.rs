@@ -32,9 +32,13 @@ fn groups_of(entry: &Entry) -> Vec<Option<u32>> {
 impl Protocol {
     /// Adds a consumer without credit, and a holder of the same number.
     pub(super) async fn add(&self, number: u64, colour: Option<&str>, takes_all: bool) {
+        self.add_with(number, selecting(colour), takes_all).await;
+    }
+
+    async fn add_with(&self, number: u64, metadata: BTreeMap<String, String>, takes_all: bool) {
         self.join(number, &[]);
         let request = self.peer.subscribe(number, "s", SubscriptionType::Shared);
-        self.peer.topic.subscribe(Subscribe { metadata: selecting(colour), ..request }).await.unwrap();
+        self.peer.topic.subscribe(Subscribe { metadata, ..request }).await.unwrap();
         self.command(QueueCommand::Consume {
             holder: number,
             consumer: number,
@@ -349,6 +353,38 @@ async fn selectors_and_browsers_tell_the_messages_of_a_batch_apart() {
             assert!(browser.next(1 << 20).await.unwrap().is_none());
         }
         assert_eq!(queue.status(true).await.ready.messages, 1, "a browser takes nothing");
+    }
+}
+
+#[tokio::test]
+async fn a_message_that_has_come_back_is_selected_by_its_new_count() {
+    // A worker thread judges the message with the long property, and its verdict is kept.
+    for length in [1, 1_000] {
+        let world = World::start().await;
+        let topic = world.topic().await;
+        let mut queue = Protocol::attach(&topic, plain()).await;
+        for (consumer, selector) in [(1, "NOT JMSRedelivered"), (2, "JMSXDeliveryCount = 2")] {
+            let pairs = [("jms.filtering", "true"), ("jms.selector", selector)];
+            queue
+                .add_with(
+                    consumer,
+                    pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
+                    false,
+                )
+                .await;
+            queue.credit(consumer, 9);
+        }
+        let mut producer = Peer::producing(&topic).await;
+        producer.send_with(
+            "a",
+            MessageMetadata { properties: colour(&"x".repeat(length)), ..Default::default() },
+        );
+        let message = MessageId::from(producer.receipts(1).await[0]);
+        for consumer in [1, 2] {
+            assert_eq!(queue.texts().await, [(consumer, "a".into())]);
+            queue.settle(consumer, message, Settlement::Requeue);
+        }
+        assert_eq!(queue.texts().await, []);
     }
 }
 

@@ -2,8 +2,8 @@
 
 use super::DENSE_ITEMS;
 
-/// Selectors that together have every operator, every kind of literal and every JMS header.
-const SELECTORS: [&str; 14] = [
+/// Selectors that together have every operator, function, option and kind of literal, and JMS's headers.
+const SELECTORS: [&str; 20] = [
     "",
     "x = 1 OR n = 5 AND NOT b",
     "x IS NULL AND n is not null",
@@ -17,6 +17,12 @@ const SELECTORS: [&str; 14] = [
     "(b = TRUE) <> FALSE AND $é_1 = w",
     "JMSCorrelationID = 'abc' AND JMSMessageID = 'ID:1' AND JMSDeliveryMode = 'PERSISTENT'",
     "JMSPriority + JMSTimestamp + JMSExpiration + JMSXGroupSeq > 0 OR JMSXGroupID IS NULL",
+    "JMSDestination = JMSReplyTo OR JMSRedelivered OR dlqDeliveryFailureCause IS NULL",
+    "n % 2 = 1 AND w + 'x' + f = 'a' /* or not */ -- the end\n",
+    "convert_string_expressions:hyphenated_props:a-b > 3 OR w = TRUE",
+    "REGEX('^(?i)[a-z]{1,9}\\w*.$', w) OR REGEX(w, n)",
+    "INLIST(SPLIT(w, 'é|c*', 2), 'a') AND INLIST(MAKELIST(1, 'a', n), w)",
+    "REPLACE(w, '(?<g>a)(.?)', '${g}$2\\$') LIKE 'a%'",
     "((((((((((((((((((((((((((((((((b))))))))))))))))))))))))))))))))",
 ];
 

@@ -1,5 +1,7 @@
 //! Evaluates a selector's expression. `None` stands for NULL and for unknown.
 
+mod functions;
+
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::cmp::Ordering;
@@ -10,11 +12,12 @@ use super::{Arithmetic, Comparison, Dialect, Expression, Pattern, Value};
 const STEPS_MAX: usize = 1 << 20;
 /// Number of characters that can be examined in the time that one condition takes.
 const CONDITION_STEPS: usize = 8;
-/// Maximum length of a text that the text dialect takes for a number.
+/// Maximum length of a text that is converted to a number.
 const NUMBER_BYTES_MAX: usize = 64;
 
 pub(super) struct Evaluation<'a> {
     dialect: Dialect,
+    converts_texts: bool,
     properties: &'a [Option<Value<'a>>],
     steps_left: Cell<usize>,
     /// Number of conditions that have been evaluated.
@@ -22,8 +25,14 @@ pub(super) struct Evaluation<'a> {
 }
 
 impl<'a> Evaluation<'a> {
-    pub(super) fn new(dialect: Dialect, properties: &'a [Option<Value<'a>>]) -> Self {
-        Evaluation { dialect, properties, steps_left: Cell::new(STEPS_MAX), conditions: Cell::new(0) }
+    pub(super) fn new(dialect: Dialect, converts_texts: bool, properties: &'a [Option<Value<'a>>]) -> Self {
+        Evaluation {
+            dialect,
+            converts_texts,
+            properties,
+            steps_left: Cell::new(STEPS_MAX),
+            conditions: Cell::new(0),
+        }
     }
 
     /// Returns the work that has been done.
@@ -71,7 +80,10 @@ impl<'a> Evaluation<'a> {
                 _ => self.mismatch(),
             },
             Expression::IsNull(value) => Some(self.value(value).is_none()),
+            Expression::Regex(arguments) => self.has_match(arguments),
+            Expression::InList(list, wanted) => self.is_in_list(list, wanted),
             Expression::Literal(_)
+            | Expression::Replace(_)
             | Expression::Property(_)
             | Expression::Negate(_)
             | Expression::Arithmetic(..) => self.boolean(&self.value(expression)?),
@@ -90,11 +102,16 @@ impl<'a> Evaluation<'a> {
                 calculate(Number::Integer(0), Arithmetic::Subtract, self.number(&self.value(operand)?)?)
                     .map(Value::from)
             }
+            Expression::Replace(arguments) => self.replace(arguments).map(|text| Value::Text(text.into())),
             Expression::Arithmetic(first, rest) => {
+                let first = self.value(first)?;
+                if let (Value::Text(text), Dialect::Jms) = (&first, self.dialect) {
+                    return self.join(text, rest).map(|joined| Value::Text(joined.into()));
+                }
                 let apply = |left, (operator, right): &'a (Arithmetic, Expression)| {
                     calculate(left, *operator, self.number(&self.value(right)?)?)
                 };
-                rest.iter().try_fold(self.number(&self.value(first)?)?, apply).map(Value::from)
+                rest.iter().try_fold(self.number(&first)?, apply).map(Value::from)
             }
             condition => self.truth(condition).map(Value::Boolean),
         }
@@ -129,8 +146,12 @@ impl<'a> Evaluation<'a> {
         comparison: Comparison,
         right: Option<Value<'_>>,
     ) -> Option<bool> {
-        let left = left?;
-        let right = right?;
+        let mut left = left?;
+        let mut right = right?;
+        if self.converts_texts {
+            left = converted(&left, &right).unwrap_or(left);
+            right = converted(&right, &left).unwrap_or(right);
+        }
         if comparison == Comparison::Equal {
             if let (Value::Text(left), Value::Text(right)) = (&left, &right) {
                 return self.spend(left.len().min(right.len()) / size_of::<u64>()).map(|()| left == right);
@@ -189,6 +210,18 @@ impl<'a> Evaluation<'a> {
     }
 }
 
+/// Converts a text to the type of the value that it is compared with, as ActiveMQ does. `'1.5'` is no whole number.
+fn converted<'v>(value: &Value<'_>, other: &Value<'_>) -> Option<Value<'v>> {
+    let Value::Text(text) = value else { return None };
+    match other {
+        Value::Boolean(_) => Some(Value::Boolean(text.eq_ignore_ascii_case("true"))),
+        _ if text.len() > NUMBER_BYTES_MAX => None,
+        Value::Integer(_) => text.parse().ok().map(Value::Integer),
+        Value::Float(_) => text.trim().parse().ok().map(Value::Float),
+        Value::Text(_) => None,
+    }
+}
+
 /// Returns `decisive` if any of the truths is that, and otherwise unknown if any of them is unknown.
 fn decided_by(decisive: bool, truths: impl Iterator<Item = Option<bool>>) -> Option<bool> {
     let mut result = Some(!decisive);
@@ -241,6 +274,7 @@ fn calculate(left: Number, operator: Arithmetic, right: Number) -> Option<Number
         (_, Arithmetic::Subtract, _) => left.float() - right.float(),
         (_, Arithmetic::Multiply, _) => left.float() * right.float(),
         (_, Arithmetic::Divide, _) => left.float() / right.float(),
+        (_, Arithmetic::Remainder, _) => left.float() % right.float(),
     };
     float.is_finite().then_some(Number::Float(float))
 }

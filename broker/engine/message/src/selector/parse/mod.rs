@@ -1,6 +1,8 @@
 //! Parses a selector by recursive descent. The functions follow the operators, from the loosest to the tightest.
 
-use super::tokens::{self, Token};
+mod calls;
+
+use super::tokens::{self, Options, Token};
 use super::{
     Arithmetic, Comparison, DEPTH_MAX, Dialect, Expression, LENGTH_MAX, NAMES_MAX, Pattern, Selector,
     SelectorError, Value,
@@ -17,12 +19,31 @@ enum Kind {
     Condition,
     Number,
     Text,
+    /// The result of `+` in JMS's dialect, which joins texts if its first operand is one.
+    NumberOrText,
 }
 
-fn kind_of(expression: &Expression) -> Option<Kind> {
+impl Kind {
+    fn fits(self, wanted: Kind) -> bool {
+        let kinds = [self, wanted];
+        self == wanted || (kinds.contains(&Kind::NumberOrText) && !kinds.contains(&Kind::Condition))
+    }
+}
+
+/// Returns whether the operands that `+` adds to this one may be joined to a text.
+fn may_join(first: &Expression, dialect: Dialect) -> bool {
+    dialect == Dialect::Jms && kind_of(first, dialect).is_none_or(|kind| kind.fits(Kind::Text))
+}
+
+fn kind_of(expression: &Expression, dialect: Dialect) -> Option<Kind> {
     Some(match expression {
         Expression::Property(_) => return None,
-        Expression::Literal(Value::Text(_)) => Kind::Text,
+        Expression::Literal(Value::Text(_)) | Expression::Replace(_) => Kind::Text,
+        Expression::Arithmetic(first, rest)
+            if rest.iter().all(|(operator, _)| *operator == Arithmetic::Add) && may_join(first, dialect) =>
+        {
+            Kind::NumberOrText
+        }
         Expression::Literal(Value::Integer(_) | Value::Float(_))
         | Expression::Negate(_)
         | Expression::Arithmetic(..) => Kind::Number,
@@ -34,15 +55,16 @@ pub(super) fn selector(text: &str, dialect: Dialect) -> Parsed<Selector> {
     if text.len() > LENGTH_MAX {
         return Err(tokens::error(text, 0, format!("it is longer than {LENGTH_MAX} bytes")));
     }
-    let mut tokens = tokens::split(text)?;
+    let options = Options::of(text, dialect);
+    let mut tokens = tokens::split(text, dialect, options)?;
     tokens.reverse();
     let mut parser = Parser { text, dialect, tokens, names: Vec::new(), depth: 0 };
     let condition =
-        if parser.tokens.is_empty() { None } else { Some(parser.typed(Kind::Condition, Parser::or)?) };
+        if text.trim().is_empty() { None } else { Some(parser.typed(Kind::Condition, Parser::or)?) };
     if !parser.tokens.is_empty() {
         return Err(parser.expected("an operator"));
     }
-    Ok(Selector { dialect, names: parser.names, condition })
+    Ok(Selector { dialect, converts_texts: options.converts_texts, names: parser.names, condition })
 }
 
 struct Parser<'a> {
@@ -82,13 +104,14 @@ impl Parser<'_> {
 
     /// Checks the type of an expression that began at `at`.
     fn check(&self, at: usize, wanted: Kind, expression: Expression) -> Parsed {
-        if kind_of(&expression).is_none_or(|kind| kind == wanted) {
+        if kind_of(&expression, self.dialect).is_none_or(|kind| kind.fits(wanted)) {
             return Ok(expression);
         }
         let what = match wanted {
             Kind::Condition => "a condition",
             Kind::Number => "a number",
             Kind::Text => "a text",
+            Kind::NumberOrText => "a number or a text",
         };
         Err(tokens::error(self.text, at, format!("{what} is expected")))
     }
@@ -153,7 +176,7 @@ impl Parser<'_> {
         let left = self.sum()?;
         let is_unequal = self.take("<>");
         if is_unequal || self.take("=") {
-            let right = match kind_of(&left) {
+            let right = match kind_of(&left, self.dialect) {
                 Some(kind) => self.typed(kind, Self::sum)?,
                 None => self.sum()?,
             };
@@ -266,22 +289,29 @@ impl Parser<'_> {
     }
 
     fn sum(&mut self) -> Parsed {
-        self.chain([("+", Arithmetic::Add), ("-", Arithmetic::Subtract)], Self::product)
+        self.chain(&[("+", Arithmetic::Add), ("-", Arithmetic::Subtract)], Self::product)
     }
 
     fn product(&mut self) -> Parsed {
-        self.chain([("*", Arithmetic::Multiply), ("/", Arithmetic::Divide)], Self::signed)
+        self.chain(
+            &[("*", Arithmetic::Multiply), ("/", Arithmetic::Divide), ("%", Arithmetic::Remainder)],
+            Self::signed,
+        )
     }
 
-    fn chain(&mut self, operators: [(&str, Arithmetic); 2], operand: fn(&mut Self) -> Parsed) -> Parsed {
+    fn chain(&mut self, operators: &[(&str, Arithmetic)], operand: fn(&mut Self) -> Parsed) -> Parsed {
         let at = self.offset();
         let first = operand(self)?;
         let mut rest = Vec::new();
-        while let Some((_, operator)) = operators.into_iter().find(|(symbol, _)| self.take(symbol)) {
-            rest.push((operator, self.typed(Kind::Number, operand)?));
+        let mut joins = may_join(&first, self.dialect);
+        while let Some(&(_, operator)) = operators.iter().find(|(symbol, _)| self.take(symbol)) {
+            joins &= operator == Arithmetic::Add;
+            rest.push((operator, if joins { operand(self)? } else { self.typed(Kind::Number, operand)? }));
         }
         if rest.is_empty() {
             Ok(first)
+        } else if joins {
+            Ok(Expression::Arithmetic(Box::new(first), rest))
         } else {
             Ok(Expression::Arithmetic(Box::new(self.check(at, Kind::Number, first)?), rest))
         }
@@ -305,6 +335,9 @@ impl Parser<'_> {
         if self.take("(") {
             let inner = self.nested(Self::or)?;
             return self.require(")").map(|()| inner);
+        }
+        if let Some(call) = self.call()? {
+            return Ok(call);
         }
         if let Some(truth) =
             [true, false].into_iter().find(|truth| self.take(if *truth { "TRUE" } else { "FALSE" }))

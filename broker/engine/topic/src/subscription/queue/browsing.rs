@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use magnetar_broker_message::{Entry, Expansion, Form};
+use magnetar_broker_message::{Entry, Expansion, Form, jms};
 use magnetar_proto_base::ids::Position;
 
 use super::{all_parts, has_part};
@@ -57,23 +57,29 @@ impl QueueBrowser {
         let stored = self.read(bytes_max).await?;
         let Some(last) = stored.last().map(|entry| entry.position) else { return Ok(None) };
         let key = self.key;
+        let filters = self.filters.clone();
         let waiting = self
             .topic
             .run_sync(move |Topic { subscriptions, state, .. }| {
                 let subscription = subscriptions.queue_of(key)?;
                 let cx = state.context(None);
-                let unacknowledged = |entry: Entry| Some((subscription.browsable_parts(&entry, &cx)?, entry));
+                let unacknowledged = |entry: Entry| {
+                    let parts = subscription.browsable_parts(&entry, &cx)?;
+                    let attempts =
+                        filters.as_ref().map(|filters| subscription.attempts_for(filters, entry.position));
+                    Some((parts, attempts.unwrap_or_default(), entry))
+                };
                 Ok(Vec::from_iter(stored.into_iter().filter_map(unacknowledged)))
             })
             .await?;
         let converter = self.topic.converter().await?;
         let mut messages = Vec::new();
-        for (parts, entry) in waiting {
+        for (parts, attempts, entry) in waiting {
             let entry = converter.convert_for_request(&[entry], Form::Pulsar).await?.remove(0);
             let mut verdict = None;
             if let Some(filters) = self.filters.clone() {
                 let judge = move |entry: &Entry, expansion: &mut Expansion| {
-                    filters.judge(&entry.bytes, (entry.position, None), expansion)
+                    filters.judge(&entry.bytes, (entry.position, None), &attempts, expansion)
                 };
                 verdict = Some(converter.run(entry.clone(), judge).await?);
             }
@@ -130,6 +136,7 @@ impl Subscription {
         let is_gone = self.cursor.is_acked(position)
             || entry.summary.marker_type.is_some()
             || cx.topic.is_aborted(position)
+            || jms::addressee_of(entry).is_some_and(|name| *name != *self.name)
             || self.queue().leaving.contains_key(&position.into())
             || self.dead_letters.holds(position.into());
         let is_due = entry.summary.deliver_at_time.is_none_or(|at_ms| at_ms <= cx.now_ms.cast_signed());
