@@ -25,6 +25,8 @@ use crate::scheduling::OF_TIMING;
 
 /// The property that marks a body that is not the whole, readable message. Its value is the reason.
 const UNDECODED: &str = "MagnetarUndecoded";
+/// The property with which Java's client passes a message to the application whatever its redelivery count.
+const REDELIVERY_DELAY: &str = "redeliveryDelay";
 /// The properties that describe a scheduled message in a listing, each with the stored property that has its value.
 const OF_LISTING: [(&str, &str); 2] = [("MagnetarSender", SENDER), ("MagnetarParked", PARKED)];
 
@@ -44,10 +46,22 @@ pub(crate) fn to_message(
     if fields.destination.as_ref() != Some(destination) {
         fields.original_destination = fields.destination.replace(destination.clone());
     }
+    if delivery.is_redelivered && headers.failed_attempts == 0 {
+        exempt_from_limit(fields);
+    }
     let failed_attempts = headers.failed_attempts.max(delivery.is_redelivered.into());
     fields.redelivery_count = failed_attempts.try_into().unwrap_or(i32::MAX);
     fields.broker_in_ms = headers.publish_ms.cast_signed();
     message
+}
+
+/// Keeps the client from rejecting a message for its redelivery count before the application has it. After a crash, a whole
+/// backlog is marked as redelivered, although few of its messages have been seen.
+fn exempt_from_limit(fields: &mut MessageFields) {
+    if let Ok(mut properties) = fields.properties.clone().map_or_else(|| Ok(Map::default()), Map::decode) {
+        properties.set(REDELIVERY_DELAY, Value::Long(0));
+        fields.properties = Some(properties.encode());
+    }
 }
 
 /// Returns whether a message was sent to the topic that has the name of its queue, or the other way round. ActiveMQ keeps

@@ -217,6 +217,7 @@ pub(crate) fn traits(entry: &Entry) -> Traits {
     Traits {
         priority: properties.number(Property::Priority).unwrap_or(0) as u8,
         ttl_ms: properties.string(Property::Expiration).and_then(expiration_ms),
+        closes_group: false,
     }
 }
 

@@ -4,7 +4,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use magnetar_broker_message::selector::properties::find;
-use magnetar_broker_message::{Entry, Expansion, contents};
+use magnetar_broker_message::{Entry, Expansion, contents, jms};
 use magnetar_broker_topic::{Traits, dead_letter_notes};
 use magnetar_proto_pulsar::api::{KeyValue, SingleMessageMetadata};
 use prost::Message as _;
@@ -138,6 +138,9 @@ fn properties_of(entry: &Bytes) -> Vec<KeyValue> {
 
 /// Returns the priority and the time to live of an entry by JMS's headers. A dead letter does not expire again.
 pub(crate) fn jms_traits(entry: &Entry) -> Traits {
+    if !contents::may_have_property(&entry.bytes, &[JMS_PRIORITY, JMS_EXPIRATION, jms::GROUP_SEQUENCE]) {
+        return Traits { priority: JMS_DEFAULT_PRIORITY, ..Traits::default() };
+    }
     let properties = properties_of(&entry.bytes);
     let number = |name| find(&properties, name)?.parse::<u64>().ok();
     let is_dead_letter = find(&properties, dead_letter_notes::REASON).is_some();
@@ -145,6 +148,7 @@ pub(crate) fn jms_traits(entry: &Entry) -> Traits {
     Traits {
         priority: number(JMS_PRIORITY).map_or(JMS_DEFAULT_PRIORITY, |priority| priority.min(9) as u8),
         ttl_ms: expires_ms.map(|ms| ms.saturating_sub(entry.time_ms())),
+        closes_group: find(&properties, jms::GROUP_SEQUENCE) == Some("-1"),
     }
 }
 

@@ -113,6 +113,7 @@ fn options_of(queue: &Queue, dead_letters: Option<DeadLetters>) -> QueueOptions 
         dead_letters: target.clone().filter(|_| settings.dead_letters.is_some()),
         poisoned_letters: target,
         keeps_exhausted: false,
+        expires_anywhere: settings.follows_jms,
         is_always_attached: queue.is_declared(),
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use magnetar_broker_message::selector::properties::BrokerFacts;
 use magnetar_broker_queue::neutral::Headers;
 use magnetar_broker_queue::{Delivery, LinkId, Request, Settlement};
 use magnetar_broker_topic::dispatch::key_hash;
@@ -58,8 +59,10 @@ impl Consumer {
             producer.is_some_and(|producer| producer.connection.as_deref() == Some(connection_id))
         };
         // A subscription selects whole entries, so a batch of another protocol may have unwanted messages.
-        let is_unwanted =
-            || self.selector.as_ref().is_some_and(|selector| !selector.selects(&headers.metadata));
+        let facts = BrokerFacts { publish_ms: headers.publish_ms, failed_attempts: 0 };
+        let is_unwanted = || {
+            self.selector.as_ref().is_some_and(|selector| !selector.selects_with(&headers.metadata, facts))
+        };
         outgoing::is_for_namesake(message, headers)
             || (source.is_topic() && ((self.is_no_local && is_local()) || is_unwanted()))
     }
@@ -133,6 +136,9 @@ impl Connection<'_> {
                     consumer.groups.clear();
                 }
                 fields.is_first_of_group = consumer.groups.insert(key_hash(group.as_bytes()));
+                if fields.group_sequence == -1 {
+                    consumer.groups.remove(&key_hash(group.as_bytes()));
+                }
             }
             self.transport.send(Command::MessageDispatch(MessageDispatch {
                 consumer: Some(consumer.id.clone()),
