@@ -46,7 +46,7 @@ impl MemoryLease {
 
 impl QueueLayer {
     /// Returns the lease for the record of a queue in this broker's memory.
-    pub(crate) async fn memory_lease(&self) -> Result<LeaseId, MetadataError> {
+    pub async fn memory_lease(&self) -> Result<LeaseId, MetadataError> {
         let known = &self.state.lease.lease;
         let alive =
             |lease: &Option<Arc<Lease>>| lease.clone().filter(|lease| lease.lost().now_or_never().is_none());

@@ -17,6 +17,7 @@ pub const ENCODED_MESSAGE: &str = "openwire.message";
 /// The property with the name of the only subscription that gets the message.
 pub const ADDRESSEE: &str = "magnetar.subscription";
 /// The property with the time at which the message expires, in ms since 1970.
+pub const MESSAGE_ID: &str = "JMSMessageId";
 pub const EXPIRATION: &str = "JMSExpiration";
 pub const GROUP_SEQUENCE: &str = "JMSXGroupSeq";
 /// The property that every dead letter has.

@@ -10,7 +10,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use flate2::read::ZlibDecoder;
 pub(crate) use magnetar_broker_message::jms::HEADER_BYTES_MAX;
-use magnetar_broker_message::jms::{ADDRESSEE, ENCODED_MESSAGE, GROUP_SEQUENCE, PRODUCER_NAME};
+use magnetar_broker_message::jms::{ADDRESSEE, ENCODED_MESSAGE, GROUP_SEQUENCE, MESSAGE_ID, PRODUCER_NAME};
 use magnetar_broker_queue::neutral::{
     JMS_DEFAULT_PRIORITY, JMS_DELIVERY_MODE, JMS_EXPIRATION, JMS_PRIORITY, NON_PERSISTENT,
 };
@@ -26,7 +26,6 @@ use crate::exception::{Code, Exception};
 use crate::scheduling;
 
 /// The names of the entry's properties. They are part of the stored format.
-pub(crate) const MESSAGE_ID: &str = "JMSMessageId";
 pub(crate) const CORRELATION_ID: &str = "JMSCorrelationID";
 pub(crate) const JMS_TYPE: &str = "JMSType";
 /// The property that is `text` or `bytes` if the payload is readable.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use magnetar_broker_message::jms::{self, Death, GROUP_SEQUENCE, PRODUCER_NAME};
+use magnetar_broker_message::jms::{self, Death, GROUP_SEQUENCE, MESSAGE_ID, PRODUCER_NAME};
 use magnetar_broker_message::selector::properties::find;
 use magnetar_broker_queue::Delivery;
 use magnetar_broker_queue::neutral::{
@@ -18,7 +18,7 @@ use magnetar_proto_openwire::{Map, Message, MessageKind, Value};
 use magnetar_proto_pulsar::api::KeyValue;
 
 use crate::incoming::{
-    AMQP_PREFIX, BODY_TYPE, CORRELATION_ID, JMS_TYPE, MESSAGE_ID, PLAIN_UTF8, TYPE_SUFFIX, is_reserved,
+    AMQP_PREFIX, BODY_TYPE, CORRELATION_ID, JMS_TYPE, PLAIN_UTF8, TYPE_SUFFIX, is_reserved,
 };
 use crate::names;
 use crate::scheduling::OF_TIMING;

@@ -14,7 +14,6 @@ use super::{Decoded, amqp};
 use crate::contract::Message;
 
 /// The properties in which JMS's clients for Pulsar store these headers. Selectors read them too.
-pub const JMS_MESSAGE_ID: &str = "JMSMessageId";
 pub const JMS_PRIORITY: &str = "JMSPriority";
 pub const JMS_EXPIRATION: &str = "JMSExpiration";
 pub const JMS_DELIVERY_MODE: &str = "JMSDeliveryMode";

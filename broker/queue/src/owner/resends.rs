@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use magnetar_broker_message::selector::properties::find;
-use magnetar_broker_message::{Expansion, contents};
+use magnetar_broker_message::{Expansion, contents, jms};
 use magnetar_broker_topic::accounts::{Account, Charge, Purpose};
 use magnetar_broker_topic::{Handle, TopicError};
 use ring::digest;
@@ -18,7 +18,6 @@ use ring::digest;
 use super::requests::Answer;
 use super::task::Task;
 use super::{Attempt, ClientId, Outcome, Publish};
-use crate::neutral::JMS_MESSAGE_ID;
 
 /// Number of the newest messages that are compared, and the size up to which they are read from the log.
 const MESSAGES_MAX: usize = 8_192;
@@ -36,7 +35,7 @@ pub(super) type Fingerprint = [u8; 16];
 
 fn fingerprint_of(entry: &Bytes) -> Option<Fingerprint> {
     let (metadata, payload) = contents::open_within(entry, &mut Expansion::new(READ_BYTES_MAX)).ok()?;
-    find(&metadata.properties, JMS_MESSAGE_ID)?;
+    find(&metadata.properties, jms::MESSAGE_ID)?;
     let mut hash = digest::Context::new(&digest::SHA256);
     for text in metadata.properties.iter().flat_map(|property| [&property.key, &property.value]) {
         hash.update(&(text.len() as u64).to_be_bytes());

@@ -12,7 +12,6 @@ use crate::jms::{self, Death};
 
 /// The suffix of the property in which the JMS client states the type of another property.
 const TYPE_SUFFIX: &str = "_jsmtype";
-const JMS_ID: &str = "JMSMessageId";
 const DEFAULT_PRIORITY: i64 = 4;
 
 /// The facts that the broker knows about a message, besides its metadata. JMS's dialect has headers for them.
@@ -91,7 +90,7 @@ pub fn add_jms_id(
     let index = index_in_batch.map(|index| format!(":{index}")).unwrap_or_default();
     let value =
         format!("ID:{}:{}:{}{index}", position.ledger_id.0, position.entry_id.0, partition.unwrap_or(-1));
-    message.properties.insert(0, KeyValue { key: JMS_ID.into(), value });
+    message.properties.insert(0, KeyValue { key: jms::MESSAGE_ID.into(), value });
 }
 
 fn text(text: &str) -> Value<'_> {
@@ -108,7 +107,7 @@ fn jms_value<'a>(message: &'a SingleMessageMetadata, facts: BrokerFacts, name: &
         Some(Value::Integer(property(name).and_then(|text| text.parse().ok()).unwrap_or(default)))
     };
     match name {
-        "JMSMessageID" => property(JMS_ID).map(text),
+        "JMSMessageID" => property(jms::MESSAGE_ID).map(text),
         "JMSCorrelationID" => {
             let bytes = BASE64_STANDARD.decode(property(name)?).ok()?;
             Some(Value::Text(String::from_utf8_lossy(&bytes).into_owned().into()))
