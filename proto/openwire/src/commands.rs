@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::field::{Field, Fields, Reader, Writer, structs};
+use crate::field::{Field, Fields, Reader, Writer, nested, structs};
 use crate::ids::{
     BrokerId, ConnectionId, ConsumerId, Destination, MessageId, ObjectId, ProducerId, SessionId,
     TransactionId,
@@ -178,12 +178,37 @@ structs! {
         request: i32,
         error: Option<Throwable>,
     }
+
+    /// The response to [`TransactionInfo::RECOVER`].
+    DataArrayResponse {
+        request: i32,
+        transactions: Option<Vec<TransactionId>>,
+    }
+
+    /// The durable subscriptions that ActiveMQ reports after a [`BrokerInfo`] with the property `syncDurableSubs`.
+    BrokerSubscriptionInfo {
+        broker: Option<BrokerId>,
+        broker_name: Option<String>,
+        subscriptions: Option<Vec<ListedConsumer>>,
+    }
+
+    /// A [`ConsumerInfo`] within another command.
+    ListedConsumer {
+        head: Head,
+        info: ConsumerInfo,
+    }
+}
+
+nested! {
+    ListedConsumer = 5,
 }
 
 impl TransactionInfo {
     pub const BEGIN: u8 = 0;
     pub const COMMIT_ONE_PHASE: u8 = 2;
     pub const ROLLBACK: u8 = 4;
+    /// Lists the prepared XA transactions.
+    pub const RECOVER: u8 = 5;
 }
 
 impl MessageAck {
@@ -215,6 +240,7 @@ macro_rules! embedded {
 
 embedded! {
     Head,
+    ConsumerInfo,
     DestinationInfo,
 }
 
@@ -282,4 +308,6 @@ commands! {
     MessageAck = 22,
     Response = 30,
     ExceptionResponse = 31,
+    DataArrayResponse = 33,
+    BrokerSubscriptionInfo = 92,
 }
