@@ -12,11 +12,19 @@ import org.apache.activemq.ActiveMQConnectionFactory;
 import org.apache.activemq.ActiveMQSession;
 import org.apache.activemq.ActiveMQXAConnectionFactory;
 import org.apache.activemq.command.ActiveMQDestination;
+import org.apache.activemq.command.XATransactionId;
 
 /** Runs one command from each line of its input, and prints one line with the result or the exception. */
 public class Commands {
     static final Map<String, Session> SESSIONS = new HashMap<>();
     static final Map<String, MessageConsumer> CONSUMERS = new HashMap<>();
+    /** The only XA branch, which "prepare" leaves in doubt until "decide" commits it. */
+    static final XATransactionId BRANCH = new XATransactionId();
+
+    static {
+        BRANCH.setGlobalTransactionId(new byte[] {1});
+        BRANCH.setBranchQualifier(new byte[] {1});
+    }
 
     public static void main(String[] arguments) throws Exception {
         BufferedReader input = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
@@ -43,11 +51,22 @@ public class Commands {
                 connection.start();
                 SESSIONS.put(words[1], connection.createSession(words[0].equals("transact"), Session.AUTO_ACKNOWLEDGE));
             }
+            case "close" -> ((ActiveMQSession) session).getConnection().close();
             case "commit" -> session.commit();
             case "rollback" -> session.rollback();
             case "xa" -> new ActiveMQXAConnectionFactory(words[1]).createXAConnection().createXASession().getXAResource().recover(XAResource.TMSTARTRSCAN);
+            case "prepare" -> {
+                XAConnection connection = new ActiveMQXAConnectionFactory(words[1]).createXAConnection();
+                XASession branch = connection.createXASession();
+                branch.getXAResource().start(BRANCH, XAResource.TMNOFLAGS);
+                branch.createProducer(destination(words[2])).send(branch.createTextMessage("prepared"));
+                branch.getXAResource().end(BRANCH, XAResource.TMSUCCESS);
+                branch.getXAResource().prepare(BRANCH);
+                SESSIONS.put(words[1], branch);
+            }
+            case "decide" -> ((XASession) session).getXAResource().commit(BRANCH, false);
             case "consume" -> CONSUMERS.put(words[1], session.createConsumer(destination(words[2])));
-            case "subscribe" -> CONSUMERS.put(words[1], session.createDurableSubscriber((Topic) destination(words[2]), "durable"));
+            case "subscribe" -> CONSUMERS.put(words[1], session.createDurableSubscriber((Topic) destination(words[2]), "durable", words.length > 3 ? words[3] : null, false));
             case "temporary" -> {
                 Queue queue = session.createTemporaryQueue();
                 CONSUMERS.put(words[1], session.createConsumer(queue));
@@ -55,14 +74,19 @@ public class Commands {
             }
             case "send" -> {
                 Message message = session.createTextMessage(words[3].matches("\\d+M") ? "x".repeat(Integer.parseInt(words[3].replace("M", "")) << 20) : words[3]);
+                long timeToLive = Message.DEFAULT_TIME_TO_LIVE;
                 for (int at = 4; at < words.length; at += 2) {
+                    if (words[at].equals("TimeToLive")) {
+                        timeToLive = Long.parseLong(words[at + 1]);
+                        continue;
+                    }
                     if (words[at].equals("JMSReplyTo")) {
                         message.setJMSReplyTo(destination(words[at + 1]));
                         continue;
                     }
                     message.setObjectProperty(words[at], words[at + 1].matches("\\d+") ? (Object) Integer.valueOf(words[at + 1]) : words[at + 1]);
                 }
-                session.createProducer(null).send(destination(words[2]), message);
+                session.createProducer(null).send(destination(words[2]), message, DeliveryMode.PERSISTENT, Message.DEFAULT_PRIORITY, timeToLive);
             }
             case "delete" -> ((ActiveMQConnection) ((ActiveMQSession) session).getConnection()).destroyDestination((ActiveMQDestination) destination(words[2]));
             case "fill" -> {

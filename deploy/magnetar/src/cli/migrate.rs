@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use magnetar_clients::migration::queues::{self, Endpoint, Side};
+use magnetar_clients::migration::queues::{self, Endpoint, Selection, Side};
 use magnetar_clients::migration::{self, KafkaSource, PulsarSource, Report, Source};
 use magnetar_common::topic_name::NamespaceName;
 use magnetar_tools::admin::{Output, Rest};
@@ -106,7 +106,8 @@ enum Verb {
     Failover,
     /// Copy the schema registry whose URL --from gives, with the ids of its schemas; run it again to copy later versions
     Schemas,
-    /// Move the messages of ActiveMQ's or RabbitMQ's queues, and remove them there; run it again after an interruption
+    /// Move ActiveMQ's or RabbitMQ's queues, and ActiveMQ's durable subscriptions and scheduled messages; the messages leave
+    /// the source; run it again after an interruption
     Queues(QueueArgs),
 }
 
@@ -115,11 +116,17 @@ struct QueueArgs {
     /// The URL of a broker's OpenWire port for ActiveMQ's messages, or of its AMQP port for RabbitMQ's
     #[arg(long, value_name = "URL")]
     to: String,
-    /// A queue to move; repeat the flag for more [default: all queues]
+    /// A queue to move; repeat the flag for more [default: everything, unless --subscriptions or --scheduled is given]
     #[arg(long = "queue", value_name = "NAME")]
     queues: Vec<String>,
-    /// The http:// or https:// URL of RabbitMQ's management API, which lists its queues
-    #[arg(long, value_name = "URL", conflicts_with = "queues")]
+    /// Move ActiveMQ's durable subscriptions, and besides them only what --queue and --scheduled select
+    #[arg(long)]
+    subscriptions: bool,
+    /// Move ActiveMQ's scheduled messages, and besides them only what --queue and --subscriptions select
+    #[arg(long)]
+    scheduled: bool,
+    /// The http:// or https:// URL of RabbitMQ's management API, which lists its queues and counts their messages
+    #[arg(long, value_name = "URL")]
     source_api: Option<String>,
 }
 
@@ -151,9 +158,15 @@ async fn move_queues(own: QueueArgs, args: Args) -> Result<()> {
     let from = Endpoint::new(Side::Source, &url, &login)?;
     let to = Endpoint::new(Side::Target(args.namespace), &own.to, &args.login)?;
     let api = own.source_api.map(|url| Rest::of_source(&url, login)).transpose()?;
-    let outcome = queues::run(&from, &to, own.queues, api).await?;
+    let selection =
+        Selection { queues: own.queues, subscriptions: own.subscriptions, scheduled: own.scheduled };
+    let outcome = queues::run(&from, &to, &selection, api).await?;
     let is_json = matches!(args.output, Output::Json);
-    output::print(&if is_json { serde_json::to_string_pretty(&outcome)? } else { outcome.to_string() })?;
+    output::print(&if is_json {
+        serde_json::to_string_pretty(&outcome.to_json())?
+    } else {
+        outcome.to_string()
+    })?;
     outcome.check()
 }
 
