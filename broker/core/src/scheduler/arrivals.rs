@@ -60,7 +60,8 @@ struct Known {
 
 impl Arrivals {
     /// Stores the entries that the topic does not have yet, and returns how many of the first entries it then has. That is at
-    /// least one. `append` sends an entry, and returns the future of its receipt. The call must not be cancelled.
+    /// least one, and an error is about the first entry. `append` sends an entry, and returns the future of its receipt. It must
+    /// store none behind one that has failed, unless that alone was refused. The call must not be cancelled.
     pub async fn store<E, Sending, Receipt>(
         &self,
         topic: &Handle,

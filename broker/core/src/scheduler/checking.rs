@@ -11,8 +11,8 @@ use magnetar_broker_topic::Timer;
 use magnetar_proto_base::ids::Position;
 
 use super::{
-    CheckBack, HeldMessage, Host, RETRY_DELAY, SUBSCRIPTION, Schedule, WORKING_BYTES_MAX, WORKING_MAX,
-    acks_of,
+    CheckBack, FAILURES, HeldMessage, Host, RETRY_DELAY, SUBSCRIPTION, Schedule, WORKING_BYTES_MAX,
+    WORKING_MAX, acks_of,
 };
 use crate::client::ClientError;
 
@@ -26,9 +26,18 @@ struct Later {
 }
 
 impl Schedule {
-    pub(super) async fn check_when_due(&self, host: &impl Host) -> Result<Infallible, ClientError> {
+    pub(super) async fn keep_checking(&self, host: &impl Host) {
+        loop {
+            let Err(error) = self.check_when_due(host).await;
+            tracing::debug!(topic = %self.log.name, %error, "could not consume a log of half messages; retrying");
+            self.note_doubt(host);
+            host.messaging().node.clock.sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn check_when_due(&self, host: &impl Host) -> Result<Infallible, ClientError> {
         let clock = &host.messaging().node.clock;
-        let mut consumer = self.consume(host.messaging()).await?;
+        let mut consumer = self.log.consume(host.messaging()).await?;
         // The subscription's limit on unacknowledged messages bounds the map.
         let mut later = BTreeMap::<(Duration, Position), u32>::new();
         let mut timer = Timer::new(Arc::clone(clock));
@@ -37,7 +46,7 @@ impl Schedule {
         let begin = |position, stored: Option<Bytes>, checks| async move {
             let bytes = stored.as_ref().map_or(UNREAD_BYTES, Bytes::len);
             let again = self.check(host, position, stored, checks).await.unwrap_or_else(|error| {
-                self.note_failure(host, &error);
+                FAILURES.failed(clock.now(), self.log.name.as_str(), &error);
                 Some(Later { delay: RETRY_DELAY, checks })
             });
             (position, bytes, again)
@@ -86,11 +95,11 @@ impl Schedule {
         let turn = self.turns.lock(&position).await;
         let message = match stored {
             None => self.read(position).await?,
-            Some(_) if !self.are_held(vec![position]).await?[0] => None,
+            Some(_) if !self.log.are_held(vec![position]).await?[0] => None,
             Some(stored) => {
-                let parsed = HeldMessage::parse(&self.name, position, stored);
+                let parsed = HeldMessage::parse(&self.log.name, position, stored);
                 if parsed.is_none() {
-                    self.skip(position).await?;
+                    tracing::warn!(topic = %self.log.name, %position, "keeping an entry that is no held message; only brokers may write to this topic");
                 }
                 parsed
             }
@@ -109,7 +118,7 @@ impl Schedule {
             }
             CheckBack::GiveUp(undecided) => {
                 let _turn = self.turns.lock(&position).await;
-                if self.are_held(vec![position]).await?[0] {
+                if self.log.are_held(vec![position]).await?[0] {
                     self.release(host, std::slice::from_ref(&undecided)).await?;
                     self.finish(position, false).await?;
                     tracing::warn!(topic = %message.target, moved_to = %undecided.target, "no producer has decided a half message; giving it up");
@@ -122,7 +131,8 @@ impl Schedule {
     async fn save_checks(&self, position: Position, count: u32) -> Result<(), ClientError> {
         if self.state.lock().note_checks(position, count) {
             let state = Arc::clone(&self.state);
-            self.topic
+            self.log
+                .topic
                 .acknowledge_and_save(SUBSCRIPTION, acks_of(Vec::new()), move || state.lock().encode())
                 .await?;
         }

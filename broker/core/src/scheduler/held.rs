@@ -6,7 +6,7 @@ use bytes::Bytes;
 use magnetar_broker_cluster::node::Node;
 use magnetar_broker_message::contents;
 use magnetar_broker_message::selector::properties::find;
-use magnetar_broker_metadata::access::{LostAccess, Permission, Scope, StoredCaller};
+use magnetar_broker_metadata::access::{LostAccess, StoredCaller};
 use magnetar_broker_metadata::namespace::internal_topics::PARKED_TOPIC;
 use magnetar_broker_topic::dead_letter_notes as notes;
 use magnetar_common::topic_name::{Domain, TopicName};
@@ -14,7 +14,7 @@ use magnetar_proto_base::ids::Position;
 use magnetar_proto_pulsar::api::{KeyValue, MessageMetadata};
 use magnetar_proto_pulsar::entry;
 
-use super::Log;
+use super::{Log, Sender};
 use crate::client::ClientError;
 
 /// The names of the properties are part of the stored format. Only the id stays in a released message.
@@ -71,6 +71,11 @@ impl HeldMessage {
         self.property(INCARNATION)?.parse().ok()
     }
 
+    /// Returns the time at which the message is due in ms since 1970, unless it is overdue.
+    pub(super) fn due_ms(&self) -> Option<u64> {
+        self.metadata.deliver_at_time.map(|due_ms| due_ms.max(0).unsigned_abs())
+    }
+
     /// Returns whether the message was committed, and its first release has failed.
     pub(super) fn is_overdue(&self) -> bool {
         self.metadata.deliver_at_time.is_none()
@@ -78,10 +83,7 @@ impl HeldMessage {
 
     /// Returns the time before which no broker can have released the message, in ms since 1970.
     pub(super) fn earliest_release_ms(&self, log: Log) -> u64 {
-        match self.metadata.deliver_at_time {
-            Some(due_ms) if log == Log::Delayed => due_ms.max(0).unsigned_abs(),
-            _ => self.metadata.publish_time,
-        }
+        self.due_ms().filter(|_| log == Log::Delayed).unwrap_or(self.metadata.publish_time)
     }
 
     /// Returns the entry for the message's target.
@@ -97,14 +99,12 @@ impl HeldMessage {
         entry::build(&MessageMetadata { deliver_at_time: None, ..self.metadata.clone() }, &self.payload)
     }
 
-    /// Returns the reason why the message's sender must not send it now. Retries and half messages have no sender, because a
-    /// broker or a commit sends them.
-    pub(super) async fn lost_access(&self, node: &Node) -> Result<Option<LostAccess>, ClientError> {
-        let Some(sender) = self.property(SENDER) else { return Ok(None) };
+    /// Retries and half messages have no sender, because a broker or a commit sends them.
+    pub(super) fn sender(&self) -> Option<Sender> {
         // A sender that cannot be read has no known permission, so its message is kept for an administrator.
-        let sender = serde_json::from_str(sender).unwrap_or_else(|_| StoredCaller::of_role(None, 0));
-        let permission = Permission::Produce(Scope::Topic(self.target.without_partition()));
-        Ok(node.access.lost_access(&sender, &permission).await?)
+        let login =
+            serde_json::from_str(self.property(SENDER)?).unwrap_or_else(|_| StoredCaller::of_role(None, 0));
+        Some(Sender { login, topic: self.target.without_partition() })
     }
 
     /// Returns the message as a dead letter for [`PARKED_TOPIC`], with the notes by which an administrator can replay it.

@@ -21,14 +21,18 @@ use serde_json::{Map, Value, json};
 
 use super::Host;
 use super::held::{ID, INCARNATION, SENDER, TARGET};
+use super::lanes::WAITING_MAX;
 use crate::client::ClientError;
 
 /// The kind of the holding logs in the keys of their records. It is part of the stored format.
 pub const HOLDING_LOGS: &str = "rocketmq";
 const INACTIVITY_POLICY: &str = "inactive_topic_policies";
 const PAGE_RECORDS: usize = 1_000;
-/// Maximum number of a log's messages that are due and wait for their target or for a producer's decision.
-const DUE_MAX: u32 = 50_000;
+/// The policies that limit a log's messages that are due and wait.
+const UNACKNOWLEDGED_POLICIES: [&str; 2] =
+    ["max_unacked_messages_per_consumer", "max_unacked_messages_per_subscription"];
+/// Maximum number of half messages that wait for a producer's decision. Release 0.3.0 has stored this limit for every log.
+const UNDECIDED_MAX: usize = 50_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Log {
@@ -50,6 +54,10 @@ impl Log {
 
     pub fn topic(self, namespace: &NamespaceName) -> TopicName {
         TopicName::new(Domain::Persistent, namespace.clone(), self.name()).expect("the name is a constant")
+    }
+
+    pub fn policies(self) -> Map<String, Value> {
+        policies_with(if self == Log::Half { UNDECIDED_MAX } else { WAITING_MAX })
     }
 }
 
@@ -139,21 +147,46 @@ pub async fn announce(node: &Node, log: &TopicName, kind: &str) -> Result<(), St
     Ok(())
 }
 
-/// Returns the policies of a holding log. They keep the namespace's policies from delivering or removing its entries
-/// early, and from throttling or rejecting its only consumer.
+/// Returns the policies of a log whose messages are released at their times. They keep the namespace's policies from delivering
+/// or removing its entries early, and from throttling or rejecting its only consumer.
 pub fn policies() -> Map<String, Value> {
+    policies_with(WAITING_MAX)
+}
+
+fn policies_with(unacknowledged_max: usize) -> Map<String, Value> {
     let unlimited_rate = json!({ "dispatchThrottlingRateInMsg": -1, "dispatchThrottlingRateInByte": -1 });
     let mut policies = keeping_policies();
     policies.extend([
         ("retention_policies".into(), json!({ "retentionTimeInMinutes": 0, "retentionSizeInMB": 0 })),
         ("delayed_delivery_policies".into(), json!({ "active": true, "tickTime": 1_000 })),
-        ("max_unacked_messages_per_consumer".into(), json!(DUE_MAX)),
-        ("max_unacked_messages_per_subscription".into(), json!(DUE_MAX)),
         ("topicDispatchRate".into(), unlimited_rate.clone()),
         ("subscriptionDispatchRate".into(), unlimited_rate),
         ("subscription_types_enabled".into(), json!(["Shared"])),
     ]);
+    for name in UNACKNOWLEDGED_POLICIES {
+        policies.insert(name.into(), json!(unacknowledged_max));
+    }
     policies
+}
+
+/// Gives a log of release 0.3.0 the limits of [`policies`]. With its own, one refusing target would soon hold up the others.
+#[magnetar_common::boxed]
+pub(super) async fn raise_limits(node: &Node, log: &TopicName) -> Result<(), StoreError> {
+    let own = node.policies.own(log).await?;
+    if with_raised_limits(&own) == *own {
+        return Ok(());
+    }
+    node.store.update_topic_policies(log, |own| *own = with_raised_limits(own)).await
+}
+
+fn with_raised_limits(policies: &Map<String, Value>) -> Map<String, Value> {
+    let mut raised = policies.clone();
+    for name in UNACKNOWLEDGED_POLICIES {
+        if policies.get(name) == Some(&json!(UNDECIDED_MAX)) {
+            raised.insert(name.into(), json!(WAITING_MAX));
+        }
+    }
+    raised
 }
 
 /// Returns the policies of a topic whose backlog no policy of its namespace may remove.
@@ -283,6 +316,13 @@ mod tests {
     use magnetar_broker_topic::testing::World;
 
     use super::*;
+
+    #[test]
+    fn only_the_old_limits_of_a_log_are_raised() {
+        assert_eq!(with_raised_limits(&policies_with(UNDECIDED_MAX)), policies());
+        assert_eq!(with_raised_limits(&policies_with(7)), policies_with(7));
+        assert_eq!(with_raised_limits(&Map::new()), Map::new());
+    }
 
     #[tokio::test]
     async fn a_log_and_its_target_stay_known_in_an_outage_that_follows_a_change_of_policies() {

@@ -1,249 +1,213 @@
-//! Consumes the log of delayed messages, and releases each target's messages in the order in which they became due.
+//! Releases and parks the messages of a holding log. The target's owner recognises a repeated release by the message's id.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::convert::Infallible;
+use std::sync::atomic::Ordering;
 
-use futures::stream::{FuturesUnordered, StreamExt};
+use bytes::Bytes;
+use futures::future::{BoxFuture, join_all};
+use magnetar_broker_topic::dead_letter_notes;
 use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::ids::Position;
-use tokio::sync::Semaphore;
 
-use super::{HeldMessage, Host, RETRY_DELAY, Schedule, WORKING_BYTES_MAX, WORKING_MAX};
-use crate::client::ClientError;
+use super::{
+    CLOCK_SKEW_MS, Checked, Due, HeldMessage, Host, Log, Rank, Release, Schedule, Sender, Source, Verdict,
+    Verdicts, logs,
+};
 
-/// Maximum number of targets whose messages are read again at a time, and the size from which no more are read for one.
-const REREADING_MAX: usize = 8;
-const REREAD_BYTES_MAX: usize = 1 << 20;
+/// Maximum number of entries of one release. They must fit into one packet between brokers.
+const RELEASED_MAX: usize = 128;
 
-/// The due messages of one target that wait for the release of its earlier ones.
-#[derive(Default)]
-struct Lane {
-    /// The messages that wait since a failure. They are read again, so a failing target holds no payloads. The subscription's
-    /// limit on unacknowledged messages bounds their number.
-    postponed: VecDeque<Position>,
-    /// The messages that wait while nothing has failed.
-    loaded: Vec<HeldMessage>,
-    has_failed: bool,
+/// The log of delayed messages, as the runner sees it.
+pub(super) struct Delayed<'a, H> {
+    pub(super) schedule: &'a Schedule,
+    pub(super) host: &'a H,
 }
 
-/// The messages of one attempt.
-enum Batch {
-    Loaded(Vec<HeldMessage>),
-    Postponed { positions: Vec<Position>, waits: bool },
-}
+impl<H: Host> Source for Delayed<'_, H> {
+    type Target = TopicName;
+    type Message = HeldMessage;
+    type Error = H::Error;
 
-/// The outcome of one attempt.
-struct Attempt {
-    target: TopicName,
-    /// The number and the size of the messages that the attempt was given in memory.
-    freed: (usize, usize),
-    /// The messages that are still held, in their order.
-    left: Vec<Position>,
-    failure: Option<Failure>,
-}
+    const SORTS_BACKLOG: bool = false;
 
-#[derive(PartialEq, Eq)]
-enum Failure {
-    OfTarget,
-    /// The message is larger than the target now allows, so the later ones need not wait for it.
-    OfFirstMessage,
-}
+    fn parse(&self, position: Position, stored: Bytes) -> Option<Due<TopicName, HeldMessage>> {
+        let message = HeldMessage::parse(&self.schedule.log.name, position, stored)?;
+        // A committed or parked message has no time, and follows those that wait already.
+        let due_ms = message.due_ms().unwrap_or_else(|| self.host.messaging().node.clock.unix_ms());
+        let rank = Rank { due_ms, first_position: position, position };
+        Some(Due { target: message.target.clone(), rank, message })
+    }
 
-fn bytes_of(messages: &[HeldMessage]) -> usize {
-    messages.iter().map(|message| message.stored.len()).sum()
-}
+    fn sender_of(&self, message: &HeldMessage) -> Option<Sender> {
+        message.sender()
+    }
 
-impl Lane {
-    /// Takes back what an attempt has left, and returns the next attempt's messages, if there are any.
-    fn after(&mut self, attempt: &Attempt) -> Option<Batch> {
-        self.has_failed |= attempt.failure.is_some() || !attempt.left.is_empty();
-        if !self.has_failed {
-            return (!self.loaded.is_empty()).then(|| Batch::Loaded(std::mem::take(&mut self.loaded)));
-        }
-        self.postponed.extend(self.loaded.drain(..).map(|message| message.position));
-        for position in attempt.left.iter().rev() {
-            self.postponed.push_front(*position);
-        }
-        if attempt.failure == Some(Failure::OfFirstMessage) && !attempt.left.is_empty() {
-            self.postponed.rotate_left(1);
-        }
-        let positions = Vec::from_iter(self.postponed.drain(..self.postponed.len().min(WORKING_MAX)));
-        (!positions.is_empty()).then_some(Batch::Postponed { positions, waits: attempt.failure.is_some() })
+    fn prepare(&self) -> BoxFuture<'_, Result<(), H::Error>> {
+        self.schedule.note_doubt(self.host);
+        Box::pin(async { Ok(()) })
+    }
+
+    fn release<'a>(
+        &'a self,
+        _: &'a TopicName,
+        messages: Vec<Checked<HeldMessage>>,
+        verdicts: &'a mut Verdicts,
+    ) -> BoxFuture<'a, Result<(), H::Error>> {
+        Box::pin(self.schedule.release_due(self.host, messages, verdicts))
     }
 }
 
-/// The lanes of all target topics. Each has one attempt in progress.
-#[derive(Default)]
-struct Lanes {
-    by_target: BTreeMap<TopicName, Lane>,
-    loaded_count: usize,
-    loaded_bytes: usize,
+/// The state of one attempt.
+struct Progress<'a, H: Host> {
+    /// The messages that need no retry once their entries are acknowledged.
+    passed_on: Vec<Position>,
+    verdicts: &'a mut Verdicts,
+    last_error: Option<H::Error>,
 }
 
-impl Lanes {
-    /// Adds a message that is due. Returns the first attempt of a new lane.
-    fn add(&mut self, message: HeldMessage) -> Option<(TopicName, Batch)> {
-        let lane = self.by_target.get_mut(&message.target);
-        if lane.as_ref().is_none_or(|lane| !lane.has_failed) {
-            self.loaded_count += 1;
-            self.loaded_bytes += message.stored.len();
+impl<H: Host> Progress<'_, H> {
+    /// Notes why a message was not stored, and returns whether later ones may pass it.
+    fn note_error(&mut self, position: Position, error: H::Error) -> bool {
+        let is_refused = H::refuses_one_message(&error);
+        if is_refused {
+            self.verdicts.insert(position, Verdict::Refused);
         }
-        match lane {
-            Some(lane) if lane.has_failed => lane.postponed.push_back(message.position),
-            Some(lane) => lane.loaded.push(message),
-            None => {
-                let target = message.target.clone();
-                self.by_target.insert(target.clone(), Lane::default());
-                return Some((target, Batch::Loaded(vec![message])));
-            }
-        }
-        None
-    }
-
-    /// Records the end of an attempt. Returns the lane's next attempt, if it has one.
-    fn after(&mut self, attempt: Attempt) -> Option<(TopicName, Batch)> {
-        let lane = self.by_target.get_mut(&attempt.target).expect("a lane stays until its attempt has ended");
-        let waiting_count = lane.loaded.len();
-        let waiting_bytes = bytes_of(&lane.loaded);
-        let next = lane.after(&attempt);
-        self.loaded_count -= attempt.freed.0;
-        self.loaded_bytes -= attempt.freed.1;
-        if lane.has_failed {
-            self.loaded_count -= waiting_count;
-            self.loaded_bytes -= waiting_bytes;
-        }
-        if next.is_none() {
-            self.by_target.remove(&attempt.target);
-        }
-        Some((attempt.target, next?))
+        self.last_error = Some(error);
+        is_refused
     }
 }
 
 impl Schedule {
-    pub(super) async fn release_when_due(&self, host: &impl Host) -> Result<Infallible, ClientError> {
-        let mut consumer = self.consume(host.messaging()).await?;
-        let rereading = Semaphore::new(REREADING_MAX);
-        let mut lanes = Lanes::default();
-        let mut attempts = FuturesUnordered::new();
-        let mut skips = FuturesUnordered::new();
-        loop {
-            let has_room =
-                lanes.loaded_count + skips.len() < WORKING_MAX && lanes.loaded_bytes < WORKING_BYTES_MAX;
-            let next = tokio::select! {
-                biased;
-                Some(attempt) = attempts.next() => lanes.after(attempt),
-                Some(skipped) = skips.next() => {
-                    skipped?;
-                    None
-                }
-                delivery = consumer.receive(), if has_room => {
-                    let delivery = delivery?;
-                    let position = delivery.position;
-                    consumer.grant(1);
-                    let Some(message) = HeldMessage::parse(&self.name, position, delivery.bytes) else {
-                        skips.push(self.skip(position));
-                        continue;
-                    };
-                    lanes.add(message)
-                }
-            };
-            if let Some((target, batch)) = next {
-                attempts.push(self.attempt(host, target, batch, &rereading));
-            }
-        }
-    }
-
-    async fn attempt<H: Host>(
+    /// Releases or parks the messages that nobody has recalled, and then acknowledges their entries.
+    async fn release_due<H: Host>(
         &self,
         host: &H,
-        target: TopicName,
-        batch: Batch,
-        rereading: &Semaphore,
-    ) -> Attempt {
-        let mut attempt = Attempt { target, freed: (0, 0), left: Vec::new(), failure: None };
-        let mut first_bytes = 0;
-        let released = match batch {
-            Batch::Loaded(messages) => {
-                attempt.freed = (messages.len(), bytes_of(&messages));
-                attempt.left = messages.iter().map(|message| message.position).collect();
-                self.release_held(host, messages, &mut attempt.left).await
-            }
-            Batch::Postponed { positions, waits } => {
-                if waits {
-                    host.messaging().node.clock.sleep(RETRY_DELAY).await;
-                }
-                let _turn = rereading.acquire().await;
-                attempt.left = positions;
-                // After a failure, one message is enough to find out whether the target works again.
-                match self.read_again(&mut attempt.left, if waits { 1 } else { REREAD_BYTES_MAX }).await {
-                    Ok(messages) => {
-                        if let ([only], true) = (&messages[..], waits) {
-                            first_bytes = only.stored.len();
-                        }
-                        self.release_held(host, messages, &mut attempt.left).await
-                    }
-                    Err(error) => Err(error.into()),
-                }
-            }
-        };
-        if let Err(error) = released {
-            self.note_failure(host, &error);
-            let policies = host.messaging().node.policies.of(&attempt.target).await;
-            let bytes_max = policies.ok().and_then(|policies| policies.message_bytes_max);
-            let is_of_message = bytes_max.is_some_and(|bytes_max| first_bytes > bytes_max);
-            attempt.failure = Some(if is_of_message { Failure::OfFirstMessage } else { Failure::OfTarget });
-        }
-        attempt
-    }
-
-    /// Reads the first messages until they have `bytes_max`, and removes those from `positions` that are no longer held.
-    async fn read_again(
-        &self,
-        positions: &mut Vec<Position>,
-        bytes_max: usize,
-    ) -> Result<Vec<HeldMessage>, ClientError> {
-        let mut messages = Vec::new();
-        while let Some(&position) = positions.get(messages.len()).filter(|_| bytes_of(&messages) < bytes_max)
-        {
-            match self.read(position).await? {
-                Some(message) => messages.push(message),
-                None => _ = positions.remove(messages.len()),
-            }
-        }
-        Ok(messages)
-    }
-
-    /// Releases the messages that nobody has recalled, and removes each from `left` that needs no retry.
-    async fn release_held<H: Host>(
-        &self,
-        host: &H,
-        mut messages: Vec<HeldMessage>,
-        left: &mut Vec<Position>,
+        messages: Vec<Checked<HeldMessage>>,
+        verdicts: &mut Verdicts,
     ) -> Result<(), H::Error> {
+        let node = &host.messaging().node;
+        let mut positions = Vec::new();
         let mut turns = Vec::new();
-        for message in &messages {
+        for Checked { message, .. } in &messages {
+            positions.push(message.position);
             turns.push(self.turns.lock(&message.position).await);
         }
-        let mut are_held =
-            self.are_held(messages.iter().map(|message| message.position).collect()).await?.into_iter();
-        for recalled in messages.extract_if(.., |_| are_held.next() == Some(false)) {
-            left.retain(|position| *position != recalled.position);
-        }
-        if !host.messaging().node.ownership.is_owned(&self.name) {
+        let are_held = self.log.are_held(positions).await?;
+        if !node.ownership.is_owned(&self.log.name) {
             // A new owner may have accepted a recall. It has then fenced the cursor, so this write fails.
-            self.acknowledge(Vec::new()).await?;
+            self.log.acknowledge(Vec::new()).await?;
         }
-        let mut done = 0;
-        let mut outcome = Ok(());
-        while done < messages.len() && outcome.is_ok() {
-            outcome = self.release(host, &messages[done..]).await.map(|count| done += count);
+        let mut progress = Progress::<H> { passed_on: Vec::new(), verdicts, last_error: None };
+        let mut permitted = Vec::new();
+        let mut parked = Vec::new();
+        for (Checked { message, lost_access }, is_held) in messages.into_iter().zip(are_held) {
+            if !is_held {
+                progress.verdicts.insert(message.position, Verdict::Ended);
+            } else if let Some(lost) = lost_access {
+                if message.has_target(node).await? {
+                    parked.push(message.parked(&lost));
+                } else {
+                    progress.passed_on.push(message.position);
+                }
+            } else {
+                permitted.push(message);
+            }
         }
-        if done > 0 {
+        park(host, &parked, &mut progress).await;
+        self.release_in_order(host, &permitted, &mut progress).await;
+        if !progress.passed_on.is_empty() {
             crash_points::reached(CrashPoint::HeldMessageReleased).await;
-            self.acknowledge(left[..done].to_vec()).await?;
-            left.drain(..done);
+            self.log.acknowledge(progress.passed_on.clone()).await?;
+            for position in &progress.passed_on {
+                progress.verdicts.insert(*position, Verdict::Ended);
+            }
         }
-        outcome
+        progress.last_error.map_or(Ok(()), Err)
+    }
+
+    /// Releases messages until their target takes no more.
+    async fn release_in_order<H: Host>(
+        &self,
+        host: &H,
+        messages: &[HeldMessage],
+        progress: &mut Progress<'_, H>,
+    ) {
+        let mut next = 0;
+        let mut end = messages.len();
+        while next < messages.len() {
+            let released = self.release(host, &messages[next..end]).await;
+            match released {
+                Ok(count) => {
+                    for message in &messages[next..next + count] {
+                        progress.passed_on.push(message.position);
+                    }
+                    next += count;
+                    end = messages.len();
+                }
+                Err(error) => {
+                    if !progress.note_error(messages[next].position, error) {
+                        return;
+                    }
+                    next += 1;
+                    // A run of refused messages would otherwise be sent again for each of them.
+                    end = next + 1;
+                }
+            }
+        }
+    }
+
+    /// Appends the first messages to their common target, and returns how many need no retry. That is at least one, and an error
+    /// is about the first message.
+    pub(super) async fn release<H: Host>(
+        &self,
+        host: &H,
+        messages: &[HeldMessage],
+    ) -> Result<usize, H::Error> {
+        let first = &messages[0];
+        // A message without an id goes alone, because a repeated release would not be recognised.
+        let is_alike = |next: &&HeldMessage| {
+            first.id().is_some() && next.id().is_some() && next.incarnation() == first.incarnation()
+        };
+        let messages =
+            &messages[..1 + messages[1..].iter().take(RELEASED_MAX - 1).take_while(is_alike).count()];
+        if !first.has_target(&host.messaging().node).await? {
+            tracing::debug!(topic = %first.target, "dropping held messages, because their topic was deleted");
+            return Ok(messages.len());
+        }
+        let now_ms = host.messaging().node.clock.unix_ms();
+        let earliest_ms =
+            messages.iter().map(|message| message.earliest_release_ms(self.kind)).min().unwrap_or(0);
+        let release = Release {
+            entries: messages.iter().map(|message| message.released(now_ms)).collect(),
+            ids: messages.iter().map(HeldMessage::id).collect(),
+            since_ms: earliest_ms.saturating_sub(CLOCK_SKEW_MS),
+            may_be_repeated: messages.iter().any(HeldMessage::is_overdue)
+                || earliest_ms <= self.doubtful_until_ms.load(Ordering::Relaxed),
+        };
+        let stored = host.release(&first.target, release).await;
+        if !stored.as_ref().is_ok_and(|count| *count == messages.len()) {
+            self.note_doubt(host);
+        }
+        stored
+    }
+}
+
+/// Holds messages again for the topic of parked messages, so that a failure there delays no message of their old target.
+async fn park<H: Host>(host: &H, parked: &[HeldMessage], progress: &mut Progress<'_, H>) {
+    let mut appends = Vec::new();
+    for message in parked {
+        appends.push(logs::append(host, Log::Delayed, &message.target, None, message.overdue()));
+    }
+    let results = join_all(appends).await;
+    let count = results.iter().filter(|result| result.is_ok()).count();
+    for (message, result) in parked.iter().zip(results) {
+        match result {
+            Ok(_) => progress.passed_on.push(message.position),
+            Err(error) => _ = progress.note_error(message.position, error),
+        }
+    }
+    if count > 0 {
+        let reason = parked[0].property(dead_letter_notes::REASON);
+        tracing::warn!(topic = %parked[0].target, count, reason, "parked delayed messages; an administrator can replay or skip them");
     }
 }

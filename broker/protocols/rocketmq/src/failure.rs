@@ -65,7 +65,7 @@ impl From<ClientError> for Failure {
             ClientError::Topic(TopicError::BacklogFull { .. } | TopicError::ProducerBusy { .. }) => {
                 Kind::Full
             }
-            ClientError::TooLarge { .. } => Kind::TooLarge,
+            ClientError::TooLarge { .. } | ClientError::Topic(TopicError::TooLarge(_)) => Kind::TooLarge,
             ClientError::SchemaRequired
             | ClientError::Load(LoadError::InvalidName(_))
             | ClientError::Store(StoreError::Invalid(_))

@@ -50,6 +50,10 @@ impl Host for RocketMqBroker {
         &self.state.known_logs
     }
 
+    fn refuses_one_message(failure: &Failure) -> bool {
+        failure.kind == Kind::TooLarge
+    }
+
     fn check_interval(&self) -> Duration {
         self.timing().check_interval
     }
@@ -86,7 +90,8 @@ impl Host for RocketMqBroker {
         let after = self.timing().check_interval;
         let decode =
             |stored: &Bytes, expansion: &mut Expansion| entries::decode(stored, expansion).pop().flatten();
-        let Some(mut message) = schedule.topic.converter().await?.run(half.stored.clone(), decode).await?
+        let Some(mut message) =
+            schedule.log.topic.converter().await?.run(half.stored.clone(), decode).await?
         else {
             return Ok(CheckBack::Again { after, counts: false });
         };
@@ -168,7 +173,7 @@ impl RocketMqBroker {
         if decision == Decision::Contradicting {
             let first = if releases { "rolled back or given up" } else { "committed" };
             tracing::warn!(
-                log = schedule.topic.name(),
+                log = schedule.log.topic.name(),
                 position = %position_of(held), ?id,
                 first,
                 "a producer has contradicted the outcome of a half message; the first \

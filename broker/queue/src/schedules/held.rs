@@ -3,11 +3,12 @@
 //! An entry is the message, with its next time as the delivery time and a [`Schedule`] in one property.
 
 use bytes::Bytes;
+use magnetar_broker_core::scheduler::{Rank, Sender};
 use magnetar_broker_message::contents;
 use magnetar_broker_message::selector::properties::find;
 use magnetar_broker_metadata::access::{Caller, StoredCaller};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
-use magnetar_proto_base::ids::Position;
+use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use magnetar_proto_pulsar::api::{KeyValue, MessageMetadata};
 use magnetar_proto_pulsar::entry;
 use serde::{Deserialize, Serialize};
@@ -110,24 +111,12 @@ impl Schedule {
             None => self.next.due_ms,
         }
     }
-
-    pub(super) fn login(&self) -> StoredCaller {
-        self.login.clone().unwrap_or_else(|| StoredCaller::of_role(self.sender.as_deref(), self.sent_ms))
-    }
-}
-
-/// The place of an occurrence in the order of its target's messages. It stays the same when its entry is written again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Rank {
-    due_ms: u64,
-    pub(super) first_position: (u64, u64),
 }
 
 pub(super) struct Held {
     pub(super) position: Position,
-    pub(super) stored_bytes: usize,
-    /// The time at which the log passes the entry to the runner, in ms since 1970.
-    pub(super) deliver_at_ms: u64,
+    /// The topic that has the target's permissions.
+    topic: TopicName,
     pub(super) schedule: Schedule,
     /// The message without its schedule.
     metadata: MessageMetadata,
@@ -139,24 +128,26 @@ impl Scheduling<'_> {
     pub fn entry_for(&self, entry: &Bytes, queue: &Queue) -> Result<Bytes, QueueError> {
         let (metadata, payload) = contents::open(entry).map_err(|error| ErrorCode::Refused.because(error))?;
         let is_there = |name: &&&str| find(&metadata.properties, name).is_some();
+        let timing = self.timing.to_stored()?;
+        let next = timing.first(self.now_ms)?;
         let schedule = Schedule {
             id: self.id.to_owned(),
             sender: self.sender.principal().map(str::to_owned),
             login: self.sender.principal().map(|_| StoredCaller::of(self.sender)),
             target: Target::of(queue),
             sent_ms: self.now_ms,
-            timing: self.timing.clone(),
+            timing,
             passing_properties: self
                 .passing_properties
                 .iter()
                 .filter(is_there)
                 .map(|name| (*name).to_owned())
                 .collect(),
-            next: self.timing.first(self.now_ms)?,
+            next,
             first_position: None,
             parking: None,
         };
-        Ok(build(without_own_properties(metadata), &payload, &schedule, 0, self.now_ms))
+        Ok(build(without_own_properties(metadata), &payload, &schedule, self.now_ms))
     }
 }
 
@@ -167,14 +158,8 @@ fn without_own_properties(mut metadata: MessageMetadata) -> MessageMetadata {
     MessageMetadata { deliver_at_time: None, ..metadata }
 }
 
-fn build(
-    mut metadata: MessageMetadata,
-    payload: &[u8],
-    schedule: &Schedule,
-    earliest_ms: u64,
-    now_ms: u64,
-) -> Bytes {
-    let at_ms = schedule.next.due_ms.max(earliest_ms).min(now_ms + ENTRY_AGE_MS_MAX);
+fn build(mut metadata: MessageMetadata, payload: &[u8], schedule: &Schedule, now_ms: u64) -> Bytes {
+    let at_ms = schedule.next.due_ms.min(now_ms + ENTRY_AGE_MS_MAX);
     let value = serde_json::to_string(schedule).expect("a schedule has only text and numbers");
     metadata.properties.push(KeyValue { key: SCHEDULE.into(), value });
     entry::build(&MessageMetadata { deliver_at_time: Some(at_ms.cast_signed()), ..metadata }, payload)
@@ -182,28 +167,35 @@ fn build(
 
 impl Held {
     /// Returns `None` for an entry that no broker has written.
-    pub(super) fn parse(position: Position, stored: &Bytes) -> Option<Held> {
+    pub(super) fn parse(namespace: &NamespaceName, position: Position, stored: &Bytes) -> Option<Held> {
         let (metadata, payload) = contents::open(stored).ok()?;
-        let schedule = serde_json::from_str(find(&metadata.properties, SCHEDULE)?).ok()?;
-        Some(Held {
-            position,
-            stored_bytes: stored.len(),
-            deliver_at_ms: metadata.deliver_at_time.unwrap_or(0).cast_unsigned(),
-            schedule,
-            metadata: without_own_properties(metadata),
-            payload,
-        })
+        let schedule: Schedule = serde_json::from_str(find(&metadata.properties, SCHEDULE)?).ok()?;
+        let topic = schedule.target.topic(namespace)?.whole();
+        Some(Held { position, topic, schedule, metadata: without_own_properties(metadata), payload })
     }
 
     pub(super) fn rank(&self) -> Rank {
-        let own_position = (self.position.ledger_id.0, self.position.entry_id.0);
-        let first_position = self.schedule.first_position.unwrap_or(own_position);
-        Rank { due_ms: self.schedule.next.due_ms, first_position }
+        Rank {
+            due_ms: self.schedule.next.due_ms,
+            first_position: self.first_position(),
+            position: self.position,
+        }
     }
 
-    /// Returns whether the entry was written again for a time after its due time.
-    pub(super) fn is_postponed(&self) -> bool {
-        self.deliver_at_ms > self.schedule.next.due_ms
+    fn first_position(&self) -> Position {
+        let stored = self.schedule.first_position;
+        stored.map_or(self.position, |(ledger, entry)| Position::new(LedgerId(ledger), EntryId(entry)))
+    }
+
+    pub(super) fn sender(&self) -> Sender {
+        let Schedule { login, sender, sent_ms, .. } = &self.schedule;
+        let login = login.clone().unwrap_or_else(|| StoredCaller::of_role(sender.as_deref(), *sent_ms));
+        Sender { login, topic: self.topic.clone() }
+    }
+
+    /// Returns false for an entry that the log has delivered only so that it is written again.
+    pub(super) fn is_due(&self, now_ms: u64) -> bool {
+        self.schedule.next.due_ms <= now_ms
     }
 
     pub(super) fn is_parked(&self) -> bool {
@@ -216,9 +208,9 @@ impl Held {
         self.is_parked().then(|| reason.unwrap_or("its sender lacked the permission"))
     }
 
-    /// Returns the entry that replaces this one, and that the runner does not get before `earliest_ms`.
-    pub(super) fn successor(&self, next: Occurrence, earliest_ms: u64, now_ms: u64) -> Bytes {
-        self.replacement(Schedule { next, ..self.schedule.clone() }, earliest_ms, now_ms)
+    /// Returns the entry that replaces this one.
+    pub(super) fn successor(&self, next: Occurrence, now_ms: u64) -> Bytes {
+        self.replacement(Schedule { next, ..self.schedule.clone() }, now_ms)
     }
 
     /// Returns the entry that keeps the message and its next occurrence until it is resumed.
@@ -226,7 +218,7 @@ impl Held {
         let mut schedule = self.schedule.clone();
         schedule.parking = Some(Parking { due_ms: schedule.next.due_ms, reason });
         schedule.next.due_ms = NEVER_MS;
-        self.replacement(schedule, 0, now_ms)
+        self.replacement(schedule, now_ms)
     }
 
     /// Returns the entry that lets the message go on, with the permissions of `new_sender` if there is one.
@@ -238,13 +230,15 @@ impl Held {
             schedule.sender = login.role().map(str::to_owned);
             schedule.login = Some(login.clone());
         }
-        self.replacement(schedule, 0, now_ms)
+        self.replacement(schedule, now_ms)
     }
 
-    fn replacement(&self, schedule: Schedule, earliest_ms: u64, now_ms: u64) -> Bytes {
+    fn replacement(&self, schedule: Schedule, now_ms: u64) -> Bytes {
         let metadata = MessageMetadata { publish_time: now_ms, ..self.metadata.clone() };
-        let first_position = (schedule.next == self.schedule.next).then(|| self.rank().first_position);
-        build(metadata, &self.payload, &Schedule { first_position, ..schedule }, earliest_ms, now_ms)
+        let first = self.first_position();
+        let first_position =
+            (schedule.next == self.schedule.next).then_some((first.ledger_id.0, first.entry_id.0));
+        build(metadata, &self.payload, &Schedule { first_position, ..schedule }, now_ms)
     }
 
     /// Returns the entry for the target. Its time to live begins now.
@@ -272,5 +266,46 @@ impl Held {
             metadata.properties.extend(value.map(|value| KeyValue { key: key.into(), value: value.into() }));
         }
         entry::build(&metadata, &self.payload)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(entry: u64) -> Position {
+        Position::new(LedgerId(1), EntryId(entry))
+    }
+
+    fn parse(entry: u64, stored: &Bytes) -> Held {
+        Held::parse(&NamespaceName::default_namespace(), at(entry), stored).unwrap()
+    }
+
+    /// Returns a message that was due at 5, and that release 0.3.0 has written again after a refusal.
+    fn postponed() -> Held {
+        let schedule = r#"{"id":"a","sender":null,"target":{"Queue":"q"},"sentMs":1,"passingProperties":[],
+            "timing":{"delayMs":4,"periodMs":0,"repeats":0,"cron":null},
+            "next":{"dueMs":5,"number":0,"numberInSeries":0},"firstPosition":[1,2]}"#;
+        let properties = vec![KeyValue { key: SCHEDULE.into(), value: schedule.into() }];
+        let metadata = MessageMetadata { properties, deliver_at_time: Some(60_000), ..Default::default() };
+        parse(9, &entry::build(&metadata, b""))
+    }
+
+    #[test]
+    fn an_occurrence_keeps_its_place_when_its_entry_is_written_again() {
+        let held = postponed();
+        assert_eq!(held.rank(), Rank { due_ms: 5, first_position: at(2), position: at(9) });
+        let rewritten = parse(10, &held.successor(held.schedule.next, 20));
+        assert_eq!(rewritten.rank(), Rank { position: at(10), ..held.rank() });
+    }
+
+    #[test]
+    fn a_parked_message_is_not_due_until_it_is_resumed() {
+        let refused = postponed();
+        let parked = parse(10, &refused.parked("no permission".into(), 10));
+        let rewritten = parse(11, &parked.successor(parked.schedule.next, 20));
+        assert_eq!((rewritten.parking_reason(), rewritten.is_due(30)), (Some("no permission"), false));
+        let resumed = parse(12, &rewritten.resumed(None, 30));
+        assert_eq!((resumed.parking_reason(), resumed.schedule.next), (None, refused.schedule.next));
     }
 }

@@ -1,39 +1,35 @@
 //! Keeps messages that are sent later or repeatedly, and that can be listed and cancelled meanwhile.
 //!
-//! They wait as delayed entries in their namespace's schedule log, to which clients publish as to any topic. One runner on the
-//! log's broker consumes the due entries. In one transaction, it sends each message to its target, appends the entry for its next
-//! time, and acknowledges the old entry. A crash therefore neither loses nor repeats an occurrence.
+//! They wait as delayed entries in their namespace's schedule log, to which clients publish as to any topic. The scheduler's
+//! runner on the log's broker decides which of them are released next. One transaction then sends each message to its target,
+//! appends the entry for its next time, and acknowledges the old entry. A crash therefore neither loses nor repeats an occurrence.
 //!
 //! Each release needs the permission of the message's sender. Without it, the message is parked: it stays in the log, and is
 //! never due until an administrator resumes it.
 
+mod cron;
 mod held;
-mod lanes;
 mod orders;
-mod postponed;
 mod releasing;
-mod resuming;
-mod runner;
-#[cfg(test)]
-mod tests;
 mod timing;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use magnetar_broker_core::client::ClientError;
-use magnetar_broker_core::scheduler;
+use magnetar_broker_core::scheduler::{self, OpenLog};
 use magnetar_broker_metadata::access::StoredCaller;
 use magnetar_broker_metadata::namespace::internal_topics::SCHEDULED_MESSAGES;
 use magnetar_broker_metadata::namespace::{LoadError, StoreError};
-use magnetar_broker_topic::{Handle, StartPosition, TopicError};
+use magnetar_broker_topic::{Handle, TopicError};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{RwLock, mpsc, oneshot};
 
 use self::held::Schedule;
 pub use self::held::{LISTING, OCCURRENCE, PARKED, SENDER, Scheduling, Target};
+use self::releasing::Log;
 pub use self::timing::Timing;
 use crate::QueueLayer;
 use crate::definition::Queue;
@@ -43,6 +39,8 @@ use crate::subscribers::Role;
 /// The runner's subscription, and the name under which brokers find the logs. Both are part of the stored format.
 const SUBSCRIPTION: &str = "schedules";
 const LOG_KIND: &str = "schedules";
+/// Maximum number of orders that share a pass over a log.
+const ORDERS_MAX: usize = 256;
 
 /// A request about the scheduled messages that match all its conditions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -89,6 +87,23 @@ pub(crate) fn is_log(topic: &TopicName) -> bool {
     topic.local() == SCHEDULED_MESSAGES
 }
 
+/// Releases a log's messages and answers its orders, until it is closed.
+async fn run(log: Log, mut orders: mpsc::UnboundedReceiver<Waiting>) {
+    let answer = async {
+        let mut waiting = Vec::new();
+        while orders.recv_many(&mut waiting, ORDERS_MAX).await > 0 {
+            log.answer(std::mem::take(&mut waiting)).await;
+        }
+    };
+    log.layer.state.started.triggered().await;
+    tokio::select! {
+        biased;
+        () = log.open.topic.closed() => {}
+        () = answer => {}
+        () = scheduler::run(&log.layer.service.messaging, &log.open, &log) => {}
+    }
+}
+
 impl QueueLayer {
     /// Loads or creates a schedule log of this broker, and starts its runner. Nothing may be appended before.
     pub(crate) async fn open_schedule_log(&self, name: &TopicName) -> Result<Handle, ClientError> {
@@ -119,15 +134,12 @@ impl QueueLayer {
         if self.has_runner(name) {
             return Ok(());
         }
-        match topic.copy_subscription(SUBSCRIPTION, StartPosition::Earliest, Default::default()).await {
-            Ok(()) | Err(TopicError::Exists(_)) => {}
-            Err(error) => return Err(error),
-        }
+        let open = OpenLog::with_subscription(name.clone(), topic.clone(), SUBSCRIPTION).await?;
         let mut runners = self.state.schedules.0.lock();
         runners.retain(|_, (topic, _)| !topic.is_closed());
         runners.entry(name.clone()).or_insert_with(|| {
             let (sender, orders) = mpsc::unbounded_channel();
-            self.spawn(runner::run(self.clone(), name.clone(), topic.clone(), orders));
+            self.spawn(run(Log { layer: self.clone(), open, turn: RwLock::new(()) }, orders));
             (topic.clone(), sender)
         });
         Ok(())

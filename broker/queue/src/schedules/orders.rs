@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use magnetar_broker_metadata::access::LostAccess;
+use magnetar_broker_core::scheduler::Verdicts;
+use magnetar_broker_metadata::access::{LostAccess, StoredCaller};
 
 use super::held::{Held, Target};
-use super::releasing::{Log, acks_of, unavailable};
+use super::releasing::{Log, unavailable};
 use super::{SUBSCRIPTION, ScheduleAction, ScheduleOrder, Waiting};
 use crate::error::{ErrorCode, QueueError};
 
@@ -30,7 +31,7 @@ impl Log {
         let (orders, replies): (Vec<_>, Vec<_>) = waiting.into_iter().unzip();
         let mut refusals = vec![None; orders.len()];
         let passed = self.pass(&orders, &mut refusals).await;
-        if passed.is_err() && self.topic.is_closed() {
+        if passed.is_err() && self.open.topic.is_closed() {
             // The links repeat their requests at the next owner.
             return;
         }
@@ -46,14 +47,11 @@ impl Log {
     ) -> Result<(), QueueError> {
         // The releases go on during the first wait, which may be long.
         self.await_open_transactions().await?;
-        if orders.iter().any(|order| matches!(order.action, ScheduleAction::Resume(_))) {
-            // The runner needs the turn before it attaches its consumer.
-            self.consumer_key().await?;
-        }
         let _turn = self.turn.write().await;
         self.await_open_transactions().await?;
+        let namespace = self.open.name.namespace();
         let listing = self.layer.service.random.next_u64() as u32;
-        let mut backlog = self.topic.backlog(SUBSCRIPTION).await.map_err(unavailable)?;
+        let mut backlog = self.open.topic.backlog(SUBSCRIPTION).await.map_err(unavailable)?;
         loop {
             let entries = backlog.next().await.map_err(unavailable)?;
             if backlog.was_left() {
@@ -63,7 +61,9 @@ impl Log {
                 return Ok(());
             }
             let mut messages = Vec::from_iter(
-                entries.iter().filter_map(|entry| Held::parse(entry.position, &entry.headers_and_payload)),
+                entries
+                    .iter()
+                    .filter_map(|entry| Held::parse(namespace, entry.position, &entry.headers_and_payload)),
             );
             let mut cancelled = Vec::new();
             for (order, refusal) in
@@ -77,16 +77,13 @@ impl Log {
                     ScheduleAction::Resume(administrator) => self.resume(&covered, administrator).await?,
                     ScheduleAction::Cancel => {
                         let positions = BTreeSet::from_iter(covered.iter().map(|held| held.position));
-                        cancelled.extend(messages.extract_if(.., |held| positions.contains(&held.position)));
+                        messages.retain(|held| !positions.contains(&held.position));
+                        cancelled.extend(positions);
                     }
                 }
             }
             if !cancelled.is_empty() {
-                let acks = acks_of(cancelled.iter().map(|held| held.position));
-                self.topic.acknowledge_for(SUBSCRIPTION, acks).await.map_err(unavailable)?;
-                for held in &cancelled {
-                    self.postponed.lock().remove(held);
-                }
+                self.open.acknowledge(cancelled).await.map_err(unavailable)?;
             }
         }
     }
@@ -116,14 +113,36 @@ impl Log {
                 Some(reason) => Some(reason.to_owned()),
                 None => self.lost_access(held).await?.map(|lost| lost.to_string()),
             };
-            copies.push(held.listed(listing, reason.as_deref(), now_ms));
+            copies.push((held.position, held.listed(listing, reason.as_deref(), now_ms)));
         }
         for target in targets.iter().filter(|_| !messages.is_empty()) {
             let queue = self
                 .find(target)
                 .await?
                 .ok_or_else(|| ErrorCode::NotFound.because("the reply queue does not exist"))?;
-            self.publish(&queue, copies.clone(), None).await?;
+            self.publish(&queue, copies.clone(), None, &mut Verdicts::new()).await?;
+        }
+        Ok(())
+    }
+
+    /// Replaces the entries of the messages that are parked, or would be when they are due. A message whose sender still must
+    /// not send it becomes the administrator's.
+    async fn resume(&self, messages: &[&Held], administrator: &StoredCaller) -> Result<(), QueueError> {
+        let mut positions = Vec::new();
+        let mut successors = Vec::new();
+        for held in messages {
+            let new_sender = self.lost_access(held).await?.map(|_| administrator);
+            if held.is_parked() || new_sender.is_some() {
+                positions.push(held.position);
+                successors
+                    .push((held.position, held.resumed(new_sender, self.layer.service.clock.unix_ms())));
+            }
+        }
+        let count = positions.len();
+        if count > 0 {
+            let commit = self.begin().await?;
+            self.replace(commit, positions, successors, &mut Verdicts::new()).await?;
+            tracing::info!(topic = %self.open.name, count, by = administrator.role(), "resumed scheduled messages");
         }
         Ok(())
     }
@@ -132,7 +151,7 @@ impl Log {
     pub(super) async fn await_open_transactions(&self) -> Result<(), QueueError> {
         let mut earlier: Option<Vec<_>> = None;
         loop {
-            let open = self.topic.transaction_stats().await.map_err(unavailable)?.open;
+            let open = self.open.topic.transaction_stats().await.map_err(unavailable)?.open;
             let earlier = earlier.get_or_insert_with(|| open.iter().map(|open| open.id).collect());
             if !open.iter().any(|open| earlier.contains(&open.id)) {
                 return Ok(());

@@ -1,12 +1,9 @@
 //! Computes the times at which a scheduled message is due. No IO. All times are in ms since 1970.
 
-use chrono::DateTime;
-use croner::parser::{CronParser, Seconds, Year};
 use serde::{Deserialize, Serialize};
 
+use super::cron::{next_tick, with_listed_steps};
 use crate::error::{ErrorCode, QueueError};
-
-const CRON_BYTES_MAX: usize = 256;
 
 /// The rule of a scheduled message. A series is one occurrence and its repeats.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,15 +29,19 @@ pub(super) struct Occurrence {
 }
 
 impl Timing {
+    /// Returns the form in which a client's rule is stored. Only that form gives the right times.
+    pub(super) fn to_stored(&self) -> Result<Timing, QueueError> {
+        let cron = self.cron.as_deref().map(with_listed_steps).transpose().map_err(invalid_cron)?;
+        Ok(Timing { cron, ..*self })
+    }
+
     /// Fails if the rule is invalid, or never applies.
     pub(super) fn first(&self, now_ms: u64) -> Result<Occurrence, QueueError> {
         if self.repeats.is_none() && self.period_ms == 0 {
             return Err(ErrorCode::Refused.because("a message that is repeated for ever needs a period"));
         }
         let start_ms = match &self.cron {
-            Some(cron) => next_tick(cron, now_ms).map_err(|reason| {
-                ErrorCode::Refused.because(format_args!("the cron entry is not valid: {reason}"))
-            })?,
+            Some(cron) => next_tick(cron, now_ms).map_err(invalid_cron)?,
             None => now_ms,
         };
         Ok(Occurrence { due_ms: start_ms + self.lead_ms(), number: 0, number_in_series: 0 })
@@ -65,17 +66,8 @@ impl Timing {
     }
 }
 
-/// Returns the first time of a cron entry after `after_ms`, or the reason why there is none.
-fn next_tick(cron: &str, after_ms: u64) -> Result<u64, String> {
-    if cron.len() > CRON_BYTES_MAX {
-        return Err(format!("it has more than {CRON_BYTES_MAX} bytes"));
-    }
-    let parser =
-        CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).sloppy_ranges(true).build();
-    let after =
-        DateTime::from_timestamp((after_ms / 1_000).cast_signed(), 0).ok_or("the time is out of range")?;
-    let tick = parser.parse(cron).and_then(|cron| cron.find_next_occurrence(&after, false));
-    Ok(tick.map_err(|error| error.to_string())?.timestamp_millis().cast_unsigned())
+fn invalid_cron(reason: String) -> QueueError {
+    ErrorCode::Refused.because(format_args!("the cron entry is not valid: {reason}"))
 }
 
 #[cfg(test)]

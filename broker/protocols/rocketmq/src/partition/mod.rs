@@ -109,7 +109,7 @@ impl RocketMqBroker {
             Box::pin(keep_for_replay(&partition.topic)).await?;
         }
         match work {
-            Work::Append => partition.begin_append(self, payload.clone()).await?.await.map(Reply::from),
+            Work::Append => partition.begin_append(self, payload.clone(), None).await?.await.map(Reply::from),
             other => Box::pin(partition.work(self, other)).await,
         }
     }
@@ -129,7 +129,7 @@ impl RocketMqBroker {
         Ok(Err(match work {
             Work::Append | Work::Release(_) => {
                 let policies = match log {
-                    Some(_) => Some(scheduler::policies()),
+                    Some(log) => Some(log.policies()),
                     None => (name.local() == PARKED_TOPIC).then(scheduler::keeping_policies),
                 };
                 self.create_unpartitioned(name, policies).await?;
@@ -329,7 +329,9 @@ impl Partition {
     }
 
     async fn store_released(&self, rocketmq: &RocketMqBroker, release: Release) -> Outcome<usize> {
-        let append = |entry| async move { Ok(self.begin_append(rocketmq, entry).await?.map_ok(drop)) };
+        let series = &writer::Series::default();
+        let append =
+            |entry| async move { Ok(self.begin_append(rocketmq, entry, Some(series)).await?.map_ok(drop)) };
         self.arrivals.store(&self.topic, &self.account, rocketmq.now(), release, append).await
     }
 

@@ -1,7 +1,7 @@
 //! Appends the entries of all RocketMQ clients to a partition, as one producer.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use magnetar_broker_core::client::{ClientError, Producer, ProducerEvent, ProducerOptions, Stored};
@@ -21,6 +21,10 @@ type Pending = Arc<Mutex<VecDeque<(u64, oneshot::Sender<Result<Stored, ClientErr
 #[derive(Default)]
 pub(super) struct Writer(tokio::sync::Mutex<Option<Open>>);
 
+/// Entries that must be stored in their order. They all go through one producer, and this has the signal of its end.
+#[derive(Default)]
+pub(super) struct Series(OnceLock<Signal>);
+
 struct Open {
     producer: Producer,
     pending: Pending,
@@ -36,6 +40,7 @@ impl Partition {
         &self,
         rocketmq: &RocketMqBroker,
         entry: Bytes,
+        series: Option<&Series>,
     ) -> Outcome<impl Future<Output = Outcome<Answer>> + use<>> {
         let (sender, receipt) = oneshot::channel();
         {
@@ -45,6 +50,10 @@ impl Partition {
                 Box::pin(self.refresh(rocketmq, &mut writer, changes)).await?;
             }
             let open = writer.as_mut().expect("the producer was opened above");
+            if series.is_some_and(|series| series.0.get_or_init(|| open.closed.clone()).is_triggered()) {
+                // The earlier entries may have failed, and a new producer would let this one overtake them.
+                return Err(ClientError::Detached.into());
+            }
             open.next_tag += 1;
             open.pending.lock().push_back((open.next_tag, sender));
             open.producer.send(open.next_tag, entry).await;

@@ -78,6 +78,26 @@ fn delayed_messages_keep_their_order_while_their_queue_refuses_them() {
 }
 
 #[test]
+fn a_message_that_is_too_large_for_its_queue_holds_up_no_other_and_follows_when_it_fits() {
+    let (broker, mut client) = start();
+    let large = "x".repeat(5_000);
+    for body in ["before", large.as_str(), "after"] {
+        client.call(delayed("t", body, 10));
+    }
+    broker.set_topic_policy("t", "maxMessageSize", json!(1_000));
+    broker.pass_seconds(11);
+    assert_eq!(client.bodies("t"), ["before", "after"]);
+    broker.kill_and_restart();
+
+    let mut client = Client::connect(&broker);
+    client.call(delayed("t", "later", 1));
+    broker.wait_until(|| client.bodies("t") == ["before", "after", "later"]);
+    broker.on_topic("DELETE", "t/maxMessageSize");
+    await_releases(&broker);
+    assert_eq!(client.bodies("t"), ["before", "after", "later", large.as_str()]);
+}
+
+#[test]
 fn the_namespaces_limits_for_consumers_do_not_hold_up_releases() {
     let (broker, mut client) = start();
     broker.set_namespace_policy("maxUnackedMessagesPerConsumer", json!(2));
