@@ -42,7 +42,7 @@ pub(crate) enum Work {
         offset: u64,
     },
     Search(Search),
-    /// Answers with the names of the durable subscriptions.
+    /// Answers with the names of the durable subscriptions, and of the groups that are consuming.
     Groups,
     OfGroup(String, GroupWork),
     /// Answers with the name of the topic for which a held message is meant.

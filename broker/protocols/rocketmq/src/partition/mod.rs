@@ -10,7 +10,7 @@ mod reading;
 mod searches;
 mod writer;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -285,15 +285,7 @@ impl Partition {
                 Reply::with_payload(self.encode(rocketmq, [&self.message_at(*offset).await?]))
             }
             Work::Search(search) => Reply::with_payload(self.encode(rocketmq, &self.search(search).await?)),
-            Work::Groups => Answer::Names(
-                self.topic
-                    .subscriptions()
-                    .await?
-                    .into_iter()
-                    .filter(|name| !is_internal_cursor(name))
-                    .collect(),
-            )
-            .into(),
+            Work::Groups => Answer::Names(self.group_names(rocketmq.now()).await?).into(),
             Work::FirstTopics { from, until } => {
                 Answer::Names(self.first_topics(*from..*until).await?).into()
             }
@@ -348,6 +340,18 @@ impl Partition {
             return Err(Kind::Full.because(format_args!("{GROUPS_MAX} groups use {} already", self.name)));
         }
         Ok(Arc::clone(groups.entry(name.to_owned()).or_insert_with(|| Arc::new(Group::new(name)))))
+    }
+
+    /// Returns the groups that have an offset here, and those that consume and have not stored one yet.
+    async fn group_names(&self, now: Duration) -> Outcome<Vec<String>> {
+        let mut names = BTreeSet::from_iter(self.topic.subscriptions().await?);
+        names.retain(|name| !is_internal_cursor(name));
+        for (name, group) in &*self.groups.lock() {
+            if group.activity(now, None).is_consumed {
+                names.insert(name.clone());
+            }
+        }
+        Ok(Vec::from_iter(names))
     }
 
     /// Returns what a group's consumers have done lately, if any has used this partition.

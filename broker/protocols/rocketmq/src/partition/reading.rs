@@ -358,6 +358,7 @@ impl Partition {
         messages: impl IntoIterator<Item = &'a Found, IntoIter: Clone>,
     ) -> Bytes {
         let whole = self.name.without_partition();
+        let host = rocketmq.host_in_messages();
         let messages = messages.into_iter();
         let mut out =
             BytesMut::with_capacity(messages.clone().map(|found| found.message.body.len() + 320).sum());
@@ -368,7 +369,7 @@ impl Partition {
                 queue: self.name.partition().unwrap_or(0),
                 offset: *offset,
                 physical_offset,
-                host: rocketmq.addresses().in_ids,
+                host,
             };
             if message.properties.get(REQUESTER).is_none() {
                 message.put(&place, &mut out);

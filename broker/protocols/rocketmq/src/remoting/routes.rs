@@ -5,6 +5,7 @@
 //! that shuts down names the next broker in its place.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddrV4;
 
 use magnetar_proto_rocketmq::frame::Command;
 use serde_json::{Map, Value, json};
@@ -31,6 +32,17 @@ impl RocketMqBroker {
         let mut others = self.all_addresses(is_tls);
         others.remove(own);
         others.iter().find(|address| address.as_str() > own).or(others.first()).cloned()
+    }
+
+    /// Returns the host that a consumer sees in its messages. It is the broker that tools know as the cluster's only one.
+    pub(crate) fn host_in_messages(&self) -> SocketAddrV4 {
+        let own = self.addresses().in_ids;
+        let Some(cluster) = &self.service.cluster else { return own };
+        let brokers = cluster.directory().now();
+        let first_address = |name: &str| -> Option<SocketAddrV4> {
+            brokers.values().filter_map(|broker| broker.protocols.get(name)).min()?.parse().ok()
+        };
+        RocketMqProtocol::ADDRESSES.into_iter().find_map(first_address).unwrap_or(own)
     }
 
     fn all_addresses(&self, is_tls: bool) -> BTreeSet<String> {

@@ -212,7 +212,7 @@ impl Request<'_> {
         Ok(Response { command: success().with_body(self.for_tools(read.payload)?), turn: Some(turn) })
     }
 
-    /// Gives encoded messages the host that tools know as the cluster's broker, instead of their queue's owner.
+    /// Gives encoded messages the host that tools know as the cluster's broker, which depends on the use of TLS.
     fn for_tools(&self, encoded: Bytes) -> Outcome<Bytes> {
         let host = self.address_for_tools().parse().unwrap_or(self.rocketmq.addresses().in_ids);
         let mut out = BytesMut::with_capacity(encoded.len());
