@@ -7,6 +7,8 @@ import json
 import os
 import random
 import signal
+import string
+import struct
 import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
@@ -54,7 +56,7 @@ class Cluster(unittest.TestCase):
         self.on.admin("namespaces unload public/default")
         self.assertEqual((second.lock("t", "bob"), third.lock("t", "ada"), first.bodies("t")), (False, True, ["x"] * 3))
 
-    def test_a_search_at_both_brokers_of_a_route_finds_a_message_once_and_at_the_listed_broker(self):
+    def test_a_tool_finds_a_message_once_at_the_listed_broker_and_knows_its_consumers(self):
         by_address = {broker.told["rocketmq"]: client for broker, client in zip(self.brokers, self.clients, strict=True)}
         self.clients[0].send("t", "x", KEYS="order")
         for client in self.clients:
@@ -63,6 +65,27 @@ class Cluster(unittest.TestCase):
             self.assertEqual([len(list(decode(body))) for body in bodies], [1, 0])
             listed = json.loads(client.request(106)[1])["brokerAddrTable"]["magnetar"]["brokerAddrs"]["0"]
             self.assertEqual(f"127.0.0.1:{int.from_bytes(bodies[0][68:72])}", listed)
+        # messageTrackDetail needs the group before its first commit, and the listed broker in the message that it has pulled.
+        client.create("tracked", 8)
+        for queue in range(8):
+            client.send("tracked", "x", queue)
+            pulled = client.request(11, topic="tracked", queueId=queue, consumerGroup="g", queueOffset=0, maxMsgNums=1, sysFlag=4, subscription="*")[1]
+            self.assertEqual(f"127.0.0.1:{int.from_bytes(pulled[68:72])}", listed)
+        self.assertEqual(json.loads(client.request(300, topic="tracked")[1])["groupList"], ["g"])
+
+    def test_the_first_burst_of_a_topics_delayed_messages_is_accepted(self):
+        client = self.clients[0]
+        # The race needs messages that arrive while others write the topic's policies, so there are many topics.
+        for topic in string.ascii_uppercase:
+            client.create(topic)
+            fields = {"topic": topic, "queueId": "0", "producerGroup": "p", "properties": "TIMER_DELAY_MS\x01100\x02"}
+            header = json.dumps({"code": 10, "extFields": fields, "flag": 0, "opaque": 0}).encode()
+            client.socket.sendall((struct.pack(">II", 5 + len(header), len(header)) + header + b"x") * 200)
+            remarks = collections.Counter()
+            for _ in range(200):
+                length, header_length = struct.unpack(">II", client.stream.read(8))
+                remarks[json.loads(client.stream.read(length - 4)[:header_length]).get("remark")] += 1
+            self.assertEqual(remarks, {None: 200})
 
     def test_a_repeated_commit_is_not_confirmed_before_the_offset_is_durable(self):
         for offset in range(3):
