@@ -53,7 +53,7 @@ pub(super) async fn start(kept: &Context, revoked: &Context, dice: &Dice) -> Sch
 
 /// The cluster must be healthy.
 pub(super) async fn check(context: &Context, dice: &Dice, scheduled: Scheduled, revoked_at: Duration) {
-    // A message that was postponed during the fault has been retried after this time.
+    // A message that has waited during the fault has been retried after this time.
     sleep(context.plan.cluster.lease + 2 * FAULT_TIME).await;
     if dice.percent(50) {
         let unload = format!("persistent/{DEFAULT_NAMESPACE}/__scheduled_messages/unload");
