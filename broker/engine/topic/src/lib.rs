@@ -86,7 +86,9 @@ use magnetar_broker_policy::rates;
 pub use magnetar_broker_policy::{accounts, policies};
 pub use memory_log::{MemoryLog, Page, StoredPage};
 pub use opening::{Purpose, TopicEnv, TopicLimits, open, open_if, open_in_memory};
-pub use publishing::{Copies, ENCRYPTION_REQUIRED, MESSAGE_SIZE_FLAG, PUBLISH_COST_BYTES, ProducerNames};
+pub use publishing::{
+    Copies, ENCRYPTION_REQUIRED, MESSAGE_SIZE_FLAG, PUBLISH_COST_BYTES, ProducerNames, PublishingPause,
+};
 pub use rates::{RateQuota, ResourceGroups};
 pub use readers::{GroupOffset, GroupsAnswer, ReaderRegistry};
 pub use request::{
@@ -125,7 +127,7 @@ impl SubscriptionFilters {
         let Some(filters) = self.0.clone() else { return Ok(false) };
         let place = (entry.position, None);
         let rejects = move |bytes: &bytes::Bytes, expansion: &mut magnetar_broker_message::Expansion| {
-            filters.judge(bytes, place, expansion).is_rejected
+            filters.judge(bytes, place, &Default::default(), expansion).is_rejected
         };
         converter.run(entry.headers_and_payload.clone(), rejects).await
     }
