@@ -10,7 +10,7 @@ mod reading;
 mod searches;
 mod writer;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -109,7 +109,7 @@ impl RocketMqBroker {
             Box::pin(keep_for_replay(&partition.topic)).await?;
         }
         match work {
-            Work::Append => partition.begin_append(self, payload.clone()).await?.await.map(Reply::from),
+            Work::Append => partition.begin_append(self, payload.clone(), None).await?.await.map(Reply::from),
             other => Box::pin(partition.work(self, other)).await,
         }
     }
@@ -129,7 +129,7 @@ impl RocketMqBroker {
         Ok(Err(match work {
             Work::Append | Work::Release(_) => {
                 let policies = match log {
-                    Some(_) => Some(scheduler::policies()),
+                    Some(log) => Some(log.policies()),
                     None => (name.local() == PARKED_TOPIC).then(scheduler::keeping_policies),
                 };
                 self.create_unpartitioned(name, policies).await?;
@@ -285,15 +285,7 @@ impl Partition {
                 Reply::with_payload(self.encode(rocketmq, [&self.message_at(*offset).await?]))
             }
             Work::Search(search) => Reply::with_payload(self.encode(rocketmq, &self.search(search).await?)),
-            Work::Groups => Answer::Names(
-                self.topic
-                    .subscriptions()
-                    .await?
-                    .into_iter()
-                    .filter(|name| !is_internal_cursor(name))
-                    .collect(),
-            )
-            .into(),
+            Work::Groups => Answer::Names(self.group_names(rocketmq.now()).await?).into(),
             Work::FirstTopics { from, until } => {
                 Answer::Names(self.first_topics(*from..*until).await?).into()
             }
@@ -329,7 +321,9 @@ impl Partition {
     }
 
     async fn store_released(&self, rocketmq: &RocketMqBroker, release: Release) -> Outcome<usize> {
-        let append = |entry| async move { Ok(self.begin_append(rocketmq, entry).await?.map_ok(drop)) };
+        let series = &writer::Series::default();
+        let append =
+            |entry| async move { Ok(self.begin_append(rocketmq, entry, Some(series)).await?.map_ok(drop)) };
         self.arrivals.store(&self.topic, &self.account, rocketmq.now(), release, append).await
     }
 
@@ -346,6 +340,18 @@ impl Partition {
             return Err(Kind::Full.because(format_args!("{GROUPS_MAX} groups use {} already", self.name)));
         }
         Ok(Arc::clone(groups.entry(name.to_owned()).or_insert_with(|| Arc::new(Group::new(name)))))
+    }
+
+    /// Returns the groups that have an offset here, and those that consume and have not stored one yet.
+    async fn group_names(&self, now: Duration) -> Outcome<Vec<String>> {
+        let mut names = BTreeSet::from_iter(self.topic.subscriptions().await?);
+        names.retain(|name| !is_internal_cursor(name));
+        for (name, group) in &*self.groups.lock() {
+            if group.activity(now, None).is_consumed {
+                names.insert(name.clone());
+            }
+        }
+        Ok(Vec::from_iter(names))
     }
 
     /// Returns what a group's consumers have done lately, if any has used this partition.
