@@ -196,6 +196,19 @@ mod tests {
         assert!(is_required(&recent, &topic).await);
     }
 
+    #[tokio::test]
+    async fn a_change_that_a_topic_has_already_is_not_written_again() {
+        let (metadata, store, _, topic) = world().await;
+        let key = crate::namespace::topic_policies_key(&topic);
+        let own = |own: &mut Map<String, Value>| _ = own.insert("encryption_required".into(), true.into());
+        let mut versions = Vec::new();
+        for _ in 0..2 {
+            store.update_topic_policies(&topic, own).await.expect("a change");
+            versions.push(metadata.get(&key).await.expect("get").expect("a record").version);
+        }
+        assert_eq!(versions[0], versions[1]);
+    }
+
     /// The record in this test has the format that Pulsar's broker writes.
     #[tokio::test]
     async fn the_bookies_of_a_namespace_are_read_from_pulsars_record_and_changed_in_it() {

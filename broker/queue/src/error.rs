@@ -24,6 +24,8 @@ pub enum ErrorCode {
     Unavailable,
     /// The queue is exclusive to another connection. No broker sends this to another.
     Locked,
+    /// The queue refuses this message for its size, and may take others. Release 0.3.0 gets [`Self::Refused`] instead.
+    TooLarge,
 }
 
 impl ErrorCode {

@@ -272,9 +272,8 @@ impl From<ClientError> for AdminError {
         let status = match error {
             ClientError::Load(error) => return error.into(),
             ClientError::Store(error) => return error.into(),
-            ClientError::Topic(TopicError::NotAllowed(_)) | ClientError::TooLarge { .. } => {
-                StatusCode::PRECONDITION_FAILED
-            }
+            ClientError::Topic(TopicError::NotAllowed(_) | TopicError::TooLarge(_))
+            | ClientError::TooLarge { .. } => StatusCode::PRECONDITION_FAILED,
             ClientError::Topic(error) => return error.into(),
             ClientError::SchemaRequired | ClientError::UnknownSchema => StatusCode::CONFLICT,
             ClientError::Unreachable { .. } => StatusCode::BAD_GATEWAY,
@@ -299,7 +298,9 @@ impl From<TopicError> for AdminError {
             | TopicError::ConsumerBusy { .. }
             | TopicError::BacklogFull { .. }
             | TopicError::ConsumerAssign(_) => StatusCode::PRECONDITION_FAILED,
-            TopicError::NotAllowed(_) | TopicError::Terminated => StatusCode::METHOD_NOT_ALLOWED,
+            TopicError::NotAllowed(_) | TopicError::TooLarge(_) | TopicError::Terminated => {
+                StatusCode::METHOD_NOT_ALLOWED
+            }
             TopicError::NotReady(_) => StatusCode::SERVICE_UNAVAILABLE,
             TopicError::Persistence(_) | TopicError::Metadata(_) => {
                 return Self::failed(StatusCode::SERVICE_UNAVAILABLE, error);

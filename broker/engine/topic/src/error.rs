@@ -48,6 +48,9 @@ pub enum TopicError {
     /// The operation is not permitted on this topic or subscription, and a retry will not help.
     #[error("{0}")]
     NotAllowed(String),
+    /// The entry exceeds a limit on its size. The topic may accept smaller ones.
+    #[error("{0}")]
+    TooLarge(String),
     /// The request is malformed or has invalid arguments.
     #[error("{0}")]
     Invalid(String),

@@ -30,7 +30,7 @@ impl NamespaceStore {
     }
 
     /// Updates a topic's policies atomically. `change` may run several times. The record is deleted if no
-    /// property remains.
+    /// property remains. It is not written if it stays the same, so any number of callers can make one change at once.
     pub async fn update_topic_policies(
         &self,
         topic: &TopicName,
@@ -44,8 +44,14 @@ impl NamespaceStore {
                 Some(value) => serde_json::from_slice(&value.bytes)
                     .map_err(|error| StoreError::Corrupt { key: key.clone(), reason: error.to_string() })?,
             };
+            let before = record.clone();
             change(&mut record);
             record.retain(|_, value| !value.is_null());
+            if record == before && !record.is_empty() {
+                // Another broker may have made the change just now, and the caller must see it.
+                self.records.changes.note();
+                return Ok(());
+            }
             if found.is_none() && !record.is_empty() {
                 self.check_topic_limit_for_name(topic).await?;
             }

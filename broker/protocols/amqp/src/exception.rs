@@ -75,7 +75,7 @@ impl From<QueueError> for Exception {
         let code = match code {
             ErrorCode::Forbidden => Code::AccessRefused,
             ErrorCode::NotFound => Code::NotFound,
-            ErrorCode::Refused => Code::PreconditionFailed,
+            ErrorCode::Refused | ErrorCode::TooLarge => Code::PreconditionFailed,
             ErrorCode::Unsupported => Code::NotImplemented,
             ErrorCode::Unavailable => Code::InternalError,
             ErrorCode::Locked => Code::ResourceLocked,

@@ -75,6 +75,7 @@ impl From<TopicError> for KafkaError {
             TopicError::BacklogFull { hold: false, .. }
             | TopicError::Terminated
             | TopicError::NotAllowed(_)
+            | TopicError::TooLarge(_)
             | TopicError::ProducerBusy { .. }
             | TopicError::ProducerFenced(_) => Code::PolicyViolation,
             TopicError::ConsumerBusy { .. }

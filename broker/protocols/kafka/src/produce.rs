@@ -353,7 +353,7 @@ impl ProduceState {
                     .index
                     .expect("only indexed topics accept Kafka batches, so a stored batch has an index")))
             }
-            Err(ClientError::Topic(TopicError::NotAllowed(reason))) => {
+            Err(ClientError::Topic(TopicError::NotAllowed(reason) | TopicError::TooLarge(reason))) => {
                 slot.outcome.get_or_insert(Err(KafkaError::new(
                     slot.abort_code.unwrap_or(Code::PolicyViolation),
                     reason,

@@ -68,9 +68,11 @@ impl From<QueueError> for Exception {
     fn from(QueueError { code, reason }: QueueError) -> Self {
         let code = match code {
             ErrorCode::NotFound => Code::InvalidDestination,
-            ErrorCode::Forbidden | ErrorCode::Refused | ErrorCode::Unsupported | ErrorCode::Locked => {
-                Code::Refused
-            }
+            ErrorCode::Forbidden
+            | ErrorCode::Refused
+            | ErrorCode::Unsupported
+            | ErrorCode::Locked
+            | ErrorCode::TooLarge => Code::Refused,
             ErrorCode::Unavailable => Code::Unavailable,
         };
         Exception { code, reason }

@@ -4,7 +4,8 @@ use magnetar_broker_cluster::calls::Packet;
 use serde::{Deserialize, Serialize};
 
 use super::{Answer, Calls, Request};
-use crate::contract::{Command, Event, Resumption};
+use crate::contract::{Command, Event, Outcome, Resumption};
+use crate::error::ErrorCode;
 use crate::subscribers::Role;
 
 #[derive(Serialize, Deserialize)]
@@ -59,7 +60,14 @@ impl From<Packet<Calls>> for Json {
             Packet::Request(_, Request::Reply { namespace, .. }) => Json::Reply { namespace },
             Packet::Command(link, command) => Json::Command { link, command },
             Packet::Close(link) => Json::Close { link },
-            Packet::Event(link, Answer::OfQueue(event)) => Json::Event { link, event },
+            Packet::Event(link, Answer::OfQueue(mut event)) => {
+                if let Event::Published { outcome: Outcome::Failed(error), .. } = &mut event
+                    && error.code == ErrorCode::TooLarge
+                {
+                    error.code = ErrorCode::Refused;
+                }
+                Json::Event { link, event }
+            }
             Packet::Event(number, Answer::Refreshed) => Json::Refreshed { number },
         }
     }

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use futures::FutureExt;
+use magnetar_broker_core::client::ClientError;
 use magnetar_broker_message::Expansion;
 
 use magnetar_broker_topic::dispatch::Amount;
-use magnetar_broker_topic::{LengthLimit, QueueStatus};
+use magnetar_broker_topic::{LengthLimit, QueueStatus, TopicError};
 
 use super::log::Written;
 use super::requests::Answer;
@@ -100,6 +101,16 @@ impl Task {
             } else if !limit.is_exceeded_by(ready + amount) {
                 ready = ready + amount;
                 self.write(client, publish);
+            } else if publish.claim.is_some() {
+                // The transaction fails and may be repeated, so its message is no dead letter.
+                let outcome = if limit.bytes.is_some_and(|bytes_max| amount.bytes > bytes_max) {
+                    Outcome::Failed(
+                        ErrorCode::TooLarge.because("the message exceeds its queue's limit in bytes"),
+                    )
+                } else {
+                    Outcome::Dropped
+                };
+                self.report(client, publish.number, outcome);
             } else {
                 let settings = &self.queue.settings;
                 if settings.overflow == Overflow::RejectToDeadLetters
@@ -131,6 +142,9 @@ impl Task {
         let outcome = match result {
             Ok(()) if self.holds_outcome(client, number) => return,
             Ok(()) => Outcome::Stored,
+            Err(ClientError::Topic(TopicError::TooLarge(reason))) => {
+                Outcome::Failed(ErrorCode::TooLarge.because(reason))
+            }
             Err(error) => Outcome::Failed(ErrorCode::Refused.because(error)),
         };
         self.report(client, number, outcome);

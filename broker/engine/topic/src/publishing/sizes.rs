@@ -60,7 +60,7 @@ pub(super) fn refuse(bytes: usize, bytes_max: usize, setting: &str, state: &Topi
         let message = Oversized { protocol: "any", subject: &state.name, bytes, bytes_max, setting };
         meters.note_oversized(state.now(), message);
     }
-    TopicError::NotAllowed(format!(
+    TopicError::TooLarge(format!(
         "a message of {bytes} bytes is larger than {bytes_max} bytes; see {setting}"
     ))
 }

@@ -91,7 +91,7 @@ async fn a_message_larger_than_policies_allow_is_refused_and_the_next_is_not() {
     let mut peer = Peer::producing(&topic).await;
     peer.send(&"x".repeat(500));
     let refused = peer.next().await;
-    assert!(matches!(refused, TopicEvent::Refused { error: TopicError::NotAllowed(_), .. }), "{refused:?}");
+    assert!(matches!(refused, TopicEvent::Refused { error: TopicError::TooLarge(_), .. }), "{refused:?}");
     peer.send_all(["fine"]).await;
 
     let hour = Duration::from_secs(3_600);

@@ -54,7 +54,8 @@ impl Client for Connection {
     }
 
     fn refuse(&self, producer_id: u64, sequence_id: u64, error: &TopicError) {
-        let is_final = matches!(error, TopicError::NotAllowed(_) | TopicError::Invalid(_));
+        let is_final =
+            matches!(error, TopicError::NotAllowed(_) | TopicError::TooLarge(_) | TopicError::Invalid(_));
         let code = if is_final && self.client().resends_rejected_messages() {
             ServerError::ChecksumError
         } else {

@@ -23,9 +23,10 @@ impl ToServerError for TopicError {
             // Apache Pulsar sends the same code, because clients have no specific code for a missing
             // consumer.
             TopicError::ConsumerNotFound => ServerError::MetadataError,
-            TopicError::NotAllowed(_) | TopicError::Exists(_) | TopicError::Sequence(_) => {
-                ServerError::NotAllowedError
-            }
+            TopicError::NotAllowed(_)
+            | TopicError::TooLarge(_)
+            | TopicError::Exists(_)
+            | TopicError::Sequence(_) => ServerError::NotAllowedError,
             TopicError::Invalid(_) | TopicError::Metadata(_) => ServerError::MetadataError,
             // Pulsar clients get this error when they unsubscribe while other consumers are connected.
             TopicError::InUse(_) => ServerError::ConsumerBusy,

@@ -9,7 +9,7 @@ mod schedules;
 
 use std::time::Duration;
 
-use futures::future::{join, join3, join5};
+use futures::future::{join3, join5};
 use serde_json::Value;
 
 use self::jms::Jms;
@@ -69,8 +69,11 @@ pub(crate) async fn run(context: &Context, dice: &Dice) -> String {
         + released
         + jms.request_and_reply().await
         + jms.pass_refusing_target().await;
-    let (passed, filled) = join(jms.pass_oversized_message(), jms.fill_short_queue()).await;
-    let of_jms = of_jms + passed + filled;
+    let delayed =
+        async { jms.pass_refusing_rocketmq_queue().await + jms.pass_oversized_delayed_message().await };
+    let scheduled = async { jms.pass_oversized_message().await + jms.pass_message_above_byte_limit().await };
+    let (delayed, scheduled, filled) = join3(delayed, scheduled, jms.fill_short_queue()).await;
+    let of_jms = of_jms + delayed + scheduled + filled;
     let paged = memory::page_out(queue(TURBULENT, "paged")).await;
     let fanned_out = memory::outlive_subscriber(queue(TURBULENT, "surviving")).await;
     format!("messages={}", selected + grouped + scripted + browsed + paged + fanned_out + of_jms)

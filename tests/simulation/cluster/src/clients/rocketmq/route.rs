@@ -6,7 +6,7 @@ use std::time::Duration;
 use magnetar_proto_rocketmq::codes::request;
 use magnetar_proto_rocketmq::frame::Command;
 use magnetar_proto_rocketmq::message::{Message, system_flag};
-use magnetar_proto_rocketmq::properties::{IS_HALF, Properties};
+use magnetar_proto_rocketmq::properties::{DUE_AT_MS, IS_HALF, Properties};
 
 use super::consumer::PULL_FLAGS;
 use super::{Connection, number};
@@ -61,6 +61,29 @@ impl RocketMqRoute<'_> {
         let pull =
             of_group(request::PULL).with("maxMsgNums", 1).with("sysFlag", 4).with("queueOffset", offset);
         Ok(number(&self.open().await?.call(pull).await?, "nextBeginOffset"))
+    }
+
+    pub(crate) async fn send_delayed(&self, body: String, due_ms: u64) -> Result<(), Retry> {
+        let mut properties = Properties::default();
+        properties.set(DUE_AT_MS, due_ms.to_string());
+        self.open().await?.call(new_message(&properties).with_body(body)).await.map(drop)
+    }
+
+    /// Returns the numbers in a short queue, in their order. It commits nothing.
+    pub(crate) async fn read_all(&self) -> Result<Vec<u64>, Retry> {
+        let mut connection = self.open().await?;
+        let mut numbers = Vec::new();
+        loop {
+            let pull = of_group(request::PULL).with("maxMsgNums", 32).with("sysFlag", 4);
+            let response = connection.call(pull.with("queueOffset", numbers.len())).await?;
+            let pulled = Message::decode_all(response.body).expect("the broker sends valid messages");
+            if pulled.is_empty() {
+                return Ok(numbers);
+            }
+            for (_, stored) in pulled {
+                numbers.push(String::from_utf8_lossy(&stored.body).parse()?);
+            }
+        }
     }
 
     pub(crate) async fn send_half(&self) -> Result<HalfMessage, Retry> {
