@@ -15,8 +15,8 @@ use tokio::sync::broadcast;
 
 use crate::QueueLayer;
 use crate::definition::{Queue, QueueKind};
-use crate::error::QueueError;
-use crate::host::HostAccess;
+use crate::error::{ErrorCode, QueueError};
+use crate::host::{HostAccess, PLACEMENTS_MAX};
 use crate::owner::registration;
 use crate::topology::{Arguments, OperatorPolicy, PolicyRecord, QueueRecord};
 
@@ -53,7 +53,7 @@ impl DeclaredSettings {
     }
 }
 
-/// Tells watchers the name of each queue that is created or deleted in their namespace.
+/// Tells watchers the name of each queue and JMS topic that is created or deleted in their namespace.
 #[derive(Default)]
 pub(crate) struct Changes(Mutex<BTreeMap<NamespaceName, broadcast::Sender<Arc<str>>>>);
 
@@ -115,7 +115,7 @@ impl QueueLayer {
             connection: owner,
             named_as: None,
         };
-        let wanted = QueueRecord {
+        let mut wanted = QueueRecord {
             name: name.to_owned(),
             durable: owner.is_none(),
             auto_delete: settings.is_auto_deleted,
@@ -124,13 +124,25 @@ impl QueueLayer {
             arguments: settings.arguments,
             ..QueueRecord::default()
         };
-        let planned = Box::pin(host.plan_queue(wanted)).await?;
-        let declared = Box::pin(host.declare_queue(&planned)).await;
-        // The declaration also fails for a queue that another client has just created with other settings.
-        match self.find(namespace, name).filter(|found| found.id() != planned.id()) {
-            Some(other) => Ok(other),
-            None => Ok(Arc::clone(&declared?.definition)),
+        let plain = topic_of(namespace, name).filter(|_| wanted.is_jms && wanted.durable);
+        for _ in 0..PLACEMENTS_MAX {
+            let mut fence = None;
+            if let Some(plain) = &plain {
+                let (has_own_log, check) = Box::pin(self.place_queue(plain)).await?;
+                wanted.has_own_log = has_own_log;
+                fence = Some(check);
+            }
+            let planned = Box::pin(host.plan_queue(wanted.clone())).await?;
+            let declared = Box::pin(host.declare_queue_if(&planned, fence)).await;
+            // The declaration also fails for a queue that another client has just created with other settings.
+            if let Some(other) = self.find(namespace, name).filter(|found| found.id() != planned.id()) {
+                return Ok(other);
+            }
+            if !declared.as_ref().is_err_and(|error| error.code == ErrorCode::Locked) {
+                return Ok(Arc::clone(&declared?.definition));
+            }
         }
+        Err(ErrorCode::Unavailable.because(format_args!("the queue '{name}' is being changed concurrently")))
     }
 
     /// Deletes a queue in memory by its record, without waiting for its task.

@@ -2,6 +2,7 @@
 
 /// The queue of each namespace that gets the dead letters of JMS's queues and subscriptions.
 pub use magnetar_broker_metadata::access::origins::JMS_DEAD_LETTER_QUEUE;
+use magnetar_broker_metadata::namespace::own_logs::plain_topic;
 use magnetar_broker_metadata::records::topic_routing_key;
 use magnetar_broker_topic::RetryDelay;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
@@ -16,7 +17,7 @@ pub struct Queue {
     /// Distinguishes the queue from all others, including earlier ones of the same name.
     pub id: u64,
     pub name: String,
-    /// The topic of the queue's name. Permissions refer to it even if the queue is in memory.
+    /// The topic of the queue's name, or its own log. Permissions refer to it even if the queue is in memory.
     pub topic: TopicName,
     pub home: Home,
     pub role: Role,
@@ -158,7 +159,7 @@ impl Queue {
 
     /// Returns the key of the queue's record.
     pub fn key(&self) -> String {
-        topic_routing_key(&self.topic)
+        topic_routing_key(plain_topic(&self.topic).as_ref().unwrap_or(&self.topic))
     }
 
     pub fn is_stored(&self) -> bool {

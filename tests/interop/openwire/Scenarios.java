@@ -12,6 +12,7 @@ import java.util.concurrent.Callable;
 import org.apache.activemq.ActiveMQConnection;
 import org.apache.activemq.ActiveMQConnectionFactory;
 import org.apache.activemq.ActiveMQSession;
+import org.apache.activemq.command.ActiveMQQueue;
 
 /**
  * Uses JMS through ActiveMQ's client. Each public method is a scenario that passes on ActiveMQ too.
@@ -518,5 +519,17 @@ public class Scenarios {
         expect(shipping, "a", "b");
         expect(session.createConsumer(billing, "text = 'b'"), "b");
         expect(session.createConsumer(billing), "a");
+    }
+
+    public void deletingAQueueSparesTheTopicOfItsName() throws JMSException {
+        Connection connection = connect("jms.clientID=" + name);
+        Session session = connection.createSession(false, Session.AUTO_ACKNOWLEDGE);
+        Topic topic = session.createTopic(name);
+        session.createDurableSubscriber(topic, "desk").close();
+        send(session, session.createQueue(name), "queued");
+        send(session, topic, "published");
+        same(List.of("queued"), browse(session, session.createQueue(name), null));
+        ((ActiveMQConnection) connection).destroyDestination(new ActiveMQQueue(name));
+        expect(session.createDurableSubscriber(topic, "desk"), "published");
     }
 }

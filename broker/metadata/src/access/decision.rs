@@ -17,6 +17,7 @@ use super::origins::{Origins, origins_of};
 use super::permission::{Object, Otherwise, Permission, REPLICATION, Scope, Subscriptions};
 use super::rules::{Effect, Match, NamespaceRules, Operation, Question, Resource, Rule, WILDCARD};
 use crate::namespace::internal_topics::is_protected;
+use crate::namespace::own_logs::{plain_name, plain_topic};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
@@ -120,6 +121,8 @@ impl Judge<'_> {
     /// Extends the denial of a topic to those that hold its retries or dead letters, unless a rule or a grant names such a
     /// topic itself.
     fn denial_of_origin(&self, topic: &TopicName, operation: Operation) -> Option<Verdict> {
+        let plain = plain_topic(topic);
+        let topic = plain.as_ref().unwrap_or(topic);
         let whole = topic.whole();
         let origins = origins_of(whole.local())?;
         if !self.rules.denies_some_name(&self.question(Resource::Topic, None, operation)) {
@@ -213,6 +216,12 @@ impl Judge<'_> {
         Verdict::allowed_if(self.names.iter().any(|role| allows(role)), Reason::Grant)
     }
 
+    /// Returns whether a role has a grant. That for a plain name also covers the own log of its queue or JMS topic.
+    fn has_grant(&self, role: &str, action: Action, topic: Option<&TopicName>) -> bool {
+        self.grants.allow(role, action, topic)
+            || topic.and_then(plain_topic).is_some_and(|plain| self.grants.allow(role, action, Some(&plain)))
+    }
+
     fn entry(&self, sources: Sources) -> Verdict {
         let has_rule = sources != Sources::Grants && self.rules.allows_anything(self.names, self.is_foreign);
         let has_patterns = sources == Sources::All && self.rules.patterns_of(self.names).next().is_some();
@@ -232,6 +241,8 @@ impl Judge<'_> {
         if sources == Sources::Grants || self.rules.is_empty() {
             return Verdict::Undecided;
         }
+        let is_topic = matches!(resource, Resource::Topic | Resource::Schema);
+        let name = name.map(|name| if is_topic { plain_name(name) } else { name });
         let question = self.question(resource, name, operation);
         let queue = name.and_then(|name| unescaped_name(resource, name));
         let find = |effect| {
@@ -269,7 +280,7 @@ impl Judge<'_> {
         }
         let whole = topic.filter(|_| !self.rules.is_empty()).map(TopicName::whole);
         self.by_rules(sources, Resource::Topic, whole.as_ref().map(TopicName::local), operation).or_else(
-            || self.granted(|role| actions.iter().any(|action| self.grants.allow(role, *action, topic))),
+            || self.granted(|role| actions.iter().any(|action| self.has_grant(role, *action, topic))),
         )
     }
 
@@ -284,7 +295,7 @@ impl Judge<'_> {
         };
         let has_grant = |role: &str| {
             let is_listed = name.is_some_and(|name| self.grants.list(role, name));
-            (is_listed || self.grants.allow(role, Action::Consume, topic_of(scope)))
+            (is_listed || self.has_grant(role, Action::Consume, topic_of(scope)))
                 && self.grants.allow_subscription(role, name)
         };
         let subscribing = self

@@ -16,6 +16,7 @@ mod isolation;
 mod local_policies;
 mod marks;
 mod membership;
+pub mod own_logs;
 mod partitions;
 mod policies;
 mod records;

@@ -237,6 +237,23 @@ impl RecordStore {
         Err(StoreError::Contended(format!("record {key}")).into())
     }
 
+    /// Creates a record if `fence` holds. Returns false if it does not, or if the record exists. This broker's copy is
+    /// current afterwards.
+    pub async fn create_if<T: Record>(
+        &self,
+        namespace: &NamespaceName,
+        key: &str,
+        record: &T,
+        fence: Op,
+    ) -> Result<bool, StoreError> {
+        let value = encode(record)?;
+        let _reserved = self.reserve(namespace, key, record, &value, Size::default())?;
+        let put = Op::Put { key: key.to_owned(), value: value.into(), expect: Expect::Missing, lease: None };
+        let is_created = self.namespaces.write_in(namespace, vec![fence, put]).await?;
+        self.refresh(key).await?;
+        Ok(is_created)
+    }
+
     /// Replaces or deletes a record whatever it was, and returns whether it differed.
     pub async fn set<T: Record>(
         &self,

@@ -12,7 +12,7 @@ use magnetar_broker_core::service::inspection::{
 use magnetar_broker_metadata::access::{Caller, Permission, Scope};
 use magnetar_broker_queue::forms::amqp::add_readable_properties;
 use magnetar_broker_queue::topology::DeclaredQueue;
-use magnetar_broker_queue::{Counts, Overflow, QueueKind, Request, SUBSCRIPTION, names};
+use magnetar_broker_queue::{Counts, Overflow, QueueKind, Request, SUBSCRIPTION};
 use magnetar_broker_topic::Why;
 use magnetar_common::text::{count, size};
 use magnetar_common::topic_name::TopicName;
@@ -71,8 +71,7 @@ impl Inspection for AmqpProtocol {
 impl Amqp {
     /// Returns the queue whose messages a topic stores.
     fn queue_on(&self, topic: &TopicName) -> Option<Arc<DeclaredQueue>> {
-        let queue = self.layer.topology().queue(topic.namespace(), &names::queue_of(topic)?)?;
-        queue.is_stored().then_some(queue)
+        self.layer.queue_on(topic)
     }
 
     pub(crate) async fn count(&self, queue: &Arc<DeclaredQueue>) -> Result<Counts, InspectionError> {

@@ -10,7 +10,7 @@ use futures::{FutureExt, StreamExt, stream};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::protocol::{Metric, Monitoring};
 use magnetar_broker_maintenance::inventory::Census;
-use magnetar_broker_queue::names::{self, virtual_host_of};
+use magnetar_broker_queue::names::virtual_host_of;
 use magnetar_broker_queue::topology::{DeclaredQueue, VirtualHost};
 use magnetar_broker_queue::{Counts, QueueKind, SUBSCRIPTION};
 use magnetar_broker_topic::Why;
@@ -40,9 +40,7 @@ impl Monitoring for AmqpProtocol {
     ) -> BoxFuture<'a, ()> {
         async move {
             let amqp = self.on(service);
-            let queue =
-                names::queue_of(topic).and_then(|name| amqp.layer.topology().queue(topic.namespace(), &name));
-            match (queue.filter(|queue| queue.is_stored()), subscription) {
+            match (amqp.layer.queue_on(topic), subscription) {
                 (Some(queue), None) => {
                     if let Some(counts) = amqp.counts_of(&queue).await {
                         crate::inspection::explain_limits(&queue, counts, why);

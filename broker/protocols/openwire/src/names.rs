@@ -79,11 +79,11 @@ impl Address {
         }
     }
 
-    /// Returns whether a consumer of this address takes the messages of the durable or shared queue of this name.
-    pub(crate) fn covers_queue(&self, name: &str) -> bool {
+    /// Returns whether a consumer of this address may take the messages of a queue or a topic of this name.
+    pub(crate) fn covers(&self, name: &str) -> bool {
         match self {
-            Address::Queue(own) => own == name,
-            Address::Queues(pattern) => matches(pattern, name),
+            Address::Queue(own) | Address::Topic(own) => own == name,
+            Address::Queues(pattern) | Address::Topics(pattern) => matches(pattern, name),
             _ => false,
         }
     }

@@ -6,6 +6,7 @@
 mod binding_store;
 mod bindings;
 mod exchanges;
+mod namesakes;
 mod permissions;
 mod queues;
 mod settings;
@@ -21,6 +22,7 @@ use serde_json::Value;
 
 pub(crate) use self::binding_store::SweepBindings;
 pub use self::bindings::check_binding;
+pub(crate) use self::namesakes::PLACEMENTS_MAX;
 pub use self::permissions::{Publisher, may_consume, may_produce};
 pub use self::queues::check_same_queue;
 use crate::QueueLayer;

@@ -7,6 +7,7 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use magnetar_broker_metadata::access::rules::Operation;
 use magnetar_broker_metadata::access::{Object, Permission};
 use magnetar_broker_metadata::namespace::internal_topics::is_internal;
+use magnetar_common::metadata::Op;
 use magnetar_common::topic_name::NamespaceName;
 
 use super::permissions::may_consume;
@@ -120,6 +121,15 @@ impl HostAccess {
     /// Creates a planned queue, or checks that the existing one is equivalent. Returns the queue, which has the planned
     /// id if it was created.
     pub async fn declare_queue(&self, planned: &DeclaredQueue) -> Result<Arc<DeclaredQueue>, QueueError> {
+        self.declare_queue_if(planned, None).await
+    }
+
+    /// Works like [`Self::declare_queue`], but fails with `Locked` unless `fence` holds when a stored queue is created.
+    pub(crate) async fn declare_queue_if(
+        &self,
+        planned: &DeclaredQueue,
+        fence: Option<Op>,
+    ) -> Result<Arc<DeclaredQueue>, QueueError> {
         if let Some(current) = self.check_declaration(planned).await? {
             return Ok(current);
         }
@@ -134,6 +144,12 @@ impl HostAccess {
             self.retain_for_stream(planned).await?;
         } else {
             self.check_new_topic(planned).await?;
+        }
+        if let Some(fence) = fence {
+            self.layer.service.records.create_if(&self.namespace, &planned.key(), &received, fence).await?;
+            if topology.queue(&self.namespace, planned.name()).is_none() {
+                return Err(ErrorCode::Locked.because("the topic of the same name is being changed"));
+            }
         }
         let create = |record: &mut Option<QueueRecord>| {
             record.get_or_insert_with(|| received.clone());

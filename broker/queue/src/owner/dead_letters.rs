@@ -7,6 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use magnetar_broker_message::selector::properties::find;
+use magnetar_broker_message::{Expansion, contents, jms};
 use magnetar_broker_topic::accounts::{Account, Charge, Purpose};
 use magnetar_broker_topic::dispatch::MessageId;
 use magnetar_broker_topic::{Converter, DeadLetterTarget, Exit, Handle, TopicError};
@@ -14,6 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::Outcome;
 use crate::QueueLayer;
+use crate::catalog::queue_of;
 use crate::definition::{self, Queue};
 use crate::guards;
 use crate::links::{LinkEvent, Links};
@@ -141,6 +144,33 @@ impl DeadLetterTarget for DeadLetters {
     }
 }
 
+/// Returns whether a message was sent to the topic that shares the log of a JMS queue, or the other way round.
+fn is_for_namesake(source: &Queue, entry: &Bytes) -> bool {
+    let Some(name) = queue_of(&source.topic.whole()).filter(|_| source.settings.follows_jms) else {
+        return false;
+    };
+    let Ok((metadata, _)) = contents::open_within(entry, &mut Expansion::new(Expansion::SMALL_BYTES)) else {
+        return false;
+    };
+    let properties = &metadata.properties;
+    if metadata.producer_name != jms::PRODUCER_NAME || find(properties, jms::DEAD_LETTER_REASON).is_some() {
+        return false;
+    }
+    let Some(sent_to) = jms::stored_message(properties).and_then(|sent| sent.fields.destination) else {
+        return false;
+    };
+    // A member of a list without a prefix has the kind of the whole list.
+    let has_member = |prefix: &str| {
+        let mut members = sent_to.name.split(',').map(str::trim);
+        members.any(|member| {
+            member.strip_prefix(prefix) == Some(name.as_str())
+                || (member == name && sent_to.kind.prefix() == prefix)
+        })
+    };
+    let [own, other] = if source.is_declared() { ["queue://", "topic://"] } else { ["topic://", "queue://"] };
+    has_member(other) && !has_member(own)
+}
+
 impl Publisher {
     async fn run(mut self, mut letters: mpsc::UnboundedReceiver<Letter>) {
         loop {
@@ -178,6 +208,9 @@ impl Publisher {
         let source = &self.source;
         let target = &self.target;
         if source.settings.follows_jms && neutral::is_non_persistent(entry) {
+            return Ok(());
+        }
+        if matches!(exit, Exit::Expired | Exit::Dropped) && is_for_namesake(source, entry) {
             return Ok(());
         }
         if !self.layer.service.may_route() {

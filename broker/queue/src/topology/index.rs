@@ -12,6 +12,7 @@ use magnetar_broker_metadata::records::{Record, RecordType, Update, key_of};
 use magnetar_common::topic_name::NamespaceName;
 use parking_lot::RwLock;
 
+use super::jms_topics::JmsTopic;
 use super::limits::HostLimits;
 use super::notes::HostNotes;
 use super::policies::{OperatorPolicy, Policies, Policy, PolicyKind, PolicyRecord};
@@ -70,8 +71,8 @@ struct Indexed {
 
 /// Declares the records of the layer, whose changes update the index.
 pub(crate) fn record_types(state: &Arc<QueueState>) -> Vec<RecordType> {
-    let [for_exchanges, for_queues, for_bindings, for_policies, for_operator] =
-        [(); 5].map(|()| Arc::clone(state));
+    let [for_exchanges, for_queues, for_bindings, for_policies, for_operator, for_topics] =
+        [(); 6].map(|()| Arc::clone(state));
     vec![
         RecordType::observed(move |update| for_exchanges.topology.on_exchange(update)),
         RecordType::observed(move |update: Update<'_, QueueRecord>| {
@@ -94,6 +95,12 @@ pub(crate) fn record_types(state: &Arc<QueueState>) -> Vec<RecordType> {
         }),
         RecordType::observed(move |update: Update<'_, OperatorPolicy>| {
             on_policy(&for_operator, PolicyKind::Operator, &update, |record| &record.0)
+        }),
+        RecordType::observed(move |update: Update<'_, JmsTopic>| {
+            if let Some(record) = update.after.as_ref().or(update.before.as_ref()) {
+                for_topics.changes.announce(update.namespace, &record.name);
+            }
+            Ok(())
         }),
         RecordType::of::<HostLimits>(),
         RecordType::of::<HostNotes>(),

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use magnetar_broker_metadata::namespace::own_logs::{OF_QUEUE, own_log};
 use magnetar_broker_metadata::records::{
     Record, TOPIC_KIND, json_memory_bytes, key_of, part_key_of, topic_routing_key,
 };
@@ -69,6 +70,9 @@ pub struct QueueRecord {
     /// Whether a client of JMS has created the queue. It then has JMS's defaults, which are not among its arguments.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_jms: bool,
+    /// Whether a JMS topic had the log with the plain name already. The record keeps the key of that name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_own_log: bool,
     /// The role that has declared the queue. It is unknown if authentication was off, or if a release before 0.4.0 has written the record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub creator: Option<String>,
@@ -367,7 +371,10 @@ impl DeclaredQueue {
     pub fn new(namespace: &NamespaceName, record: QueueRecord) -> Result<Arc<DeclaredQueue>, QueueError> {
         names::check_short("the name of a queue", &record.name)?;
         let described = names::describe("queue", &record.name, namespace);
-        let topic = names::topic_of(namespace, &record.name);
+        let mut topic = names::topic_of(namespace, &record.name);
+        if record.has_own_log {
+            topic = topic.and_then(|plain| own_log(&plain, OF_QUEUE));
+        }
         let topic = topic.ok_or_else(|| ErrorCode::Refused.because("a queue needs a name"))?;
         let settings = arguments::parse(&record.arguments).map_err(|error| {
             ErrorCode::Refused

@@ -48,14 +48,15 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// Handles the creation or the deletion of a queue. `None` means that some changes were missed.
+    /// Handles the creation or the deletion of a queue, or of a topic's record. `None` means that some changes were missed.
     pub(super) fn on_queue_changed(&mut self, name: Option<Arc<str>>) {
         let Some(name) = name else {
             self.incomplete_consumers.extend(self.consumers.keys());
             return self.announce_all();
         };
         if names::temporary_destination(&name).is_none() {
-            let covering = self.consumers.iter().filter(|(_, consumer)| consumer.covers_queue(&name));
+            self.sending.forget_partitions(&name);
+            let covering = self.consumers.iter().filter(|(_, consumer)| consumer.covers(&name));
             self.incomplete_consumers.extend(covering.map(|(number, _)| *number));
         } else if !self.advisories.listeners.is_empty() {
             self.announce(name);

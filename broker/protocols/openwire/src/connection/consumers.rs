@@ -92,8 +92,8 @@ impl Consumer {
         }
     }
 
-    pub(super) fn covers_queue(&self, name: &str) -> bool {
-        !self.spec.is_browser && self.addresses.iter().any(|address| address.covers_queue(name))
+    pub(super) fn covers(&self, name: &str) -> bool {
+        !self.spec.is_browser && self.addresses.iter().any(|address| address.covers(name))
     }
 }
 

@@ -21,9 +21,26 @@ const PARTITIONS_AGE_MAX: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl OpenWire {
-    /// Returns the topic itself, or its partitions. With a `creator`, a missing topic counts as existing if the policies and the
-    /// creator's permissions allow its creation. Otherwise the list is empty for it.
+    /// Returns the log of a JMS topic, or its partitions. With a `creator`, a missing topic counts as existing if the policies
+    /// and the creator's permissions allow its creation. Otherwise the list is empty for it.
     pub(super) async fn partitions_of(
+        &self,
+        plain: &TopicName,
+        creator: Option<&Caller>,
+    ) -> Result<Vec<TopicName>, Exception> {
+        if let Some(log) = self.layer.known_log_of_topic(plain)? {
+            return self.partitions_of_log(&log, creator).await;
+        }
+        // A topic that the client may not create must not get a record.
+        let partitions = self.partitions_of_log(plain, creator).await?;
+        if partitions.is_empty() {
+            return Ok(partitions);
+        }
+        let log = Box::pin(self.layer.log_of_topic(plain)).await?;
+        if log == *plain { Ok(partitions) } else { self.partitions_of_log(&log, creator).await }
+    }
+
+    async fn partitions_of_log(
         &self,
         topic: &TopicName,
         creator: Option<&Caller>,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use magnetar_broker_metadata::namespace::{TopicFeed, topic_list};
-use magnetar_broker_queue::{Queue, Role, Subscriber, queue_of};
+use magnetar_broker_queue::{Queue, Role, Subscriber};
 use magnetar_proto_openwire::ids::{Destination, DestinationKind};
 
 use super::consumers::{Wanted, may_subscribe};
@@ -27,10 +27,8 @@ impl Connection<'_> {
         let mut wanted = Vec::new();
         for topic in listed.iter().filter(|topic| !topic_list::is_system(topic)) {
             let whole = topic.whole();
-            let Some(name) = queue_of(&whole).filter(|name| names::matches(pattern, name)) else { continue };
-            if self.broker.layer.find(&namespace, &name).is_some() {
-                continue;
-            }
+            let name = self.broker.layer.jms_topic_on(&whole).map_err(Exception::from)?;
+            let Some(name) = name.filter(|name| names::matches(pattern, name)) else { continue };
             let mut subscriber = Subscriber { ends_with_topic: true, ..consumer.subscriber() };
             // A new topic's first messages are stored before the consumer learns of it.
             subscriber.is_retroactive |= earlier.binary_search(topic).is_err();

@@ -119,6 +119,13 @@ impl Sending {
         }
     }
 
+    /// Has a topic's partitions looked up again before its next message.
+    pub(super) fn forget_partitions(&mut self, name: &str) {
+        if let Some(target) = self.targets.get_mut(name) {
+            target.partitions.clear();
+        }
+    }
+
     pub(super) fn forget_unused_targets(&mut self) {
         self.targets.retain(|_, target| {
             target.partitions.clear();

@@ -1,5 +1,7 @@
 //! Tests what ActiveMQ's clients do only after a failure, and what no real client does.
 
+mod destinations;
+
 use bytes::BytesMut;
 use magnetar_proto_openwire::commands::*;
 use magnetar_proto_openwire::frame::{self, Frame, Offer};

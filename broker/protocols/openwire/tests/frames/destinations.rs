@@ -1,0 +1,86 @@
+//! Tests where a destination's messages are stored, and who gets them.
+
+use super::*;
+
+const NOTHING: [i64; 0] = [];
+
+fn topic(name: &str) -> Option<Destination> {
+    Some(Destination { kind: DestinationKind::Topic, name: name.into() })
+}
+
+fn numbers(messages: &[Message]) -> Vec<i64> {
+    messages.iter().map(|message| message.fields.id.as_ref().unwrap().producer_sequence).collect()
+}
+
+impl Client {
+    fn publish(&mut self, name: &str, number: i64) {
+        let mut message = message(name, number);
+        message.fields.destination = topic(name);
+        self.call(Command::Message(message)).unwrap();
+    }
+
+    fn received(&mut self, broker: &TestBroker) -> Vec<Message> {
+        broker.pass_seconds(5);
+        self.call(Command::SessionInfo(SessionInfo::default())).unwrap();
+        std::mem::take(&mut self.inbox)
+    }
+
+    fn change(&mut self, name: &str, is_removal: bool) {
+        let info = DestinationInfo { destination: queue(name), is_removal, ..Default::default() };
+        self.call(Command::DestinationInfo(info)).unwrap();
+    }
+}
+
+/// Returns what a durable subscriber receives before it leaves again. It acknowledges nothing.
+fn subscribe(broker: &TestBroker, name: &str) -> Vec<i64> {
+    let mut client = Client::open(broker, "office");
+    let info = ConsumerInfo {
+        id: consumer(1),
+        destination: topic(name),
+        subscription: Some("desk".into()),
+        prefetch: 1_000,
+        ..Default::default()
+    };
+    client.call(Command::ConsumerInfo(info)).unwrap();
+    numbers(&client.received(broker))
+}
+
+#[test]
+fn the_later_of_a_queue_and_a_topic_gets_a_log_of_its_own() {
+    for (is_queue_first, of_queue, of_topic) in [(true, "x", "x%25topic"), (false, "x%25queue", "x")] {
+        let broker = TestBroker::start();
+        let mut client = Client::open(&broker, "ID:a");
+        if is_queue_first {
+            client.change("x", false);
+        }
+        subscribe(&broker, "x");
+        client.send("x", 1);
+        client.publish("x", 2);
+        client.publish("x", 3);
+        assert_eq!(
+            (broker.backlog(of_queue, "amqp"), broker.backlog(of_topic, "office:desk")),
+            (Some(1), Some(2))
+        );
+        broker.kill_and_restart();
+        assert_eq!(subscribe(&broker, "x"), [2, 3]);
+        broker.on_topic("DELETE", &format!("{of_topic}?force=true"));
+        assert_eq!(backlog(&broker, "x"), [1]);
+    }
+}
+
+#[test]
+fn a_queue_in_a_shared_log_makes_no_dead_letter_of_the_topics_message() {
+    let broker = TestBroker::start();
+    broker.on_topic("PUT", "x");
+    let mut client = Client::open(&broker, "ID:a");
+    client.change("x", false);
+    for (number, destination) in [(1, topic("x")), (2, queue("x"))] {
+        let mut message = message("x", number);
+        message.fields.destination = destination;
+        message.fields.expiration_ms = broker.unix_ms().cast_signed() + 1_000;
+        client.call(Command::Message(message)).unwrap();
+    }
+    broker.pass_seconds(20);
+    assert_eq!(backlog(&broker, "x"), NOTHING);
+    assert_eq!(backlog(&broker, "ActiveMQ.DLQ"), [2]);
+}
