@@ -532,4 +532,15 @@ public class Scenarios {
         ((ActiveMQConnection) connection).destroyDestination(new ActiveMQQueue(name));
         expect(session.createDurableSubscriber(topic, "desk"), "published");
     }
+
+    public void aQueueOfAVirtualTopicIsSentToBrowsedAndMatched() throws JMSException {
+        Session session = session();
+        Queue billing = session.createQueue("Consumer.billing.VirtualTopic." + name);
+        Queue shipping = session.createQueue("Consumer.shipping.VirtualTopic." + name);
+        send(session, billing, "invoice");
+        send(session, shipping, "parcel");
+        same(List.of("invoice"), browse(session, billing, null));
+        same(List.of("parcel"), browse(session, shipping, null));
+        expect(session.createConsumer(session.createQueue("Consumer.*.VirtualTopic." + name), "text = 'parcel'"), "parcel");
+    }
 }

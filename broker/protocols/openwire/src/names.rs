@@ -1,5 +1,6 @@
 //! Maps ActiveMQ's destinations to queues, topics and subscriptions. No IO.
 
+use magnetar_broker_message::jms::virtual_topic_of;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto_openwire::ids::{Destination, DestinationKind};
 
@@ -43,21 +44,16 @@ impl Address {
         let name = &destination.name;
         let refuse =
             |rule: &str| Err(Code::InvalidDestination.because(format_args!("{destination}: {rule}")));
-        let has_wildcard = name.split('.').any(|part| matches!(part, "*" | ">"));
+        let has_wildcard = has_wildcard(name);
         match destination.kind {
             _ if name.is_empty() => refuse("a destination needs a name"),
             DestinationKind::Queue if temporary_destination(name).is_some() => {
                 refuse("the name is reserved for temporary destinations")
             }
-            DestinationKind::Queue => Ok(match name.splitn(3, '.').collect::<Vec<_>>()[..] {
-                ["Consumer", _, topic] if topic.starts_with("VirtualTopic.") => {
-                    if has_wildcard {
-                        return refuse("Magnetar does not support wildcards for virtual topics");
-                    }
-                    Address::Virtual { queue: name.clone(), topic: topic.to_owned() }
-                }
-                _ if has_wildcard => Address::Queues(name.clone()),
-                _ => Address::Queue(name.clone()),
+            DestinationKind::Queue if has_wildcard => Ok(Address::Queues(name.clone())),
+            DestinationKind::Queue => Ok(match virtual_topic_of(name) {
+                Some(topic) => Address::Virtual { queue: name.clone(), topic: topic.to_owned() },
+                None => Address::Queue(name.clone()),
             }),
             DestinationKind::Topic if name.starts_with(ADVISORY_PREFIX) => {
                 refuse("Magnetar sends advisories only for temporary destinations")
@@ -87,6 +83,10 @@ impl Address {
             _ => false,
         }
     }
+}
+
+pub(crate) fn has_wildcard(name: &str) -> bool {
+    name.split('.').any(|part| matches!(part, "*" | ">"))
 }
 
 /// Returns whether the messages to a destination are actions that list or cancel scheduled messages.

@@ -19,6 +19,7 @@ use magnetar_proto_openwire::ids::{ConsumerId, Destination, DestinationKind};
 use super::acknowledging::Receipt;
 use super::advisories::is_advisory;
 use super::dispatching::{INITIAL_MESSAGE_BYTES, Pull, Ready};
+use super::virtual_topics::subscriber_of;
 use super::{Connection, Failure, Handled, UNKNOWN_SEQUENCE};
 use crate::exception::{Code, Exception, required};
 use crate::names::{self, Address, CONSUMER_SEPARATOR};
@@ -268,8 +269,9 @@ impl Connection<'_> {
             }
             Address::Topics(pattern) => return self.matching_topics(number, pattern).await,
             Address::Virtual { queue, topic } => {
-                let subscriber = Subscriber { name: queue.clone(), is_durable: true, ..Default::default() };
-                return self.partitions_for(topic, subscriber, names::destination_of_queue(queue)).await;
+                return self
+                    .partitions_for(topic, subscriber_of(queue), names::destination_of_queue(queue))
+                    .await;
             }
             // A queue that was deleted stays so until it is used again.
             Address::Queue(name) if consumer.has_started => {
@@ -302,7 +304,11 @@ impl Connection<'_> {
             permission: permission_to(Operation::Read, &queue.topic),
             queue,
         };
-        Ok(queues.into_iter().map(wanted).collect())
+        let mut sources = Vec::from_iter(queues.into_iter().map(wanted));
+        if let Address::Queues(pattern) = address {
+            sources.extend(self.matching_virtual_queues(number, pattern).await?);
+        }
+        Ok(sources)
     }
 
     async fn partitions_for(

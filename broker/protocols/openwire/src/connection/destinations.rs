@@ -175,6 +175,12 @@ impl Connection<'_> {
                 }
                 (Address::Queue(name), false) => _ = self.queue(&name).await?,
                 (Address::Queue(name), true) => self.delete_queue(&name).await?,
+                (Address::Virtual { queue, topic }, false) => {
+                    _ = self.create_virtual_queue(&queue, &topic).await?
+                }
+                (Address::Virtual { queue, topic }, true) => {
+                    self.delete_virtual_queue(&queue, &topic).await?
+                }
                 // A topic is created by its first producer or consumer.
                 (_, false) => {}
                 (_, true) => {

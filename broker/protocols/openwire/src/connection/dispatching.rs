@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use magnetar_broker_message::selector::properties::BrokerFacts;
+use magnetar_broker_message::jms::virtual_topic_of;
+use magnetar_broker_message::selector::properties::{BrokerFacts, find};
 use magnetar_broker_queue::neutral::Headers;
 use magnetar_broker_queue::{Delivery, LinkId, Request, Settlement};
+use magnetar_broker_topic::dead_letter_notes;
 use magnetar_broker_topic::dispatch::key_hash;
 use magnetar_proto_openwire::commands::{MessageDispatch, MessagePull};
 use magnetar_proto_openwire::{Command, Message};
@@ -13,8 +15,8 @@ use super::acknowledging::Receipt;
 use super::consumers::{Consumer, Source};
 use super::{Connection, Handled};
 use crate::exception::required;
-use crate::outgoing;
 use crate::window::{Dispatched, identity_of};
+use crate::{names, outgoing};
 
 /// A consumer's credit is at most this many messages, and about this many bytes.
 const CREDIT_MAX: usize = 512;
@@ -99,9 +101,13 @@ impl Connection<'_> {
         }
         // The queue's broker has encoded the headers.
         let headers = Headers::of(&delivery.message).unwrap_or_default();
-        let message = outgoing::to_message(&delivery, &headers, link.queue, &source.destination);
+        let mut message = outgoing::to_message(&delivery, &headers, link.queue, &source.destination);
         if consumer.skips(source, &message, &headers, &self.client.connection_id) {
             return receipt.settle(&mut self.links, Some(Settlement::Acknowledge));
+        }
+        let given_up_by = find(&headers.metadata.properties, dead_letter_notes::REAL_SUBSCRIPTION);
+        if let Some(queue) = given_up_by.filter(|name| virtual_topic_of(name).is_some()) {
+            message.fields.original_destination = Some(names::destination_of_queue(queue));
         }
         if message.fields.reply_to.is_some() {
             self.take_queue_changes();

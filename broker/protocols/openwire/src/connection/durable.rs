@@ -124,22 +124,24 @@ impl Connection<'_> {
 
     async fn delete_subscriptions(&mut self, record: &DurableRecord) -> Handled {
         let broker = self.broker.clone();
-        let subscriber =
-            Subscriber { name: record.subscription.clone(), is_durable: true, ..Default::default() };
         for topic in self.check_permissions(record).await? {
-            for partition in self.while_serving(broker.partitions_of(&topic, None)).await?? {
-                let queue = Queue::of_topic(partition, Role::Subscriber(subscriber.clone()));
-                match self.ask(&queue, Request::Delete { only_if_unused: true, only_if_empty: false }).await?
-                {
-                    Err(error) if error.code != ErrorCode::NotFound => {
-                        return Err(Exception::from(error).into());
-                    }
-                    _ => {}
-                }
-                // The link still names the old selector, so it must end before the subscription is created again.
-                self.serve_until(super::DRAIN_TIMEOUT, |connection| !connection.links.has(queue.id()))
-                    .await?;
+            let partitions = self.while_serving(broker.partitions_of(&topic, None)).await??;
+            self.delete_subscription(&record.subscription, partitions).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes a durable subscription from these partitions, unless it has a consumer.
+    pub(super) async fn delete_subscription(&mut self, name: &str, partitions: Vec<TopicName>) -> Handled {
+        let subscriber = Subscriber { name: name.to_owned(), is_durable: true, ..Default::default() };
+        for partition in partitions {
+            let queue = Queue::of_topic(partition, Role::Subscriber(subscriber.clone()));
+            match self.ask(&queue, Request::Delete { only_if_unused: true, only_if_empty: false }).await? {
+                Err(error) if error.code != ErrorCode::NotFound => return Err(Exception::from(error).into()),
+                _ => {}
             }
+            // The link still names the old selector, so it must end before the subscription is created again.
+            self.serve_until(super::DRAIN_TIMEOUT, |connection| !connection.links.has(queue.id())).await?;
         }
         Ok(())
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use magnetar_broker_metadata::namespace::{TopicFeed, topic_list};
 use magnetar_broker_queue::{Queue, Role, Subscriber};
+use magnetar_common::topic_name::TopicName;
 use magnetar_proto_openwire::ids::{Destination, DestinationKind};
 
 use super::consumers::{Wanted, may_subscribe};
@@ -12,18 +13,32 @@ use crate::exception::Exception;
 use crate::names;
 
 impl Connection<'_> {
-    pub(super) async fn matching_topics(&mut self, number: u64, pattern: &str) -> Handled<Vec<Wanted>> {
-        let service = Arc::clone(&self.broker.service);
-        let namespace = self.client.namespace.clone();
+    /// Returns the namespace's topics and partitions, and keeps that list up to date.
+    pub(super) async fn follow_topics(&mut self) -> Handled<Arc<Vec<TopicName>>> {
         if self.topic_feed.is_none() {
+            let service = Arc::clone(&self.broker.service);
+            let namespace = self.client.namespace.clone();
             let mut feed =
                 self.while_serving(service.feeds.follow(&namespace)).await?.map_err(Exception::from)?;
             self.listed_topics = feed.topics();
             self.topic_feed = Some(feed);
         }
-        let listed = Arc::clone(&self.listed_topics);
+        Ok(Arc::clone(&self.listed_topics))
+    }
+
+    /// Returns the topics that existed when a consumer first looked at their list. It has none while no list is followed.
+    pub(super) fn earlier_topics(&mut self, number: u64) -> Arc<Vec<TopicName>> {
         let consumer = self.consumers.get_mut(&number).expect("only a command removes a consumer");
-        let earlier = Arc::clone(consumer.earlier_topics.get_or_insert_with(|| Arc::clone(&listed)));
+        if self.topic_feed.is_some() {
+            consumer.earlier_topics.get_or_insert_with(|| Arc::clone(&self.listed_topics));
+        }
+        consumer.earlier_topics.clone().unwrap_or_else(|| Arc::clone(&self.listed_topics))
+    }
+
+    pub(super) async fn matching_topics(&mut self, number: u64, pattern: &str) -> Handled<Vec<Wanted>> {
+        let listed = self.follow_topics().await?;
+        let earlier = self.earlier_topics(number);
+        let consumer = &self.consumers[&number];
         let mut wanted = Vec::new();
         for topic in listed.iter().filter(|topic| !topic_list::is_system(topic)) {
             let whole = topic.whole();

@@ -8,12 +8,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use magnetar_broker_core::client::check_entry_size;
 use magnetar_broker_core::session::{Payer, Permit, Received, UNCHARGED_BYTES};
+use magnetar_broker_message::jms;
 use magnetar_broker_metadata::access::{Permission, Scope};
 use magnetar_broker_queue::schedules::{self, Scheduling};
 use magnetar_broker_queue::{Attempt, Outcome, Queue, Role};
 use magnetar_broker_topic::accounts::{Account, Charge, Purpose};
 use magnetar_broker_topic::dispatch::key_hash;
 use magnetar_broker_topic::meters::Oversized;
+use magnetar_common::format_version::{self, FormatVersion};
+use magnetar_common::metadata::MetadataError;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_openwire::commands::{Head, ProducerAck, ProducerInfo};
 use magnetar_proto_openwire::ids::Destination;
@@ -68,6 +71,8 @@ struct Target {
     topic: TopicName,
     /// The writers of a topic's partitions. They are looked up again after each review.
     partitions: Vec<Arc<Queue>>,
+    /// The same for each queue of a virtual topic.
+    virtual_queues: BTreeMap<String, Vec<Arc<Queue>>>,
     is_used: bool,
     _permit: Permit,
 }
@@ -85,6 +90,8 @@ pub(super) struct Sending {
     pub(super) commit_failure: Option<Exception>,
     /// The charge for the window and the uncommitted messages.
     pub(super) held: Charge,
+    /// Whether the cluster is known to have the format version for all of JMS.
+    is_whole_jms: bool,
 }
 
 impl Sending {
@@ -97,6 +104,7 @@ impl Sending {
             uncommitted_bytes: 0,
             commit_copies: 0,
             commit_failure: None,
+            is_whole_jms: false,
             held: account.charge(Purpose::Queues, 0),
         }
     }
@@ -123,12 +131,14 @@ impl Sending {
     pub(super) fn forget_partitions(&mut self, name: &str) {
         if let Some(target) = self.targets.get_mut(name) {
             target.partitions.clear();
+            target.virtual_queues.clear();
         }
     }
 
     pub(super) fn forget_unused_targets(&mut self) {
         self.targets.retain(|_, target| {
             target.partitions.clear();
+            target.virtual_queues.clear();
             std::mem::take(&mut target.is_used) || self.uncommitted_bytes > 0
         });
     }
@@ -167,7 +177,7 @@ impl Connection<'_> {
             .unwrap_or_default()
         {
             if !matches!(address, Address::TemporaryQueue(_) | Address::TemporaryTopic(_)) {
-                self.add_queues_of(&address, 0, &mut Vec::new()).await?;
+                self.add_receivers_of(&address, 0, &mut Vec::new()).await?;
             }
         }
         if info.window_bytes > 0 {
@@ -189,7 +199,13 @@ impl Connection<'_> {
             if self.sending.targets.len() >= TARGETS_MAX {
                 self.sending.targets.clear();
             }
-            let target = Target { topic, partitions: Vec::new(), is_used: true, _permit: permit };
+            let target = Target {
+                topic,
+                partitions: Vec::new(),
+                virtual_queues: BTreeMap::new(),
+                is_used: true,
+                _permit: permit,
+            };
             self.sending.targets.insert(name.to_owned(), target);
         }
         let target = self.sending.targets.get_mut(name).expect("the target was inserted above");
@@ -197,7 +213,46 @@ impl Connection<'_> {
         Ok(target)
     }
 
-    /// Adds the queues that get a copy of a message for this address.
+    /// Works like [`Self::add_queues_of`], and also takes the queue of a virtual topic, whose copy must be addressed to it.
+    async fn add_receivers_of(
+        &mut self,
+        address: &Address,
+        spread: usize,
+        queues: &mut Vec<Arc<Queue>>,
+    ) -> Handled {
+        let Address::Virtual { queue, topic } = address else {
+            return self.add_queues_of(address, spread, queues).await;
+        };
+        // The message is stored in the topic, where other protocols can read it, so the topic's permission applies.
+        let mut partitions = self.target(topic).await?.virtual_queues.get(queue).cloned().unwrap_or_default();
+        if partitions.is_empty() {
+            Box::pin(self.require_whole_jms("sending to the queue of a virtual topic")).await?;
+            // The subscription's own task writes the message, so it is created again if it was deleted.
+            partitions = Box::pin(self.create_virtual_queue(queue, topic)).await?;
+            self.target(topic).await?.virtual_queues.insert(queue.clone(), partitions.clone());
+        }
+        queues.push(Arc::clone(&partitions[spread % partitions.len()]));
+        Ok(())
+    }
+
+    /// Fails unless all brokers understand what a feature stores.
+    pub(super) async fn require_whole_jms(&mut self, feature: &str) -> Handled {
+        if self.sending.is_whole_jms {
+            return Ok(());
+        }
+        let metadata = Arc::clone(&self.broker.service.metadata);
+        match self
+            .while_serving(format_version::require(&metadata, FormatVersion::WHOLE_JMS, feature))
+            .await?
+        {
+            Err(MetadataError::Refused(reason)) => return Err(Code::Refused.because(reason).into()),
+            required => required.map_err(Exception::from)?,
+        }
+        self.sending.is_whole_jms = true;
+        Ok(())
+    }
+
+    /// Adds the queues that get an unchanged copy of a message for this address.
     pub(super) async fn add_queues_of(
         &mut self,
         address: &Address,
@@ -249,7 +304,8 @@ impl Connection<'_> {
                     .into());
             }
             Address::Virtual { queue, topic } => {
-                let reason = format!("{queue} is a subscription of a virtual topic; send to topic://{topic}");
+                let reason =
+                    format!("{queue} is a subscription of topic://{topic}, and cannot get a listing");
                 return Err(Code::InvalidDestination.because(reason).into());
             }
         }
@@ -269,7 +325,7 @@ impl Connection<'_> {
         }
         let mut queues = Vec::new();
         for address in names::addresses(required(fields.destination.as_ref(), "destination")?)? {
-            self.add_queues_of(&address, spread_of(fields), &mut queues).await?;
+            self.add_receivers_of(&address, spread_of(fields), &mut queues).await?;
         }
         let bytes_max = self.broker.message_bytes_max();
         let now_ms = self.broker.service.clock.unix_ms();
@@ -277,9 +333,26 @@ impl Connection<'_> {
         if check_entry_size(entry.len(), bytes_max).is_err() {
             return Err(self.note_oversized(entry.len()).into());
         }
+        // Each queue of a virtual topic has an entry of its own.
+        let addressed = queues.iter().filter(|queue| queue.subscriber().is_some()).count();
+        if entry.len() * addressed > bytes_max {
+            return Err(self.note_oversized(entry.len() * addressed).into());
+        }
         let Some(timing) = &timing else {
-            return Ok(queues.into_iter().map(|queue| (entry.clone(), queue)).collect());
+            let copy_for = |queue: Arc<Queue>| match queue.subscriber() {
+                Some(subscriber) => {
+                    let copy = jms::addressed_to(&entry, &subscriber.name);
+                    (copy.expect("the entry was built above"), queue)
+                }
+                None => (entry.clone(), queue),
+            };
+            return Ok(queues.into_iter().map(copy_for).collect());
         };
+        if addressed > 0 {
+            return Err(Code::Refused
+                .because("a message to the queue of a virtual topic cannot be scheduled")
+                .into());
+        }
         // Each target has an entry of its own in the log.
         if entry.len() * queues.len() > bytes_max {
             return Err(self.note_oversized(entry.len() * queues.len()).into());

@@ -84,3 +84,30 @@ fn a_queue_in_a_shared_log_makes_no_dead_letter_of_the_topics_message() {
     assert_eq!(backlog(&broker, "x"), NOTHING);
     assert_eq!(backlog(&broker, "ActiveMQ.DLQ"), [2]);
 }
+
+#[test]
+fn a_dead_letter_names_its_virtual_queue_and_returns_to_it_alone() {
+    let broker = TestBroker::start();
+    let mut client = Client::open(&broker, "ID:a");
+    let [first, second] = ["Consumer.a.VirtualTopic.x", "Consumer.b.VirtualTopic.x"];
+    client.change(second, false);
+    client.consume(&broker, 1, first);
+    client.publish("VirtualTopic.x", 1);
+    let given_up = client.received(&broker).remove(0);
+    client.call(Command::MessageAck(acknowledgement(MessageAck::POISON, &given_up))).unwrap();
+    assert_eq!(client.consume(&broker, 2, "ActiveMQ.DLQ")[0].fields.original_destination, queue(first));
+    client.send(first, 2);
+    assert_eq!(numbers(&client.received(&broker)), [2]);
+    assert_eq!(backlog(&broker, second), [1]);
+}
+
+#[test]
+fn a_virtual_queue_is_matched_by_a_pattern_until_it_is_deleted() {
+    let broker = TestBroker::start();
+    let mut client = Client::open(&broker, "ID:a");
+    client.send("Consumer.a.VirtualTopic.x", 1);
+    client.send("Consumer.b.VirtualTopic.x", 2);
+    client.change("Consumer.a.VirtualTopic.x", true);
+    assert_eq!(backlog(&broker, "Consumer.*.VirtualTopic.>"), [2]);
+    assert_eq!(broker.backlog("VirtualTopic.x", "Consumer.a.VirtualTopic.x"), None);
+}
