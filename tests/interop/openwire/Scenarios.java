@@ -543,4 +543,15 @@ public class Scenarios {
         same(List.of("parcel"), browse(session, shipping, null));
         expect(session.createConsumer(session.createQueue("Consumer.*.VirtualTopic." + name), "text = 'parcel'"), "parcel");
     }
+
+    public void aDurableWildcardKeepsTheMessagesOfANewTopic() throws JMSException {
+        Session session = session("jms.clientID=" + name, Session.AUTO_ACKNOWLEDGE);
+        Topic pattern = session.createTopic(name + ".>");
+        session.createDurableSubscriber(pattern, "desk").close();
+        send(session, session.createTopic(name + ".new"), "kept");
+        MessageConsumer subscriber = session.createDurableSubscriber(pattern, "desk");
+        expect(subscriber, "kept");
+        subscriber.close();
+        session.unsubscribe("desk");
+    }
 }

@@ -14,7 +14,7 @@ use crate::records::key_of;
 /// The facts of a login on which its permissions depend. They contain no secret, and are part of stored formats.
 ///
 /// No broker can ask an identity provider about a client later, so a token keeps the groups that it has listed.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StoredCaller {
     role: String,
     groups: Vec<String>,
@@ -24,7 +24,7 @@ pub struct StoredCaller {
 }
 
 /// The source of a login's role.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
 enum Source {
     /// A stored user, with the key of its record.

@@ -126,7 +126,7 @@ impl Connection<'_> {
             return Err(Code::ResourceAllocation.because(rule).into());
         }
         let number = self.next_number();
-        let consumer = self.new_consumer(number, id, destination, &info)?;
+        let mut consumer = self.new_consumer(number, id, destination, &info)?;
         let is_of_topic = consumer
             .addresses
             .iter()
@@ -136,12 +136,15 @@ impl Connection<'_> {
         }
         let mut is_new_subscription = false;
         if consumer.is_durable {
-            is_new_subscription = self.record_subscription(&consumer).await?;
+            is_new_subscription = self.record_subscription(&mut consumer).await?;
         }
         let subscription = consumer.subscription.clone();
         self.consumers.insert(number, consumer);
         self.numbers.insert(key, number);
-        let joined = self.join_sources(number).await;
+        let mut joined = self.join_sources(number).await;
+        if joined.is_ok() && info.subscription.is_some() {
+            joined = self.record_login(number).await;
+        }
         match &joined {
             Err(Failure::Exception(error)) => {
                 let has_joined_none = self.consumers[&number].sources.is_empty();
@@ -168,15 +171,15 @@ impl Connection<'_> {
         let text = info.selector.clone().filter(|text| !text.trim().is_empty());
         let selector = text.as_deref().map(|text| Selector::parse(text, Dialect::Jms)).transpose();
         let selector = selector.map_err(|error| Code::InvalidSelector.because(error))?;
-        let is_topic = |address: &Address| matches!(address, Address::Topic(_));
+        let is_topic = |address: &Address| matches!(address, Address::Topic(_) | Address::Topics(_));
         if info.subscription.is_some() && !addresses.iter().all(is_topic) {
             return Err(Code::InvalidDestination
-                .because("a durable subscription needs a topic without wildcards that is not temporary"));
+                .because("a durable subscription needs a topic that is not temporary"));
         }
         if info.is_browser
-            && addresses.iter().any(|address| {
-                is_topic(address) || matches!(address, Address::Topics(_) | Address::TemporaryTopic(_))
-            })
+            && addresses
+                .iter()
+                .any(|address| is_topic(address) || matches!(address, Address::TemporaryTopic(_)))
         {
             return Err(Code::InvalidDestination.because("only a queue can be browsed"));
         }

@@ -1,7 +1,9 @@
 //! Keeps the record by which a durable subscription is found from its client id and its name, and deletes such subscriptions.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use magnetar_broker_metadata::access::StoredCaller;
 use magnetar_broker_metadata::records::{Record, key_of};
 use magnetar_broker_queue::{ErrorCode, Queue, Request, Role, Subscriber};
 use magnetar_broker_topic::accounts::Limit;
@@ -15,6 +17,10 @@ use super::{Connection, Handled};
 use crate::exception::{Code, Exception, required};
 use crate::names;
 
+/// The term by which the records with a login are found.
+const WITH_PATTERN: &str = "pattern";
+/// The memory that is counted for a login.
+const LOGIN_BYTES: usize = 1 << 10;
 /// Maximum size of a client id and a subscription's name together.
 const NAME_BYTES_MAX: usize = 512;
 
@@ -27,6 +33,34 @@ pub(crate) struct DurableRecord {
     topics: String,
     selector: Option<String>,
     is_no_local: bool,
+    /// The last login of a subscriber with a pattern, once it has joined the topics that existed at its start. Any matching
+    /// topic without the subscription is then newer than it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    login: Option<StoredCaller>,
+}
+
+impl DurableRecord {
+    fn of(consumer: &Consumer) -> DurableRecord {
+        DurableRecord {
+            subscription: consumer.subscription.clone(),
+            topics: consumer.destination.name.clone(),
+            selector: consumer.spec.selector.clone(),
+            is_no_local: consumer.is_no_local,
+            login: None,
+        }
+    }
+
+    fn members(&self) -> Result<Vec<Destination>, Exception> {
+        names::members(&Destination { kind: DestinationKind::Topic, name: self.topics.clone() })
+    }
+
+    fn has_pattern(&self) -> bool {
+        self.members().is_ok_and(|members| members.iter().any(|member| names::has_wildcard(&member.name)))
+    }
+
+    fn matches(&self, topic: &str) -> bool {
+        self.members().is_ok_and(|members| members.iter().any(|member| names::matches(&member.name, topic)))
+    }
 }
 
 impl Record for DurableRecord {
@@ -40,26 +74,102 @@ impl Record for DurableRecord {
             + self.subscription.len()
             + self.topics.len()
             + self.selector.as_ref().map_or(0, String::len)
+            + self.login.as_ref().map_or(0, |_| LOGIN_BYTES)
+    }
+
+    fn terms(&self) -> Vec<String> {
+        Vec::from_iter(self.login.as_ref().map(|_| WITH_PATTERN.to_owned()))
     }
 }
 
 impl Connection<'_> {
     /// Records a consumer's durable subscription, and returns whether it is new. One with another topic or selector is deleted.
-    pub(super) async fn record_subscription(&mut self, consumer: &Consumer) -> Handled<bool> {
-        let wanted = DurableRecord {
-            subscription: consumer.subscription.clone(),
-            topics: consumer.destination.name.clone(),
-            selector: consumer.spec.selector.clone(),
-            is_no_local: consumer.is_no_local,
-        };
+    pub(super) async fn record_subscription(&mut self, consumer: &mut Consumer) -> Handled<bool> {
+        let wanted = DurableRecord::of(consumer);
+        if wanted.has_pattern() {
+            self.require_whole_jms("a durable subscription with wildcards").await?;
+        }
         self.check_permissions(&wanted).await?;
         match self.read_unused(&wanted.subscription).await? {
-            Some(current) if current == wanted => return Ok(false),
+            Some(current)
+                if current == (DurableRecord { login: current.login.clone(), ..wanted.clone() }) =>
+            {
+                consumer.earlier_topics = current.login.map(|_| Arc::default());
+                return Ok(false);
+            }
             Some(current) => self.delete_subscriptions(&current).await?,
             None => {}
         }
         self.write_record(&wanted.subscription, Some(&wanted)).await?;
         Ok(true)
+    }
+
+    /// Has the producers of later topics create the subscription of a consumer with a pattern, with this login's permissions.
+    pub(super) async fn record_login(&mut self, number: u64) -> Handled {
+        let login = Some(StoredCaller::of(self.client.session.caller()));
+        let record = DurableRecord { login, ..DurableRecord::of(&self.consumers[&number]) };
+        if !record.has_pattern() {
+            return Ok(());
+        }
+        self.write_record(&record.subscription, Some(&record)).await
+    }
+
+    /// Creates the durable subscriptions whose patterns match a topic, so that they keep its messages while they are offline.
+    /// `served` has the ids of those that are known to exist, and is updated.
+    pub(super) async fn subscribe_patterns(
+        &mut self,
+        name: &str,
+        partitions: &[TopicName],
+        served: &mut BTreeSet<u64>,
+    ) -> Handled {
+        let service = Arc::clone(&self.broker.service);
+        let namespace = self.client.namespace.clone();
+        let records =
+            service.records.find::<DurableRecord>(&namespace, WITH_PATTERN).map_err(Exception::from)?;
+        for record in records.iter().filter(|record| record.matches(name)) {
+            let Some(login) = &record.login else { continue };
+            let subscriber = Subscriber {
+                name: record.subscription.clone(),
+                is_durable: true,
+                selector: record.selector.clone(),
+                is_retroactive: true,
+                ends_with_topic: false,
+            };
+            let of_partition = |partition: &TopicName| {
+                Queue::of_topic(partition.clone(), Role::Subscriber(subscriber.clone()))
+            };
+            let missing = Vec::from_iter(
+                partitions.iter().map(of_partition).filter(|queue| !served.contains(&queue.id())),
+            );
+            let Some(first) = missing.first() else { continue };
+            let permission = may_subscribe(&first.topic.whole(), &record.subscription);
+            let lost = self.while_serving(service.access.lost_access(login, &permission)).await?;
+            if lost.map_err(Exception::from)?.is_some() {
+                continue;
+            }
+            // This broker's copy may be that of a subscription which is being deleted.
+            let key = key_of::<DurableRecord>(&namespace, &record.subscription);
+            let stored = self.while_serving(service.records.read::<DurableRecord>(&key)).await?;
+            let is_current = |current: &DurableRecord| {
+                current.login.is_some()
+                    && current.topics == record.topics
+                    && current.selector == record.selector
+            };
+            if stored.map_err(Exception::from)?.is_none_or(|stored| !is_current(&stored.record)) {
+                continue;
+            }
+            for queue in missing {
+                match self.ask(&queue, Request::Count { is_use: false }).await? {
+                    Ok(_) => _ = served.insert(queue.id()),
+                    Err(error) if error.code == ErrorCode::Unavailable => {
+                        return Err(Exception::from(error).into());
+                    }
+                    // A policy that forbids the subscription is no reason to refuse the topic's messages.
+                    Err(_) => {}
+                }
+            }
+        }
+        Ok(())
     }
 
     pub(super) async fn forget_subscription(&mut self, subscription: &str) -> Handled {
@@ -109,12 +219,10 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// Checks that the client may use a subscription, and returns its topics.
+    /// Checks that the client may use a subscription, and returns its topics without those of its patterns.
     async fn check_permissions(&mut self, record: &DurableRecord) -> Result<Vec<TopicName>, Exception> {
         let mut topics = Vec::new();
-        for member in
-            names::members(&Destination { kind: DestinationKind::Topic, name: record.topics.clone() })?
-        {
+        for member in record.members()?.into_iter().filter(|member| !names::has_wildcard(&member.name)) {
             let topic = names::topic_of(&self.client.namespace, &member.name)?;
             self.client.session.check(&may_subscribe(&topic, &record.subscription)).await?;
             topics.push(topic);
@@ -124,11 +232,39 @@ impl Connection<'_> {
 
     async fn delete_subscriptions(&mut self, record: &DurableRecord) -> Handled {
         let broker = self.broker.clone();
-        for topic in self.check_permissions(record).await? {
+        let topics = self.check_permissions(record).await?;
+        if record.has_pattern() {
+            let partitions = self.subscribed_partitions(record).await?;
+            self.write_record(&record.subscription, Some(&DurableRecord { login: None, ..record.clone() }))
+                .await?;
+            self.delete_subscription(&record.subscription, partitions).await?;
+        }
+        for topic in topics {
             let partitions = self.while_serving(broker.partitions_of(&topic, None)).await??;
             self.delete_subscription(&record.subscription, partitions).await?;
         }
         Ok(())
+    }
+
+    /// Returns the partitions in which a subscription with a pattern exists, if the client may use it in all of them.
+    async fn subscribed_partitions(&mut self, record: &DurableRecord) -> Handled<Vec<TopicName>> {
+        let broker = self.broker.clone();
+        let listed = self.follow_topics().await?;
+        let mut partitions = Vec::new();
+        for partition in listed.iter() {
+            let whole = partition.whole();
+            let name = broker.layer.jms_topic_on(&whole).map_err(Exception::from)?;
+            if name.is_none_or(|name| !record.matches(&name)) {
+                continue;
+            }
+            let exists = broker.service.store.has_subscription(partition, &record.subscription);
+            if self.while_serving(exists).await?.map_err(Exception::from)? {
+                let permission = may_subscribe(&whole, &record.subscription);
+                self.client.session.check(&permission).await.map_err(Exception::from)?;
+                partitions.push(partition.clone());
+            }
+        }
+        Ok(partitions)
     }
 
     /// Deletes a durable subscription from these partitions, unless it has a consumer.

@@ -69,7 +69,7 @@ impl Connection<'_> {
     /// Returns the queues whose names match a pattern, each with one of its partitions.
     pub(super) async fn virtual_queues(&mut self, pattern: &str) -> Handled<Vec<(String, TopicName)>> {
         let mut found = Vec::new();
-        if !pattern.split('.').next().is_some_and(|first| matches!(first, "Consumer" | "*" | ">")) {
+        if !matches!(pattern.split('.').next(), Some("Consumer" | "*" | ">")) {
             return Ok(found);
         }
         let broker = self.broker.clone();

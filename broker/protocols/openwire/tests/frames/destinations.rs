@@ -111,3 +111,19 @@ fn a_virtual_queue_is_matched_by_a_pattern_until_it_is_deleted() {
     assert_eq!(backlog(&broker, "Consumer.*.VirtualTopic.>"), [2]);
     assert_eq!(broker.backlog("VirtualTopic.x", "Consumer.a.VirtualTopic.x"), None);
 }
+
+#[test]
+fn a_durable_pattern_keeps_the_messages_of_a_topic_that_is_created_while_it_is_offline() {
+    let broker = TestBroker::start();
+    let mut client = Client::open(&broker, "ID:a");
+    client.publish("news.old", 1);
+    assert_eq!(subscribe(&broker, "news.>"), NOTHING);
+    broker.pass_seconds(5);
+    client.publish("news.new", 2);
+    client.publish("other", 3);
+    assert_eq!(broker.backlog("news.new", "office:desk"), Some(1));
+    broker.kill_and_restart();
+    assert_eq!(subscribe(&broker, "news.>"), [2]);
+    assert_eq!(subscribe(&broker, "other"), NOTHING);
+    assert_eq!(["news.old", "news.new"].map(|name| broker.backlog(name, "office:desk")), [None, None]);
+}
