@@ -122,7 +122,7 @@ impl Settings {
     #[must_use]
     pub fn with_jms_defaults(self, has_dead_letters: bool) -> Settings {
         let dead_letters = self.dead_letters.or_else(|| has_dead_letters.then(DeadLetterTarget::of_jms));
-        Settings { follows_jms: true, priority_max: 9, has_groups: true, dead_letters, ..self }
+        Settings { follows_jms: true, has_groups: true, dead_letters, ..self }
     }
 
     /// Returns whether the dead letters go to [`JMS_DEAD_LETTER_QUEUE`], which is created when the first one arrives.

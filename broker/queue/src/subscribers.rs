@@ -5,13 +5,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use magnetar_broker_message::jms::virtual_topic_of;
+use magnetar_broker_metadata::namespace::own_logs::plain_topic;
 use magnetar_common::topic_name::TopicName;
 use serde::{Deserialize, Serialize};
 
+use crate::QueueLayer;
+use crate::catalog::queue_of;
 use crate::definition::{Home, Queue, Settings};
 
 /// The bit that separates the ids of these queues from the random ids of declared ones.
-const UNDECLARED: u64 = 1 << 63;
+pub(crate) const UNDECLARED: u64 = 1 << 63;
 
 /// The part of its topic that a queue stands for.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -44,9 +48,39 @@ pub(crate) fn selector_properties(selector: Option<&str>) -> BTreeMap<String, St
     BTreeMap::from([("jms.filtering".into(), "true".into()), ("jms.selector".into(), selector.into())])
 }
 
+impl QueueLayer {
+    /// Returns a queue without a record with the settings of its current policy. That of a virtual topic has a queue's policy,
+    /// and another durable subscriber has its topic's.
+    pub fn with_policy(&self, queue: &Arc<Queue>) -> Arc<Queue> {
+        let Some(subscriber) = queue.subscriber().filter(|subscriber| subscriber.is_durable) else {
+            return Arc::clone(queue);
+        };
+        let topic = plain_topic(&queue.topic).unwrap_or_else(|| queue.topic.whole());
+        let topic = queue_of(&topic).unwrap_or_else(|| topic.local().to_owned());
+        let is_virtual = virtual_topic_of(&subscriber.name) == Some(topic.as_str());
+        let name = if is_virtual { &subscriber.name } else { &topic };
+        let policy = self.state.topology.read(queue.namespace(), |host| {
+            if is_virtual {
+                host.policies.of_queue(name).cloned()
+            } else {
+                host.policies.of_topic(name).cloned()
+            }
+        });
+        let mut current = Queue::without_record(queue.topic.clone(), queue.role.clone());
+        if let Some(policy) = policy {
+            current.settings = policy.jms.applied_to(current.settings);
+        }
+        Arc::new(current)
+    }
+}
+
 impl Queue {
     /// Returns the queue that has a role in a topic without partitions, or in one partition.
     pub fn of_topic(topic: TopicName, role: Role) -> Arc<Queue> {
+        Arc::new(Queue::without_record(topic, role))
+    }
+
+    fn without_record(topic: TopicName, role: Role) -> Queue {
         let subscriber = if let Role::Subscriber(subscriber) = &role { Some(subscriber) } else { None };
         let mut settings = Settings { follows_jms: true, ..Settings::default() };
         if subscriber.is_some_and(|subscriber| subscriber.is_durable) {
@@ -56,7 +90,7 @@ impl Queue {
         let names = format!("{topic}\n{}", subscriber.map_or("", |subscriber| &subscriber.name));
         let hash = ring::digest::digest(&ring::digest::SHA256, names.as_bytes());
         let id = u64::from_be_bytes(*hash.as_ref().first_chunk().expect("the hash has 32 bytes"));
-        Arc::new(Queue {
+        Queue {
             id: id | UNDECLARED,
             name: topic.local().to_owned(),
             is_auto_deleted: subscriber.is_some_and(|subscriber| !subscriber.is_durable),
@@ -66,7 +100,7 @@ impl Queue {
             creator: None,
             role,
             settings,
-        })
+        }
     }
 
     pub fn is_declared(&self) -> bool {

@@ -312,7 +312,7 @@ public class Scenarios {
         same(List.of(0L, message.getJMSExpiration()), List.of(letter.getJMSExpiration(), letter.getLongProperty("originalExpiration")));
     }
 
-    public void prioritiesOrderTheBacklogAndADelayHoldsAMessageBack() throws JMSException {
+    public void prioritiesLeaveTheOrderAndADelayHoldsAMessageBack() throws JMSException {
         Session session = session();
         Queue queue = session.createQueue(name);
         MessageProducer producer = session.createProducer(queue);
@@ -320,7 +320,7 @@ public class Scenarios {
             producer.send(session.createTextMessage("p" + priority), DeliveryMode.PERSISTENT, priority, 0);
         }
         MessageConsumer consumer = session.createConsumer(queue);
-        expect(consumer, "p9", "p4", "p1");
+        expect(consumer, "p1", "p4", "p9");
         Message delayed = session.createTextMessage("delayed");
         delayed.setLongProperty("AMQ_SCHEDULED_DELAY", 1_000);
         producer.send(delayed);

@@ -145,6 +145,7 @@ fn on_policy<T: Record>(
     for id in changed {
         state.queues.on_policies_changed(update.namespace, id);
     }
+    state.queues.on_policies_of_subscribers_changed(update.namespace);
     Ok(())
 }
 

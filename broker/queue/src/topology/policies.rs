@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Tool;
 use super::arguments::{self, Arguments, RETRY_TYPES};
+use super::jms_policies::{JmsPolicy, is_jms_key};
 use crate::definition::QueueKind;
 use crate::names;
 
@@ -93,12 +94,13 @@ impl Record for OperatorPolicy {
 
 /// Returns whether a key of a policy changes how queues or exchanges behave.
 pub fn has_effect(key: &str) -> bool {
-    !TUNING_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
+    is_jms_key(key) || !TUNING_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
 }
 
 #[derive(Debug)]
 pub struct Policy {
     pub record: PolicyRecord,
+    pub jms: JmsPolicy,
     pattern: Pattern,
 }
 
@@ -110,7 +112,7 @@ impl Policy {
         }
         // The exchange only lets a routing key be checked by itself.
         let mut arguments = Arguments::from_iter([("x-dead-letter-exchange".into(), "".into())]);
-        for (key, value) in record.definition.iter().filter(|(key, _)| has_effect(key)) {
+        for (key, value) in record.definition.iter().filter(|(key, _)| has_effect(key) && !is_jms_key(key)) {
             let is_limit = LIMITS.contains(&key.as_str());
             let is_number = is_limit || RETRY_TIMES.contains(&key.as_str());
             let is_known = match kind {
@@ -137,7 +139,8 @@ impl Policy {
         }
         arguments::parse(&arguments)
             .map_err(|error| format!("invalid {}: {}", &error.name["x-".len()..], error.rule))?;
-        Ok(Arc::new(Policy { pattern: Pattern::new(&record.pattern)?, record }))
+        let jms = JmsPolicy::parse(&record.definition)?;
+        Ok(Arc::new(Policy { pattern: Pattern::new(&record.pattern)?, jms, record }))
     }
 
     /// Returns whether the policy matches a queue of this kind, or an exchange if `kind` is `None`.
@@ -179,6 +182,18 @@ impl Policies {
             other.record.priority.cmp(&one.record.priority).then(one.record.name.cmp(&other.record.name))
         });
         earlier
+    }
+
+    /// Returns the policy of the JMS topic with this name. Only its keys for JMS apply.
+    pub fn of_topic(&self, name: &str) -> Option<&Arc<Policy>> {
+        let is_for_topics = |policy: &Policy| matches!(policy.record.apply_to, ApplyTo::All);
+        let policies = self.of_kind(PolicyKind::Regular);
+        policies.iter().find(|policy| is_for_topics(policy) && policy.pattern.is_match(name))
+    }
+
+    /// Returns the policy of a classic queue with this name, which need not have a record.
+    pub fn of_queue(&self, name: &str) -> Option<&Arc<Policy>> {
+        self.of_kind(PolicyKind::Regular).iter().find(|policy| policy.matches(name, Some(QueueKind::Classic)))
     }
 
     pub(super) fn applied_to(&self, name: &str, kind: Option<QueueKind>) -> Applied {

@@ -127,3 +127,31 @@ fn a_durable_pattern_keeps_the_messages_of_a_topic_that_is_created_while_it_is_o
     assert_eq!(subscribe(&broker, "other"), NOTHING);
     assert_eq!(["news.old", "news.new"].map(|name| broker.backlog(name, "office:desk")), [None, None]);
 }
+
+fn set_policy(broker: &TestBroker, pattern: &str, apply_to: &str, keys: &str) {
+    let policy = format!(r#"{{"pattern": "{pattern}", "apply-to": "{apply_to}", "definition": {{{keys}}}}}"#);
+    let response = broker.http("PUT", &format!("/api/policies/%2F/{apply_to}"), policy.parse().unwrap());
+    assert!(response.status < 300, "{response:?}");
+}
+
+#[test]
+fn a_backlog_is_in_order_until_a_policy_turns_priorities_on() {
+    for name in ["x", "Consumer.a.VirtualTopic.x"] {
+        for (is_prioritized, expected) in [(false, [1, 9, 4]), (true, [9, 4, 1])] {
+            let broker = TestBroker::start();
+            let mut client = Client::open(&broker, "ID:a");
+            for priority in [1, 9, 4] {
+                let mut message = message(name, priority.into());
+                message.fields.priority = priority;
+                client.call(Command::Message(message)).unwrap();
+            }
+            set_policy(
+                &broker,
+                "x$",
+                "queues",
+                &format!(r#""queue-prioritized-messages": {is_prioritized}"#),
+            );
+            assert_eq!(backlog(&broker, name), expected);
+        }
+    }
+}
