@@ -249,9 +249,13 @@ impl Connection<'_> {
     /// Returns the partitions in which a subscription with a pattern exists, if the client may use it in all of them.
     async fn subscribed_partitions(&mut self, record: &DurableRecord) -> Handled<Vec<TopicName>> {
         let broker = self.broker.clone();
-        let listed = self.follow_topics().await?;
+        let namespace = self.client.namespace.clone();
+        let listed = self
+            .while_serving(broker.service.store.stored_topics(&namespace))
+            .await?
+            .map_err(Exception::from)?;
         let mut partitions = Vec::new();
-        for partition in listed.iter() {
+        for partition in &listed {
             let whole = partition.whole();
             let name = broker.layer.jms_topic_on(&whole).map_err(Exception::from)?;
             if name.is_none_or(|name| !record.matches(&name)) {
