@@ -115,6 +115,10 @@ pub struct Settings {
     pub age_seconds_max: Option<u64>,
     /// Whether JMS's headers decide a message's priority and expiry, and whether it may become a dead letter.
     pub follows_jms: bool,
+    /// Number of failed attempts after which a message that a client of JMS gives up is still delivered again.
+    pub redeliveries: u32,
+    /// Whether the routing key for dead letters names a queue for this destination alone.
+    pub has_own_dead_letter_queue: bool,
 }
 
 impl Settings {
@@ -125,10 +129,10 @@ impl Settings {
         Settings { follows_jms: true, has_groups: true, dead_letters, ..self }
     }
 
-    /// Returns whether the dead letters go to [`JMS_DEAD_LETTER_QUEUE`], which is created when the first one arrives.
-    pub fn uses_jms_dead_letter_queue(&self) -> bool {
-        let key = self.dead_letters.as_ref().and_then(|target| target.routing_key.as_deref());
-        self.follows_jms && key == Some(JMS_DEAD_LETTER_QUEUE)
+    /// Returns the queue of JMS to which the dead letters go, if they do. It is created when the first one arrives.
+    pub fn jms_dead_letter_queue(&self) -> Option<&str> {
+        let key = self.dead_letters.as_ref()?.routing_key.as_deref()?;
+        (self.has_own_dead_letter_queue || (self.follows_jms && key == JMS_DEAD_LETTER_QUEUE)).then_some(key)
     }
 
     pub fn has_length_limit(&self) -> bool {

@@ -68,7 +68,7 @@ impl QueueLayer {
         });
         let mut current = Queue::without_record(queue.topic.clone(), queue.role.clone());
         if let Some(policy) = policy {
-            current.settings = policy.jms.applied_to(current.settings);
+            current.settings = policy.jms.applied_to(name, current.settings);
         }
         Arc::new(current)
     }

@@ -1,7 +1,9 @@
 """OpenWire shares its queues, topics, users and limits with the other protocols."""
 
+import json
 import re
 import unittest
+from urllib.request import Request, urlopen
 
 import pika
 from jwcrypto import jwk, jwt
@@ -68,6 +70,15 @@ class OtherProtocols(unittest.TestCase):
         (message,) = receive(consumer, 1)
         self.on.send("parts", ["a", "b"], lambda _: {"properties": message.properties() | {"step": "two"}})
         self.assertEqual([self.jms.ask("receive f") for _ in range(2)], ["text a {step=two}", "text b {step=two}"])
+
+    def test_a_policy_forwards_a_topics_messages_to_queues(self):
+        definition = {"jms-forward-to": "queue://sales,queue://audit"}
+        body = json.dumps({"pattern": "^sales$", "apply-to": "topics", "definition": definition}).encode()
+        urlopen(Request(f"http://{self.on.process.told['http']}/api/policies/%2F/sales", body, method="PUT")).close()
+        self.jms.do("send s topic://sales bicycle")
+        for queue in ("sales", "audit"):
+            self.jms.do(f"consume s {queue}")
+            self.assertEqual(self.jms.ask("receive s"), "text bicycle {}")
 
     def test_what_is_not_supported_is_refused_with_the_reason(self):
         for line, expected in [

@@ -7,6 +7,7 @@
 mod client_ids;
 mod connection;
 mod exception;
+mod forwarding;
 mod incoming;
 mod names;
 mod outgoing;

@@ -16,7 +16,7 @@ pub(crate) const CONSUMER_SEPARATOR: char = '#';
 const ADVISORY_PREFIX: &str = "ActiveMQ.Advisory.";
 const SCHEDULER_TOPIC: &str = "ActiveMQ.Scheduler.Management";
 /// Maximum number of destinations in a composite one.
-const MEMBERS_MAX: usize = 256;
+pub(crate) const MEMBERS_MAX: usize = 256;
 
 /// The meaning of a destination that is not composite.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -20,15 +20,16 @@ use crate::owner::lend_retention;
 use crate::topology::{DeclaredQueue, QueueRecord, arguments};
 
 impl QueueLayer {
-    /// Creates the queue for the dead letters of JMS, unless it exists. The brokers need it, so no permission applies.
+    /// Creates a queue for the dead letters of JMS, unless it exists. The brokers need it, so no permission applies.
     pub(crate) async fn create_jms_dead_letter_queue(
         &self,
         namespace: &NamespaceName,
+        name: &str,
     ) -> Result<(), QueueError> {
-        if self.state.topology.queue(namespace, JMS_DEAD_LETTER_QUEUE).is_some() {
+        if self.state.topology.queue(namespace, name).is_some() {
             return Ok(());
         }
-        let name = JMS_DEAD_LETTER_QUEUE.to_owned();
+        let name = name.to_owned();
         let mut wanted =
             QueueRecord { name, id: self.new_id(), durable: true, is_jms: true, ..Default::default() };
         let planned = DeclaredQueue::new(namespace, wanted.clone())?;

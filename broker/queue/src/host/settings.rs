@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use magnetar_broker_metadata::access::Permission;
 use magnetar_broker_metadata::records::{Record, key_of};
+use magnetar_common::format_version::{self, FormatVersion};
+use magnetar_common::metadata::MetadataError;
 
 use super::HostAccess;
 use crate::error::{ErrorCode, QueueError};
@@ -25,6 +27,13 @@ impl HostAccess {
         if let Some(record) = &wanted {
             Policy::new(kind, record.clone()).map_err(|reason| ErrorCode::Refused.because(reason))?;
             self.layer.service.access.check_may_store(&self.namespace, "a policy")?;
+            if record.needs_whole_jms() {
+                let metadata = &self.layer.service.metadata;
+                match format_version::require(metadata, FormatVersion::WHOLE_JMS, "a policy for JMS").await {
+                    Err(MetadataError::Refused(reason)) => return Err(ErrorCode::Refused.because(reason)),
+                    required => required?,
+                }
+            }
             self.check_policy_limit(kind, BTreeSet::from([name]))?;
         }
         match kind {

@@ -8,7 +8,7 @@ use magnetar_broker_topic::{Converter, Exit};
 
 use super::Route;
 use crate::QueueLayer;
-use crate::definition::{DeadLetterTarget, Queue};
+use crate::definition::{DeadLetterTarget, JMS_DEAD_LETTER_QUEUE, Queue};
 use crate::forms::amqp;
 use crate::forms::deaths::DeadLetter;
 use crate::topology::Destination;
@@ -45,8 +45,9 @@ impl QueueLayer {
             return Ok(RoutedLetter { entry: Bytes::new(), queues: Vec::new() });
         };
         let namespace = source.namespace();
-        if source.settings.uses_jms_dead_letter_queue() || source.settings.dead_letters.is_none() {
-            self.create_jms_dead_letter_queue(namespace).await.map_err(|error| error.reason)?;
+        let of_poisoned = source.settings.dead_letters.is_none().then_some(JMS_DEAD_LETTER_QUEUE);
+        if let Some(name) = source.settings.jms_dead_letter_queue().or(of_poisoned) {
+            self.create_jms_dead_letter_queue(namespace, name).await.map_err(|error| error.reason)?;
         }
         let now_ms = self.service.clock.unix_ms();
         let mut letter =

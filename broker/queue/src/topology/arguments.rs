@@ -145,6 +145,8 @@ pub(crate) fn parse(arguments: &Arguments) -> Result<Settings, InvalidArgument> 
         consumer_timeout_ms: arguments.get("x-consumer-timeout").and_then(Value::as_u64),
         age_seconds_max: text(arguments, "x-max-age")?.map(age).transpose()?,
         follows_jms: false,
+        redeliveries: 0,
+        has_own_dead_letter_queue: false,
     })
 }
 

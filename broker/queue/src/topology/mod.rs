@@ -18,7 +18,7 @@ pub use magnetar_broker_metadata::definitions::Tool;
 pub use self::arguments::{Arguments, interval_seconds};
 pub(crate) use self::index::{END_OF_KEY, Source, record_types};
 pub use self::index::{Topology, VirtualHost};
-pub use self::jms_policies::JmsPolicy;
+pub use self::jms_policies::{Forwarding, JmsPolicy};
 pub(crate) use self::jms_topics::JmsTopic;
 pub use self::limits::HostLimits;
 pub use self::notes::HostNotes;

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Tool;
 use super::arguments::{self, Arguments, RETRY_TYPES};
-use super::jms_policies::{JmsPolicy, is_jms_key};
+use super::jms_policies::{JmsPolicy, NEW_KEYS, is_jms_key};
 use crate::definition::QueueKind;
 use crate::names;
 
@@ -50,6 +50,8 @@ pub enum ApplyTo {
     ClassicQueues,
     QuorumQueues,
     Streams,
+    /// The topics of JMS, which is Magnetar's own choice.
+    Topics,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -68,6 +70,13 @@ pub struct PolicyRecord {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct OperatorPolicy(pub(crate) PolicyRecord);
+
+impl PolicyRecord {
+    /// Returns whether release 0.3.0 would take the policy for corrupt.
+    pub(crate) fn needs_whole_jms(&self) -> bool {
+        self.apply_to == ApplyTo::Topics || NEW_KEYS.iter().any(|key| self.definition.contains_key(*key))
+    }
+}
 
 impl Record for PolicyRecord {
     const KIND: &str = "amqp-policies";
@@ -121,7 +130,7 @@ impl Policy {
                 }
                 PolicyKind::Operator => is_limit || key == "overflow",
             };
-            if !is_known || record.apply_to == ApplyTo::Streams {
+            if !is_known || matches!(record.apply_to, ApplyTo::Streams | ApplyTo::Topics) {
                 return Err(format!(
                     "Magnetar does not support {key} in such a policy; see the manual's page on policies"
                 ));
@@ -139,6 +148,13 @@ impl Policy {
         }
         arguments::parse(&arguments)
             .map_err(|error| format!("invalid {}: {}", &error.name["x-".len()..], error.rule))?;
+        let is_for_jms = matches!(
+            record.apply_to,
+            ApplyTo::All | ApplyTo::Queues | ApplyTo::ClassicQueues | ApplyTo::Topics
+        );
+        if record.needs_whole_jms() && (kind == PolicyKind::Operator || !is_for_jms) {
+            return Err("the keys for JMS need a regular policy for classic queues or topics".into());
+        }
         let jms = JmsPolicy::parse(&record.definition)?;
         Ok(Arc::new(Policy { pattern: Pattern::new(&record.pattern)?, jms, record }))
     }
@@ -184,9 +200,15 @@ impl Policies {
         earlier
     }
 
+    /// Returns whether any policy forwards messages, which is much cheaper than finding a destination's policy.
+    pub fn has_forwarding(&self) -> bool {
+        self.of_kind(PolicyKind::Regular).iter().any(|policy| policy.jms.forwarding.is_some())
+    }
+
     /// Returns the policy of the JMS topic with this name. Only its keys for JMS apply.
     pub fn of_topic(&self, name: &str) -> Option<&Arc<Policy>> {
-        let is_for_topics = |policy: &Policy| matches!(policy.record.apply_to, ApplyTo::All);
+        let is_for_topics =
+            |policy: &Policy| matches!(policy.record.apply_to, ApplyTo::All | ApplyTo::Topics);
         let policies = self.of_kind(PolicyKind::Regular);
         policies.iter().find(|policy| is_for_topics(policy) && policy.pattern.is_match(name))
     }

@@ -404,7 +404,7 @@ impl DeclaredQueue {
         if record.is_jms {
             settings = settings.with_jms_defaults(record.durable && record.name != JMS_DEAD_LETTER_QUEUE);
             if let Some(policy) = policies.regular.as_ref().filter(|_| record.durable) {
-                settings = policy.jms.applied_to(settings);
+                settings = policy.jms.applied_to(&record.name, settings);
             }
         }
         let definition = Arc::new(Queue {

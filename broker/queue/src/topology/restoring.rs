@@ -32,7 +32,7 @@ fn policies_in(records: &BTreeMap<String, Value>, namespace: &NamespaceName) -> 
 fn target_under(policies: &Policies, queue: &DeclaredQueue) -> Option<DeadLetterTarget> {
     let applied = policies.applied_to(queue.name(), Some(queue.settings.kind));
     let settings = &queue.with_policies(applied).settings;
-    settings.dead_letters.clone().filter(|_| !settings.uses_jms_dead_letter_queue())
+    settings.dead_letters.clone().filter(|_| settings.jms_dead_letter_queue().is_none())
 }
 
 impl QueueLayer {

@@ -257,7 +257,7 @@ const OF_QUEUE_POLICY: &[Setting] = &[
         field(
             "apply-to",
             "apply-to",
-            Choice(&["all", "exchanges", "queues", "classic_queues", "quorum_queues", "streams"]),
+            Choice(&["all", "exchanges", "queues", "classic_queues", "quorum_queues", "streams", "topics"]),
         )
         .or(r#""all""#),
     ),

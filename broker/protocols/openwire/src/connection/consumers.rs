@@ -71,6 +71,8 @@ pub(super) struct Source {
     pub(super) queue: Arc<Queue>,
     /// The destination by which the client knows the queue.
     pub(super) destination: Destination,
+    /// Number of failed attempts after which the broker still redelivers a message that the client gives up.
+    pub(super) redeliveries: u32,
     _permit: Permit,
 }
 
@@ -336,8 +338,10 @@ impl Connection<'_> {
     }
 
     async fn join(&mut self, number: u64, Wanted { queue, destination, permission }: Wanted) -> Handled {
-        let consumer = &self.consumers[&number];
-        if consumer.sources.contains_key(&queue.id()) {
+        let redeliveries = self.broker.layer.with_policy(&queue).settings.redeliveries;
+        let consumer = self.consumers.get_mut(&number).expect("only a command removes a consumer");
+        if let Some(source) = consumer.sources.get_mut(&queue.id()) {
+            source.redeliveries = redeliveries;
             return Ok(());
         }
         if consumer.sources.len() >= SOURCES_MAX {
@@ -353,7 +357,7 @@ impl Connection<'_> {
             let reason = format!("{} is a stream, or belongs to another connection", queue.describe());
             return Err(Code::InvalidDestination.because(reason).into());
         }
-        let source = Source { queue: Arc::clone(&queue), destination, _permit: permit };
+        let source = Source { queue: Arc::clone(&queue), destination, redeliveries, _permit: permit };
         if source.is_topic() {
             // A subscription drops what its selector does not select, where a queue would keep it for other consumers.
             spec = ConsumerSpec { selector: None, takes_all: false, is_exclusive: is_durable, ..spec };

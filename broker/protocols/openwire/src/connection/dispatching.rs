@@ -81,7 +81,7 @@ impl Consumer {
 
 impl Connection<'_> {
     pub(super) fn on_delivered(&mut self, link: LinkId, number: u64, is_outdated: bool, delivery: Delivery) {
-        let receipt = Receipt::of(link, &delivery);
+        let mut receipt = Receipt::of(link, &delivery);
         self.unsent.set(self.transport.socket.unsent_bytes());
         let lacks_memory = self.is_congested() && self.unsent.is_scarce();
         let found = self
@@ -104,6 +104,10 @@ impl Connection<'_> {
         let mut message = outgoing::to_message(&delivery, &headers, link.queue, &source.destination);
         if consumer.skips(source, &message, &headers, &self.client.connection_id) {
             return receipt.settle(&mut self.links, Some(Settlement::Acknowledge));
+        }
+        receipt.is_retried = headers.failed_attempts < source.redeliveries;
+        if source.redeliveries > 0 && headers.failed_attempts > 0 {
+            outgoing::exempt_from_limit(&mut message.fields);
         }
         let given_up_by = find(&headers.metadata.properties, dead_letter_notes::REAL_SUBSCRIPTION);
         if let Some(queue) = given_up_by.filter(|name| virtual_topic_of(name).is_some()) {

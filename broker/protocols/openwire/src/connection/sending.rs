@@ -8,7 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use magnetar_broker_core::client::check_entry_size;
 use magnetar_broker_core::session::{Payer, Permit, Received, UNCHARGED_BYTES};
-use magnetar_broker_message::jms;
+use magnetar_broker_message::selector::properties::find;
+use magnetar_broker_message::{contents, jms};
 use magnetar_broker_metadata::access::{Permission, Scope};
 use magnetar_broker_queue::schedules::{self, Scheduling};
 use magnetar_broker_queue::{Attempt, Outcome, Queue, Role};
@@ -24,11 +25,10 @@ use magnetar_proto_openwire::message::MessageFields;
 use magnetar_proto_openwire::{Command, Message, frame};
 
 use super::{Connection, Handled};
-use crate::OpenWireProtocol;
 use crate::exception::{Code, Exception, required};
-use crate::incoming;
 use crate::names::{self, Address, CONSUMER_SEPARATOR};
 use crate::scheduling::OF_TIMING;
+use crate::{OpenWireProtocol, forwarding, incoming};
 
 /// Size of a connection's messages without an outcome from which its commands are no longer read.
 const WINDOW_BYTES: usize = 4 << 20;
@@ -171,14 +171,11 @@ impl Connection<'_> {
     pub(super) async fn add_producer(&mut self, info: ProducerInfo) -> Handled {
         let id = required(info.id, "producer id")?;
         // As in ActiveMQ, a producer creates its destination.
-        for address in info
-            .destination
-            .as_ref()
-            .filter(|to| !names::is_scheduler(to))
-            .map(names::addresses)
-            .transpose()?
-            .unwrap_or_default()
-        {
+        let destination = info.destination.as_ref().filter(|to| !names::is_scheduler(to));
+        let members = destination.map(names::members).transpose()?.unwrap_or_default();
+        let route = self.route_of(&members).await?;
+        for receiver in route.map_or(members, |route| route.receivers) {
+            let address = Address::of(&receiver)?;
             if !matches!(address, Address::TemporaryQueue(_) | Address::TemporaryTopic(_)) {
                 self.add_receivers_of(&address, 0, &mut Vec::new()).await?;
             }
@@ -191,6 +188,21 @@ impl Connection<'_> {
             self.sending.windowed.insert((id.session, id.value));
         }
         Ok(())
+    }
+
+    /// Returns the way on which policies forward a message, if they do and the client may send to all destinations on it.
+    async fn route_of(&mut self, members: &[Destination]) -> Result<Option<forwarding::Route>, Exception> {
+        let topology = self.broker.layer.topology();
+        let route =
+            topology.read(&self.client.namespace, |host| forwarding::route(&host.policies, members))?;
+        let Some(route) = route else { return Ok(None) };
+        // A receiver's permission is checked when its queues are looked up.
+        for passed in &route.visited {
+            if !route.receivers.contains(passed) {
+                self.target(&passed.name).await?;
+            }
+        }
+        Ok(Some(route))
     }
 
     /// Returns a destination that the client may send to.
@@ -321,7 +333,7 @@ impl Connection<'_> {
     }
 
     /// Returns a message's copies. An action for the scheduler has none, and is carried out at once.
-    async fn prepare(&mut self, message: Message) -> Handled<Copies> {
+    async fn prepare(&mut self, mut message: Message) -> Handled<Copies> {
         if !self.broker.service.may_route() {
             let service = Arc::clone(&self.broker.service);
             Box::pin(self.while_serving(service.wait_until_routable())).await?.map_err(Exception::from)?;
@@ -331,15 +343,30 @@ impl Connection<'_> {
         if fields.destination.as_ref().is_some_and(names::is_scheduler) {
             return Box::pin(self.manage_schedules(fields)).await.map(|()| Copies::new());
         }
+        let spread = spread_of(fields);
+        let members = names::members(required(fields.destination.as_ref(), "destination")?)?;
+        let route = self.route_of(&members).await?;
         let mut queues = Vec::new();
-        for address in names::addresses(required(fields.destination.as_ref(), "destination")?)? {
-            self.add_receivers_of(&address, spread_of(fields), &mut queues).await?;
+        for receiver in route.as_ref().map_or(&members, |route| &route.receivers) {
+            self.add_receivers_of(&Address::of(receiver)?, spread, &mut queues).await?;
+        }
+        if let Some(composite) = route.as_ref().and_then(|route| route.destination_instead_of(&members)) {
+            message.fields.destination = Some(composite);
         }
         let bytes_max = self.broker.message_bytes_max();
         let now_ms = self.broker.service.clock.unix_ms();
         let (entry, timing) = incoming::to_entry(message, now_ms, bytes_max)?;
         if check_entry_size(entry.len(), bytes_max).is_err() {
             return Err(self.note_oversized(entry.len()).into());
+        }
+        // The readers of any other log would skip such an entry.
+        if route.is_some()
+            && contents::open(&entry)
+                .is_ok_and(|(metadata, _)| find(&metadata.properties, jms::ADDRESSEE).is_some())
+        {
+            return Err(Code::MessageFormat
+                .because("a message for one subscription cannot be forwarded")
+                .into());
         }
         // Each queue of a virtual topic has an entry of its own.
         let addressed = queues.iter().filter(|queue| queue.subscriber().is_some()).count();

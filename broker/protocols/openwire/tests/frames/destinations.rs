@@ -155,3 +155,41 @@ fn a_backlog_is_in_order_until_a_policy_turns_priorities_on() {
         }
     }
 }
+
+#[test]
+fn the_broker_redelivers_a_poisoned_message_and_then_gives_it_to_the_destinations_own_queue() {
+    for name in ["x", "Consumer.a.VirtualTopic.x"] {
+        let broker = TestBroker::start();
+        let keys = r#""jms-dead-letter-prefix": "DLQ.", "jms-redeliveries": 1, "jms-redelivery-delay": 8000"#;
+        set_policy(&broker, "x$", "queues", keys);
+        let mut client = Client::open(&broker, "ID:a");
+        client.send(name, 1);
+        let first = client.consume(&broker, 1, name).remove(0);
+        client.call(Command::MessageAck(acknowledgement(MessageAck::POISON, &first))).unwrap();
+        assert_eq!(numbers(&client.received(&broker)), NOTHING);
+        let second = client.received(&broker).remove(0);
+        let properties = Map::decode(second.fields.properties.clone().unwrap()).unwrap();
+        assert_eq!((second.fields.redelivery_count, properties.get("redeliveryDelay").is_some()), (1, true));
+        client.call(Command::MessageAck(acknowledgement(MessageAck::POISON, &second))).unwrap();
+        assert_eq!(backlog(&broker, "ActiveMQ.DLQ"), NOTHING);
+        assert_eq!(backlog(&broker, &format!("DLQ.{name}")), [1]);
+    }
+}
+
+#[test]
+fn a_forwarded_message_reaches_each_target_once_and_a_cycle_that_stores_nothing_is_refused() {
+    let broker = TestBroker::start();
+    set_policy(&broker, "^x$", "topics", r#""jms-forward-to": "queue://x, queue://hub""#);
+    set_policy(
+        &broker,
+        "^hub$",
+        "queues",
+        r#""jms-forward-to": "topic://x,queue://y", "jms-forward-only": false"#,
+    );
+    let mut client = Client::open(&broker, "ID:a");
+    client.publish("x", 1);
+    assert_eq!(["x", "hub", "y"].map(|name| backlog(&broker, name)), [[1], [1], [1]]);
+    set_policy(&broker, "^x$", "topics", r#""jms-forward-to": "queue://hub""#);
+    set_policy(&broker, "^hub$", "queues", r#""jms-forward-to": "topic://x""#);
+    assert!(client.call(Command::Message(message("hub", 2))).unwrap_err().contains("cycle"));
+}
