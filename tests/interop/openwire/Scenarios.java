@@ -9,9 +9,12 @@ import java.util.List;
 import java.util.Objects;
 import java.util.UUID;
 import java.util.concurrent.Callable;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
 import org.apache.activemq.ActiveMQConnection;
 import org.apache.activemq.ActiveMQConnectionFactory;
 import org.apache.activemq.ActiveMQSession;
+import org.apache.activemq.advisory.DestinationSource;
 import org.apache.activemq.command.ActiveMQQueue;
 
 /**
@@ -553,5 +556,19 @@ public class Scenarios {
         expect(subscriber, "kept");
         subscriber.close();
         session.unsubscribe("desk");
+    }
+
+    public void theDestinationSourceListsAQueue() throws Exception {
+        Session session = session();
+        send(session, session.createQueue(name), "a");
+        CompletableFuture<Boolean> listed = new CompletableFuture<>();
+        DestinationSource source = new DestinationSource(connect(""));
+        source.setDestinationListener(event -> {
+            if (event.getDestination().equals(new ActiveMQQueue(name))) {
+                listed.complete(event.isAddOperation());
+            }
+        });
+        source.start();
+        same(true, listed.get(TIMEOUT_MS, TimeUnit.MILLISECONDS));
     }
 }

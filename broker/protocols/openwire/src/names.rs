@@ -56,7 +56,7 @@ impl Address {
                 None => Address::Queue(name.clone()),
             }),
             DestinationKind::Topic if name.starts_with(ADVISORY_PREFIX) => {
-                refuse("Magnetar sends advisories only for temporary destinations")
+                refuse("Magnetar sends only the advisories that list destinations")
             }
             _ if is_scheduler(destination) => {
                 refuse("this topic only takes the scheduler's actions, and by itself")

@@ -1,4 +1,4 @@
-//! Tells a client which temporary destinations exist. It refuses to send to one that it has not been told about.
+//! Tells a client which destinations exist. It refuses to send to a temporary one that it has not been told about.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,12 +12,14 @@ use magnetar_proto_openwire::{Command, Message, MessageKind};
 use tokio::sync::broadcast::error::TryRecvError;
 
 use super::consumers::ConsumerKey;
+use super::listing::Listing;
 use super::{Connection, Handled};
 use crate::exception::Code;
 use crate::names::{self, CONSUMER_SEPARATOR};
 
 const OF_QUEUES: &str = "ActiveMQ.Advisory.TempQueue";
 const OF_TOPICS: &str = "ActiveMQ.Advisory.TempTopic";
+pub(super) const OF_LASTING: [&str; 2] = ["ActiveMQ.Advisory.Queue", "ActiveMQ.Advisory.Topic"];
 const LISTENERS_MAX: usize = 16;
 
 #[derive(Default)]
@@ -26,11 +28,13 @@ pub(super) struct Advisories {
     pub(super) listeners: BTreeMap<ConsumerKey, (ConsumerId, Vec<Destination>)>,
     /// The names of the queues that the listeners have been told about.
     announced: BTreeSet<Arc<str>>,
+    pub(super) listing: Listing,
 }
 
 /// Returns whether a destination is the topic of advisories that the broker sends.
 pub(super) fn is_advisory(destination: &Destination) -> bool {
-    destination.kind == DestinationKind::Topic && [OF_QUEUES, OF_TOPICS].contains(&&*destination.name)
+    destination.kind == DestinationKind::Topic
+        && [OF_QUEUES, OF_TOPICS, OF_LASTING[0], OF_LASTING[1]].contains(&&*destination.name)
 }
 
 impl Connection<'_> {
@@ -45,11 +49,14 @@ impl Connection<'_> {
             self.send_advisory(&listener, &name, false);
         }
         self.advisories.listeners.insert((listener.0.session, listener.0.value), listener);
+        self.advisories.listing.is_due = true;
         Ok(())
     }
 
     /// Handles the creation or the deletion of a queue, or of a topic's record. `None` means that some changes were missed.
     pub(super) fn on_queue_changed(&mut self, name: Option<Arc<str>>) {
+        self.advisories.listing.is_due |=
+            name.as_deref().is_none_or(|name| names::temporary_destination(name).is_none());
         let Some(name) = name else {
             self.incomplete_consumers.extend(self.consumers.keys());
             return self.announce_all();
@@ -97,19 +104,30 @@ impl Connection<'_> {
         }
     }
 
-    fn send_advisory(
+    fn send_advisory(&mut self, listener: &(ConsumerId, Vec<Destination>), queue: &str, is_removal: bool) {
+        if let Some(subject) = names::temporary_destination(queue) {
+            self.advise(listener, subject, is_removal);
+        }
+    }
+
+    /// Tells a listener about a destination, if it listens for that kind.
+    pub(super) fn advise(
         &mut self,
         (consumer, topics): &(ConsumerId, Vec<Destination>),
-        queue: &str,
+        subject: Destination,
         is_removal: bool,
     ) {
-        let Some(subject) = names::temporary_destination(queue) else { return };
-        let wanted = if subject.kind == DestinationKind::TemporaryQueue { OF_QUEUES } else { OF_TOPICS };
+        // The name of a temporary destination starts with the id of the connection that has created it.
+        let creator = || subject.name.rsplit_once(':').map(|(id, _)| id.to_owned());
+        let (wanted, creator) = match subject.kind {
+            DestinationKind::Queue => (OF_LASTING[0], None),
+            DestinationKind::Topic => (OF_LASTING[1], None),
+            DestinationKind::TemporaryQueue => (OF_QUEUES, creator()),
+            DestinationKind::TemporaryTopic => (OF_TOPICS, creator()),
+        };
         let Some(topic) = topics.iter().find(|topic| topic.name == wanted) else { return };
-        // The name starts with the id of the connection that has created the destination.
-        let creator = ConnectionId { value: subject.name.rsplit_once(':').map(|(id, _)| id.to_owned()) };
         let info = DestinationInfo {
-            connection: Some(creator),
+            connection: Some(ConnectionId { value: creator }),
             destination: Some(subject),
             is_removal,
             ..Default::default()

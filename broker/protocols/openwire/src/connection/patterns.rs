@@ -60,7 +60,9 @@ impl Connection<'_> {
     pub(super) fn on_topics_changed(&mut self, is_followed: bool) {
         let with_pattern = self.consumers.iter().filter(|(_, consumer)| consumer.earlier_topics.is_some());
         let numbers = Vec::from_iter(with_pattern.map(|(number, _)| *number));
-        self.topic_feed.take_if(|_| numbers.is_empty() || !is_followed);
+        let is_listed = self.advisories.listing.has_listeners();
+        self.advisories.listing.is_due |= is_listed && is_followed;
+        self.topic_feed.take_if(|_| (numbers.is_empty() && !is_listed) || !is_followed);
         self.listed_topics = self.topic_feed.as_mut().map(TopicFeed::topics).unwrap_or_default();
         if is_followed {
             self.incomplete_consumers.extend(numbers);

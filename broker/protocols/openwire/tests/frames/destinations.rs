@@ -193,3 +193,22 @@ fn a_forwarded_message_reaches_each_target_once_and_a_cycle_that_stores_nothing_
     set_policy(&broker, "^hub$", "queues", r#""jms-forward-to": "topic://x""#);
     assert!(client.call(Command::Message(message("hub", 2))).unwrap_err().contains("cycle"));
 }
+
+#[test]
+fn the_advisories_list_the_destinations_and_their_changes() {
+    let broker = TestBroker::start();
+    let mut client = Client::open(&broker, "ID:a");
+    client.change("x", false);
+    client.publish("news", 1);
+    let destination = topic("ActiveMQ.Advisory.Queue,ActiveMQ.Advisory.Topic");
+    client
+        .call(Command::ConsumerInfo(ConsumerInfo { id: consumer(1), destination, ..Default::default() }))
+        .unwrap();
+    let changes = |client: &mut Client| {
+        let infos = client.received(&broker).into_iter().map(|message| message.fields.advisory.unwrap().info);
+        Vec::from_iter(infos.map(|info| (info.destination, info.is_removal)))
+    };
+    assert_eq!(changes(&mut client), [(queue("x"), false), (topic("news"), false)]);
+    client.change("x", true);
+    assert!(changes(&mut client).contains(&(queue("x"), true)));
+}
