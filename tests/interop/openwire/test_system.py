@@ -74,7 +74,7 @@ class OtherProtocols(unittest.TestCase):
     def test_a_policy_forwards_a_topics_messages_to_queues(self):
         definition = {"jms-forward-to": "queue://sales,queue://audit"}
         body = json.dumps({"pattern": "^sales$", "apply-to": "topics", "definition": definition}).encode()
-        urlopen(Request(f"http://{self.on.process.told['http']}/api/policies/%2F/sales", body, method="PUT")).close()
+        urlopen(Request(f"{self.on.process.told['http']}/api/policies/%2F/sales", body, method="PUT")).close()
         self.jms.do("send s topic://sales bicycle")
         for queue in ("sales", "audit"):
             self.jms.do(f"consume s {queue}")

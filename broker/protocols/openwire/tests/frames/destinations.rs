@@ -140,7 +140,7 @@ fn a_backlog_is_in_order_until_a_policy_turns_priorities_on() {
         for (is_prioritized, expected) in [(false, [1, 9, 4]), (true, [9, 4, 1])] {
             let broker = TestBroker::start();
             let mut client = Client::open(&broker, "ID:a");
-            for priority in [1, 9, 4] {
+            for priority in [1_i8, 9, 4] {
                 let mut message = message(name, priority.into());
                 message.fields.priority = priority;
                 client.call(Command::Message(message)).unwrap();
