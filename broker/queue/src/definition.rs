@@ -2,6 +2,7 @@
 
 /// The queue of each namespace that gets the dead letters of JMS's queues and subscriptions.
 pub use magnetar_broker_metadata::access::origins::JMS_DEAD_LETTER_QUEUE;
+use magnetar_broker_metadata::namespace::own_logs::plain_topic;
 use magnetar_broker_metadata::records::topic_routing_key;
 use magnetar_broker_topic::RetryDelay;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
@@ -16,7 +17,7 @@ pub struct Queue {
     /// Distinguishes the queue from all others, including earlier ones of the same name.
     pub id: u64,
     pub name: String,
-    /// The topic of the queue's name. Permissions refer to it even if the queue is in memory.
+    /// The topic of the queue's name, or its own log. Permissions refer to it even if the queue is in memory.
     pub topic: TopicName,
     pub home: Home,
     pub role: Role,
@@ -114,6 +115,10 @@ pub struct Settings {
     pub age_seconds_max: Option<u64>,
     /// Whether JMS's headers decide a message's priority and expiry, and whether it may become a dead letter.
     pub follows_jms: bool,
+    /// Number of failed attempts after which a message that a client of JMS gives up is still delivered again.
+    pub redeliveries: u32,
+    /// Whether the routing key for dead letters names a queue for this destination alone.
+    pub has_own_dead_letter_queue: bool,
 }
 
 impl Settings {
@@ -121,13 +126,13 @@ impl Settings {
     #[must_use]
     pub fn with_jms_defaults(self, has_dead_letters: bool) -> Settings {
         let dead_letters = self.dead_letters.or_else(|| has_dead_letters.then(DeadLetterTarget::of_jms));
-        Settings { follows_jms: true, priority_max: 9, has_groups: true, dead_letters, ..self }
+        Settings { follows_jms: true, has_groups: true, dead_letters, ..self }
     }
 
-    /// Returns whether the dead letters go to [`JMS_DEAD_LETTER_QUEUE`], which is created when the first one arrives.
-    pub fn uses_jms_dead_letter_queue(&self) -> bool {
-        let key = self.dead_letters.as_ref().and_then(|target| target.routing_key.as_deref());
-        self.follows_jms && key == Some(JMS_DEAD_LETTER_QUEUE)
+    /// Returns the queue of JMS to which the dead letters go, if they do. It is created when the first one arrives.
+    pub fn jms_dead_letter_queue(&self) -> Option<&str> {
+        let key = self.dead_letters.as_ref()?.routing_key.as_deref()?;
+        (self.has_own_dead_letter_queue || (self.follows_jms && key == JMS_DEAD_LETTER_QUEUE)).then_some(key)
     }
 
     pub fn has_length_limit(&self) -> bool {
@@ -158,7 +163,7 @@ impl Queue {
 
     /// Returns the key of the queue's record.
     pub fn key(&self) -> String {
-        topic_routing_key(&self.topic)
+        topic_routing_key(plain_topic(&self.topic).as_ref().unwrap_or(&self.topic))
     }
 
     pub fn is_stored(&self) -> bool {

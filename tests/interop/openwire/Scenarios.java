@@ -9,9 +9,13 @@ import java.util.List;
 import java.util.Objects;
 import java.util.UUID;
 import java.util.concurrent.Callable;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
 import org.apache.activemq.ActiveMQConnection;
 import org.apache.activemq.ActiveMQConnectionFactory;
 import org.apache.activemq.ActiveMQSession;
+import org.apache.activemq.advisory.DestinationSource;
+import org.apache.activemq.command.ActiveMQQueue;
 
 /**
  * Uses JMS through ActiveMQ's client. Each public method is a scenario that passes on ActiveMQ too.
@@ -311,7 +315,7 @@ public class Scenarios {
         same(List.of(0L, message.getJMSExpiration()), List.of(letter.getJMSExpiration(), letter.getLongProperty("originalExpiration")));
     }
 
-    public void prioritiesOrderTheBacklogAndADelayHoldsAMessageBack() throws JMSException {
+    public void prioritiesLeaveTheOrderAndADelayHoldsAMessageBack() throws JMSException {
         Session session = session();
         Queue queue = session.createQueue(name);
         MessageProducer producer = session.createProducer(queue);
@@ -319,7 +323,7 @@ public class Scenarios {
             producer.send(session.createTextMessage("p" + priority), DeliveryMode.PERSISTENT, priority, 0);
         }
         MessageConsumer consumer = session.createConsumer(queue);
-        expect(consumer, "p9", "p4", "p1");
+        expect(consumer, "p1", "p4", "p9");
         Message delayed = session.createTextMessage("delayed");
         delayed.setLongProperty("AMQ_SCHEDULED_DELAY", 1_000);
         producer.send(delayed);
@@ -518,5 +522,53 @@ public class Scenarios {
         expect(shipping, "a", "b");
         expect(session.createConsumer(billing, "text = 'b'"), "b");
         expect(session.createConsumer(billing), "a");
+    }
+
+    public void deletingAQueueSparesTheTopicOfItsName() throws JMSException {
+        Connection connection = connect("jms.clientID=" + name);
+        Session session = connection.createSession(false, Session.AUTO_ACKNOWLEDGE);
+        Topic topic = session.createTopic(name);
+        session.createDurableSubscriber(topic, "desk").close();
+        send(session, session.createQueue(name), "queued");
+        send(session, topic, "published");
+        same(List.of("queued"), browse(session, session.createQueue(name), null));
+        ((ActiveMQConnection) connection).destroyDestination(new ActiveMQQueue(name));
+        expect(session.createDurableSubscriber(topic, "desk"), "published");
+    }
+
+    public void aQueueOfAVirtualTopicIsSentToBrowsedAndMatched() throws JMSException {
+        Session session = session();
+        Queue billing = session.createQueue("Consumer.billing.VirtualTopic." + name);
+        Queue shipping = session.createQueue("Consumer.shipping.VirtualTopic." + name);
+        send(session, billing, "invoice");
+        send(session, shipping, "parcel");
+        same(List.of("invoice"), browse(session, billing, null));
+        same(List.of("parcel"), browse(session, shipping, null));
+        expect(session.createConsumer(session.createQueue("Consumer.*.VirtualTopic." + name), "text = 'parcel'"), "parcel");
+    }
+
+    public void aDurableWildcardKeepsTheMessagesOfANewTopic() throws JMSException {
+        Session session = session("jms.clientID=" + name, Session.AUTO_ACKNOWLEDGE);
+        Topic pattern = session.createTopic(name + ".>");
+        session.createDurableSubscriber(pattern, "desk").close();
+        send(session, session.createTopic(name + ".new"), "kept");
+        MessageConsumer subscriber = session.createDurableSubscriber(pattern, "desk");
+        expect(subscriber, "kept");
+        subscriber.close();
+        session.unsubscribe("desk");
+    }
+
+    public void theDestinationSourceListsAQueue() throws Exception {
+        Session session = session();
+        send(session, session.createQueue(name), "a");
+        CompletableFuture<Boolean> listed = new CompletableFuture<>();
+        DestinationSource source = new DestinationSource(connect(""));
+        source.setDestinationListener(event -> {
+            if (event.getDestination().equals(new ActiveMQQueue(name))) {
+                listed.complete(event.isAddOperation());
+            }
+        });
+        source.start();
+        same(true, listed.get(TIMEOUT_MS, TimeUnit.MILLISECONDS));
     }
 }

@@ -1,5 +1,6 @@
 //! Maps ActiveMQ's destinations to queues, topics and subscriptions. No IO.
 
+use magnetar_broker_message::jms::virtual_topic_of;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto_openwire::ids::{Destination, DestinationKind};
 
@@ -15,7 +16,7 @@ pub(crate) const CONSUMER_SEPARATOR: char = '#';
 const ADVISORY_PREFIX: &str = "ActiveMQ.Advisory.";
 const SCHEDULER_TOPIC: &str = "ActiveMQ.Scheduler.Management";
 /// Maximum number of destinations in a composite one.
-const MEMBERS_MAX: usize = 256;
+pub(crate) const MEMBERS_MAX: usize = 256;
 
 /// The meaning of a destination that is not composite.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,24 +44,19 @@ impl Address {
         let name = &destination.name;
         let refuse =
             |rule: &str| Err(Code::InvalidDestination.because(format_args!("{destination}: {rule}")));
-        let has_wildcard = name.split('.').any(|part| matches!(part, "*" | ">"));
+        let has_wildcard = has_wildcard(name);
         match destination.kind {
             _ if name.is_empty() => refuse("a destination needs a name"),
             DestinationKind::Queue if temporary_destination(name).is_some() => {
                 refuse("the name is reserved for temporary destinations")
             }
-            DestinationKind::Queue => Ok(match name.splitn(3, '.').collect::<Vec<_>>()[..] {
-                ["Consumer", _, topic] if topic.starts_with("VirtualTopic.") => {
-                    if has_wildcard {
-                        return refuse("Magnetar does not support wildcards for virtual topics");
-                    }
-                    Address::Virtual { queue: name.clone(), topic: topic.to_owned() }
-                }
-                _ if has_wildcard => Address::Queues(name.clone()),
-                _ => Address::Queue(name.clone()),
+            DestinationKind::Queue if has_wildcard => Ok(Address::Queues(name.clone())),
+            DestinationKind::Queue => Ok(match virtual_topic_of(name) {
+                Some(topic) => Address::Virtual { queue: name.clone(), topic: topic.to_owned() },
+                None => Address::Queue(name.clone()),
             }),
             DestinationKind::Topic if name.starts_with(ADVISORY_PREFIX) => {
-                refuse("Magnetar sends advisories only for temporary destinations")
+                refuse("Magnetar sends only the advisories that list destinations")
             }
             _ if is_scheduler(destination) => {
                 refuse("this topic only takes the scheduler's actions, and by itself")
@@ -79,14 +75,18 @@ impl Address {
         }
     }
 
-    /// Returns whether a consumer of this address takes the messages of the durable or shared queue of this name.
-    pub(crate) fn covers_queue(&self, name: &str) -> bool {
+    /// Returns whether a consumer of this address may take the messages of a queue or a topic of this name.
+    pub(crate) fn covers(&self, name: &str) -> bool {
         match self {
-            Address::Queue(own) => own == name,
-            Address::Queues(pattern) => matches(pattern, name),
+            Address::Queue(own) | Address::Topic(own) => own == name,
+            Address::Queues(pattern) | Address::Topics(pattern) => matches(pattern, name),
             _ => false,
         }
     }
+}
+
+pub(crate) fn has_wildcard(name: &str) -> bool {
+    name.split('.').any(|part| matches!(part, "*" | ">"))
 }
 
 /// Returns whether the messages to a destination are actions that list or cancel scheduled messages.

@@ -5,6 +5,8 @@
 
 pub(crate) mod arguments;
 mod index;
+mod jms_policies;
+mod jms_topics;
 mod limits;
 mod notes;
 mod policies;
@@ -16,6 +18,8 @@ pub use magnetar_broker_metadata::definitions::Tool;
 pub use self::arguments::{Arguments, interval_seconds};
 pub(crate) use self::index::{END_OF_KEY, Source, record_types};
 pub use self::index::{Topology, VirtualHost};
+pub use self::jms_policies::{Forwarding, JmsPolicy};
+pub(crate) use self::jms_topics::JmsTopic;
 pub use self::limits::HostLimits;
 pub use self::notes::HostNotes;
 pub(crate) use self::policies::OperatorPolicy;

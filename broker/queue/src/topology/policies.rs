@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Tool;
 use super::arguments::{self, Arguments, RETRY_TYPES};
+use super::jms_policies::{JmsPolicy, NEW_KEYS, is_jms_key};
 use crate::definition::QueueKind;
 use crate::names;
 
@@ -49,6 +50,8 @@ pub enum ApplyTo {
     ClassicQueues,
     QuorumQueues,
     Streams,
+    /// The topics of JMS, which is Magnetar's own choice.
+    Topics,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -67,6 +70,13 @@ pub struct PolicyRecord {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct OperatorPolicy(pub(crate) PolicyRecord);
+
+impl PolicyRecord {
+    /// Returns whether release 0.3.0 would take the policy for corrupt.
+    pub(crate) fn needs_whole_jms(&self) -> bool {
+        self.apply_to == ApplyTo::Topics || NEW_KEYS.iter().any(|key| self.definition.contains_key(*key))
+    }
+}
 
 impl Record for PolicyRecord {
     const KIND: &str = "amqp-policies";
@@ -93,12 +103,13 @@ impl Record for OperatorPolicy {
 
 /// Returns whether a key of a policy changes how queues or exchanges behave.
 pub fn has_effect(key: &str) -> bool {
-    !TUNING_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
+    is_jms_key(key) || !TUNING_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
 }
 
 #[derive(Debug)]
 pub struct Policy {
     pub record: PolicyRecord,
+    pub jms: JmsPolicy,
     pattern: Pattern,
 }
 
@@ -110,7 +121,7 @@ impl Policy {
         }
         // The exchange only lets a routing key be checked by itself.
         let mut arguments = Arguments::from_iter([("x-dead-letter-exchange".into(), "".into())]);
-        for (key, value) in record.definition.iter().filter(|(key, _)| has_effect(key)) {
+        for (key, value) in record.definition.iter().filter(|(key, _)| has_effect(key) && !is_jms_key(key)) {
             let is_limit = LIMITS.contains(&key.as_str());
             let is_number = is_limit || RETRY_TIMES.contains(&key.as_str());
             let is_known = match kind {
@@ -119,7 +130,7 @@ impl Policy {
                 }
                 PolicyKind::Operator => is_limit || key == "overflow",
             };
-            if !is_known || record.apply_to == ApplyTo::Streams {
+            if !is_known || matches!(record.apply_to, ApplyTo::Streams | ApplyTo::Topics) {
                 return Err(format!(
                     "Magnetar does not support {key} in such a policy; see the manual's page on policies"
                 ));
@@ -137,7 +148,15 @@ impl Policy {
         }
         arguments::parse(&arguments)
             .map_err(|error| format!("invalid {}: {}", &error.name["x-".len()..], error.rule))?;
-        Ok(Arc::new(Policy { pattern: Pattern::new(&record.pattern)?, record }))
+        let is_for_jms = matches!(
+            record.apply_to,
+            ApplyTo::All | ApplyTo::Queues | ApplyTo::ClassicQueues | ApplyTo::Topics
+        );
+        if record.needs_whole_jms() && (kind == PolicyKind::Operator || !is_for_jms) {
+            return Err("the keys for JMS need a regular policy for classic queues or topics".into());
+        }
+        let jms = JmsPolicy::parse(&record.definition)?;
+        Ok(Arc::new(Policy { pattern: Pattern::new(&record.pattern)?, jms, record }))
     }
 
     /// Returns whether the policy matches a queue of this kind, or an exchange if `kind` is `None`.
@@ -179,6 +198,24 @@ impl Policies {
             other.record.priority.cmp(&one.record.priority).then(one.record.name.cmp(&other.record.name))
         });
         earlier
+    }
+
+    /// Returns whether any policy forwards messages, which is much cheaper than finding a destination's policy.
+    pub fn has_forwarding(&self) -> bool {
+        self.of_kind(PolicyKind::Regular).iter().any(|policy| policy.jms.forwarding.is_some())
+    }
+
+    /// Returns the policy of the JMS topic with this name. Only its keys for JMS apply.
+    pub fn of_topic(&self, name: &str) -> Option<&Arc<Policy>> {
+        let is_for_topics =
+            |policy: &Policy| matches!(policy.record.apply_to, ApplyTo::All | ApplyTo::Topics);
+        let policies = self.of_kind(PolicyKind::Regular);
+        policies.iter().find(|policy| is_for_topics(policy) && policy.pattern.is_match(name))
+    }
+
+    /// Returns the policy of a classic queue with this name, which need not have a record.
+    pub fn of_queue(&self, name: &str) -> Option<&Arc<Policy>> {
+        self.of_kind(PolicyKind::Regular).iter().find(|policy| policy.matches(name, Some(QueueKind::Classic)))
     }
 
     pub(super) fn applied_to(&self, name: &str, kind: Option<QueueKind>) -> Applied {

@@ -19,6 +19,7 @@ use magnetar_proto_openwire::ids::{ConsumerId, Destination, DestinationKind};
 use super::acknowledging::Receipt;
 use super::advisories::is_advisory;
 use super::dispatching::{INITIAL_MESSAGE_BYTES, Pull, Ready};
+use super::virtual_topics::subscriber_of;
 use super::{Connection, Failure, Handled, UNKNOWN_SEQUENCE};
 use crate::exception::{Code, Exception, required};
 use crate::names::{self, Address, CONSUMER_SEPARATOR};
@@ -70,6 +71,8 @@ pub(super) struct Source {
     pub(super) queue: Arc<Queue>,
     /// The destination by which the client knows the queue.
     pub(super) destination: Destination,
+    /// Number of failed attempts after which the broker still redelivers a message that the client gives up.
+    pub(super) redeliveries: u32,
     _permit: Permit,
 }
 
@@ -92,8 +95,8 @@ impl Consumer {
         }
     }
 
-    pub(super) fn covers_queue(&self, name: &str) -> bool {
-        !self.spec.is_browser && self.addresses.iter().any(|address| address.covers_queue(name))
+    pub(super) fn covers(&self, name: &str) -> bool {
+        !self.spec.is_browser && self.addresses.iter().any(|address| address.covers(name))
     }
 }
 
@@ -125,7 +128,7 @@ impl Connection<'_> {
             return Err(Code::ResourceAllocation.because(rule).into());
         }
         let number = self.next_number();
-        let consumer = self.new_consumer(number, id, destination, &info)?;
+        let mut consumer = self.new_consumer(number, id, destination, &info)?;
         let is_of_topic = consumer
             .addresses
             .iter()
@@ -135,12 +138,15 @@ impl Connection<'_> {
         }
         let mut is_new_subscription = false;
         if consumer.is_durable {
-            is_new_subscription = self.record_subscription(&consumer).await?;
+            is_new_subscription = self.record_subscription(&mut consumer).await?;
         }
         let subscription = consumer.subscription.clone();
         self.consumers.insert(number, consumer);
         self.numbers.insert(key, number);
-        let joined = self.join_sources(number).await;
+        let mut joined = self.join_sources(number).await;
+        if joined.is_ok() && info.subscription.is_some() {
+            joined = self.record_login(number).await;
+        }
         match &joined {
             Err(Failure::Exception(error)) => {
                 let has_joined_none = self.consumers[&number].sources.is_empty();
@@ -167,15 +173,15 @@ impl Connection<'_> {
         let text = info.selector.clone().filter(|text| !text.trim().is_empty());
         let selector = text.as_deref().map(|text| Selector::parse(text, Dialect::Jms)).transpose();
         let selector = selector.map_err(|error| Code::InvalidSelector.because(error))?;
-        let is_topic = |address: &Address| matches!(address, Address::Topic(_));
+        let is_topic = |address: &Address| matches!(address, Address::Topic(_) | Address::Topics(_));
         if info.subscription.is_some() && !addresses.iter().all(is_topic) {
             return Err(Code::InvalidDestination
-                .because("a durable subscription needs a topic without wildcards that is not temporary"));
+                .because("a durable subscription needs a topic that is not temporary"));
         }
         if info.is_browser
-            && addresses.iter().any(|address| {
-                is_topic(address) || matches!(address, Address::Topics(_) | Address::TemporaryTopic(_))
-            })
+            && addresses
+                .iter()
+                .any(|address| is_topic(address) || matches!(address, Address::TemporaryTopic(_)))
         {
             return Err(Code::InvalidDestination.because("only a queue can be browsed"));
         }
@@ -268,8 +274,9 @@ impl Connection<'_> {
             }
             Address::Topics(pattern) => return self.matching_topics(number, pattern).await,
             Address::Virtual { queue, topic } => {
-                let subscriber = Subscriber { name: queue.clone(), is_durable: true, ..Default::default() };
-                return self.partitions_for(topic, subscriber, names::destination_of_queue(queue)).await;
+                return self
+                    .partitions_for(topic, subscriber_of(queue), names::destination_of_queue(queue))
+                    .await;
             }
             // A queue that was deleted stays so until it is used again.
             Address::Queue(name) if consumer.has_started => {
@@ -302,7 +309,11 @@ impl Connection<'_> {
             permission: permission_to(Operation::Read, &queue.topic),
             queue,
         };
-        Ok(queues.into_iter().map(wanted).collect())
+        let mut sources = Vec::from_iter(queues.into_iter().map(wanted));
+        if let Address::Queues(pattern) = address {
+            sources.extend(self.matching_virtual_queues(number, pattern).await?);
+        }
+        Ok(sources)
     }
 
     async fn partitions_for(
@@ -327,8 +338,10 @@ impl Connection<'_> {
     }
 
     async fn join(&mut self, number: u64, Wanted { queue, destination, permission }: Wanted) -> Handled {
-        let consumer = &self.consumers[&number];
-        if consumer.sources.contains_key(&queue.id()) {
+        let redeliveries = self.broker.layer.with_policy(&queue).settings.redeliveries;
+        let consumer = self.consumers.get_mut(&number).expect("only a command removes a consumer");
+        if let Some(source) = consumer.sources.get_mut(&queue.id()) {
+            source.redeliveries = redeliveries;
             return Ok(());
         }
         if consumer.sources.len() >= SOURCES_MAX {
@@ -344,7 +357,7 @@ impl Connection<'_> {
             let reason = format!("{} is a stream, or belongs to another connection", queue.describe());
             return Err(Code::InvalidDestination.because(reason).into());
         }
-        let source = Source { queue: Arc::clone(&queue), destination, _permit: permit };
+        let source = Source { queue: Arc::clone(&queue), destination, redeliveries, _permit: permit };
         if source.is_topic() {
             // A subscription drops what its selector does not select, where a queue would keep it for other consumers.
             spec = ConsumerSpec { selector: None, takes_all: false, is_exclusive: is_durable, ..spec };

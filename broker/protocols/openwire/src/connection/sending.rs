@@ -8,12 +8,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use magnetar_broker_core::client::check_entry_size;
 use magnetar_broker_core::session::{Payer, Permit, Received, UNCHARGED_BYTES};
+use magnetar_broker_message::selector::properties::find;
+use magnetar_broker_message::{contents, jms};
 use magnetar_broker_metadata::access::{Permission, Scope};
 use magnetar_broker_queue::schedules::{self, Scheduling};
 use magnetar_broker_queue::{Attempt, Outcome, Queue, Role};
 use magnetar_broker_topic::accounts::{Account, Charge, Purpose};
 use magnetar_broker_topic::dispatch::key_hash;
 use magnetar_broker_topic::meters::Oversized;
+use magnetar_common::format_version::{self, FormatVersion};
+use magnetar_common::metadata::MetadataError;
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_openwire::commands::{Head, ProducerAck, ProducerInfo};
 use magnetar_proto_openwire::ids::Destination;
@@ -21,11 +25,10 @@ use magnetar_proto_openwire::message::MessageFields;
 use magnetar_proto_openwire::{Command, Message, frame};
 
 use super::{Connection, Handled};
-use crate::OpenWireProtocol;
 use crate::exception::{Code, Exception, required};
-use crate::incoming;
 use crate::names::{self, Address, CONSUMER_SEPARATOR};
 use crate::scheduling::OF_TIMING;
+use crate::{OpenWireProtocol, forwarding, incoming};
 
 /// Size of a connection's messages without an outcome from which its commands are no longer read.
 const WINDOW_BYTES: usize = 4 << 20;
@@ -68,6 +71,10 @@ struct Target {
     topic: TopicName,
     /// The writers of a topic's partitions. They are looked up again after each review.
     partitions: Vec<Arc<Queue>>,
+    /// The same for each queue of a virtual topic.
+    virtual_queues: BTreeMap<String, Vec<Arc<Queue>>>,
+    /// The ids of the topic's durable subscriptions with a pattern that are known to exist.
+    served: BTreeSet<u64>,
     is_used: bool,
     _permit: Permit,
 }
@@ -85,6 +92,8 @@ pub(super) struct Sending {
     pub(super) commit_failure: Option<Exception>,
     /// The charge for the window and the uncommitted messages.
     pub(super) held: Charge,
+    /// Whether the cluster is known to have the format version for all of JMS.
+    is_whole_jms: bool,
 }
 
 impl Sending {
@@ -97,6 +106,7 @@ impl Sending {
             uncommitted_bytes: 0,
             commit_copies: 0,
             commit_failure: None,
+            is_whole_jms: false,
             held: account.charge(Purpose::Queues, 0),
         }
     }
@@ -119,9 +129,19 @@ impl Sending {
         }
     }
 
+    /// Has a topic's partitions looked up again before its next message.
+    pub(super) fn forget_partitions(&mut self, name: &str) {
+        if let Some(target) = self.targets.get_mut(name) {
+            target.served.clear();
+            target.partitions.clear();
+            target.virtual_queues.clear();
+        }
+    }
+
     pub(super) fn forget_unused_targets(&mut self) {
         self.targets.retain(|_, target| {
             target.partitions.clear();
+            target.virtual_queues.clear();
             std::mem::take(&mut target.is_used) || self.uncommitted_bytes > 0
         });
     }
@@ -151,16 +171,13 @@ impl Connection<'_> {
     pub(super) async fn add_producer(&mut self, info: ProducerInfo) -> Handled {
         let id = required(info.id, "producer id")?;
         // As in ActiveMQ, a producer creates its destination.
-        for address in info
-            .destination
-            .as_ref()
-            .filter(|to| !names::is_scheduler(to))
-            .map(names::addresses)
-            .transpose()?
-            .unwrap_or_default()
-        {
+        let destination = info.destination.as_ref().filter(|to| !names::is_scheduler(to));
+        let members = destination.map(names::members).transpose()?.unwrap_or_default();
+        let route = self.route_of(&members).await?;
+        for receiver in route.map_or(members, |route| route.receivers) {
+            let address = Address::of(&receiver)?;
             if !matches!(address, Address::TemporaryQueue(_) | Address::TemporaryTopic(_)) {
-                self.add_queues_of(&address, 0, &mut Vec::new()).await?;
+                self.add_receivers_of(&address, 0, &mut Vec::new()).await?;
             }
         }
         if info.window_bytes > 0 {
@@ -173,6 +190,21 @@ impl Connection<'_> {
         Ok(())
     }
 
+    /// Returns the way on which policies forward a message, if they do and the client may send to all destinations on it.
+    async fn route_of(&mut self, members: &[Destination]) -> Result<Option<forwarding::Route>, Exception> {
+        let topology = self.broker.layer.topology();
+        let route =
+            topology.read(&self.client.namespace, |host| forwarding::route(&host.policies, members))?;
+        let Some(route) = route else { return Ok(None) };
+        // A receiver's permission is checked when its queues are looked up.
+        for passed in &route.visited {
+            if !route.receivers.contains(passed) {
+                self.target(&passed.name).await?;
+            }
+        }
+        Ok(Some(route))
+    }
+
     /// Returns a destination that the client may send to.
     async fn target(&mut self, name: &str) -> Result<&mut Target, Exception> {
         if !self.sending.targets.contains_key(name) {
@@ -182,7 +214,14 @@ impl Connection<'_> {
             if self.sending.targets.len() >= TARGETS_MAX {
                 self.sending.targets.clear();
             }
-            let target = Target { topic, partitions: Vec::new(), is_used: true, _permit: permit };
+            let target = Target {
+                topic,
+                partitions: Vec::new(),
+                virtual_queues: BTreeMap::new(),
+                served: BTreeSet::new(),
+                is_used: true,
+                _permit: permit,
+            };
             self.sending.targets.insert(name.to_owned(), target);
         }
         let target = self.sending.targets.get_mut(name).expect("the target was inserted above");
@@ -190,7 +229,46 @@ impl Connection<'_> {
         Ok(target)
     }
 
-    /// Adds the queues that get a copy of a message for this address.
+    /// Works like [`Self::add_queues_of`], and also takes the queue of a virtual topic, whose copy must be addressed to it.
+    async fn add_receivers_of(
+        &mut self,
+        address: &Address,
+        spread: usize,
+        queues: &mut Vec<Arc<Queue>>,
+    ) -> Handled {
+        let Address::Virtual { queue, topic } = address else {
+            return self.add_queues_of(address, spread, queues).await;
+        };
+        // The message is stored in the topic, where other protocols can read it, so the topic's permission applies.
+        let mut partitions = self.target(topic).await?.virtual_queues.get(queue).cloned().unwrap_or_default();
+        if partitions.is_empty() {
+            Box::pin(self.require_whole_jms("sending to the queue of a virtual topic")).await?;
+            // The subscription's own task writes the message, so it is created again if it was deleted.
+            partitions = Box::pin(self.create_virtual_queue(queue, topic)).await?;
+            self.target(topic).await?.virtual_queues.insert(queue.clone(), partitions.clone());
+        }
+        queues.push(Arc::clone(&partitions[spread % partitions.len()]));
+        Ok(())
+    }
+
+    /// Fails unless all brokers understand what a feature stores.
+    pub(super) async fn require_whole_jms(&mut self, feature: &str) -> Handled {
+        if self.sending.is_whole_jms {
+            return Ok(());
+        }
+        let metadata = Arc::clone(&self.broker.service.metadata);
+        match self
+            .while_serving(format_version::require(&metadata, FormatVersion::WHOLE_JMS, feature))
+            .await?
+        {
+            Err(MetadataError::Refused(reason)) => return Err(Code::Refused.because(reason).into()),
+            required => required.map_err(Exception::from)?,
+        }
+        self.sending.is_whole_jms = true;
+        Ok(())
+    }
+
+    /// Adds the queues that get an unchanged copy of a message for this address.
     pub(super) async fn add_queues_of(
         &mut self,
         address: &Address,
@@ -209,15 +287,19 @@ impl Connection<'_> {
                     return Ok(());
                 }
                 let topic = target.topic.clone();
+                let mut served = target.served.clone();
                 let broker = self.broker.clone();
                 let caller = self.client.session.caller().clone();
                 let partitions =
                     self.while_serving(Box::pin(broker.partitions_of(&topic, Some(&caller)))).await??;
+                Box::pin(self.subscribe_patterns(name, &partitions, &mut served)).await?;
                 let writers = Vec::from_iter(
                     partitions.into_iter().map(|topic| Queue::of_topic(topic, Role::Publisher)),
                 );
                 queues.push(Arc::clone(&writers[spread % writers.len()]));
-                self.target(name).await?.partitions = writers;
+                let target = self.target(name).await?;
+                target.partitions = writers;
+                target.served = served;
             }
             Address::TemporaryQueue(name) | Address::TemporaryTopic(name) => {
                 self.target(name).await?;
@@ -242,7 +324,8 @@ impl Connection<'_> {
                     .into());
             }
             Address::Virtual { queue, topic } => {
-                let reason = format!("{queue} is a subscription of a virtual topic; send to topic://{topic}");
+                let reason =
+                    format!("{queue} is a subscription of topic://{topic}, and cannot get a listing");
                 return Err(Code::InvalidDestination.because(reason).into());
             }
         }
@@ -250,7 +333,7 @@ impl Connection<'_> {
     }
 
     /// Returns a message's copies. An action for the scheduler has none, and is carried out at once.
-    async fn prepare(&mut self, message: Message) -> Handled<Copies> {
+    async fn prepare(&mut self, mut message: Message) -> Handled<Copies> {
         if !self.broker.service.may_route() {
             let service = Arc::clone(&self.broker.service);
             Box::pin(self.while_serving(service.wait_until_routable())).await?.map_err(Exception::from)?;
@@ -260,9 +343,15 @@ impl Connection<'_> {
         if fields.destination.as_ref().is_some_and(names::is_scheduler) {
             return Box::pin(self.manage_schedules(fields)).await.map(|()| Copies::new());
         }
+        let spread = spread_of(fields);
+        let members = names::members(required(fields.destination.as_ref(), "destination")?)?;
+        let route = self.route_of(&members).await?;
         let mut queues = Vec::new();
-        for address in names::addresses(required(fields.destination.as_ref(), "destination")?)? {
-            self.add_queues_of(&address, spread_of(fields), &mut queues).await?;
+        for receiver in route.as_ref().map_or(&members, |route| &route.receivers) {
+            self.add_receivers_of(&Address::of(receiver)?, spread, &mut queues).await?;
+        }
+        if let Some(composite) = route.as_ref().and_then(|route| route.destination_instead_of(&members)) {
+            message.fields.destination = Some(composite);
         }
         let bytes_max = self.broker.message_bytes_max();
         let now_ms = self.broker.service.clock.unix_ms();
@@ -270,9 +359,35 @@ impl Connection<'_> {
         if check_entry_size(entry.len(), bytes_max).is_err() {
             return Err(self.note_oversized(entry.len()).into());
         }
+        // The readers of any other log would skip such an entry.
+        if route.is_some()
+            && contents::open(&entry)
+                .is_ok_and(|(metadata, _)| find(&metadata.properties, jms::ADDRESSEE).is_some())
+        {
+            return Err(Code::MessageFormat
+                .because("a message for one subscription cannot be forwarded")
+                .into());
+        }
+        // Each queue of a virtual topic has an entry of its own.
+        let addressed = queues.iter().filter(|queue| queue.subscriber().is_some()).count();
+        if entry.len() * addressed > bytes_max {
+            return Err(self.note_oversized(entry.len() * addressed).into());
+        }
         let Some(timing) = &timing else {
-            return Ok(queues.into_iter().map(|queue| (entry.clone(), queue)).collect());
+            let copy_for = |queue: Arc<Queue>| match queue.subscriber() {
+                Some(subscriber) => {
+                    let copy = jms::addressed_to(&entry, &subscriber.name);
+                    (copy.expect("the entry was built above"), queue)
+                }
+                None => (entry.clone(), queue),
+            };
+            return Ok(queues.into_iter().map(copy_for).collect());
         };
+        if addressed > 0 {
+            return Err(Code::Refused
+                .because("a message to the queue of a virtual topic cannot be scheduled")
+                .into());
+        }
         // Each target has an entry of its own in the log.
         if entry.len() * queues.len() > bytes_max {
             return Err(self.note_oversized(entry.len() * queues.len()).into());
