@@ -169,7 +169,7 @@ impl QueueLayer {
     /// Returns the current form of a queue, unless it was deleted.
     fn current(&self, queue: &Arc<Queue>) -> Option<Arc<Queue>> {
         if !queue.is_declared() {
-            return Some(Arc::clone(queue));
+            return Some(self.with_policy(queue));
         }
         self.find(queue.namespace(), queue.name()).filter(|current| current.id() == queue.id())
     }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use magnetar_broker_cluster::calls::routes;
 use magnetar_broker_core::client::{BatchWriter, EntrySchema, ProducerOptions};
 use magnetar_broker_maintenance::readers;
-use magnetar_broker_message::Expansion;
+use magnetar_broker_message::{Expansion, jms};
 use magnetar_broker_metadata::access::{Denied, Permission, Scope};
 use magnetar_broker_topic::{Acked, Handle, History, LetterSource, Returned, returned_within};
 use magnetar_common::topic_name::{Domain, TopicName};
@@ -306,7 +306,12 @@ impl<'a> Replay<'a> {
     async fn send_to_queues(&self, letters: Returned) -> AdminResult<Vec<(TopicName, Bytes)>> {
         let service = &self.browser.service;
         let mut others = Vec::new();
-        for (LetterSource { topic, .. }, entry) in letters {
+        for (LetterSource { topic, subscription }, entry) in letters {
+            // The other queues of a virtual topic have had their copies. Release 0.3.0 ignores the addressee.
+            if let Some(queue) = subscription.filter(|name| jms::virtual_topic_of(name).is_some()) {
+                others.push((topic, jms::addressed_to(&entry, &queue).unwrap_or(entry)));
+                continue;
+            }
             let mut is_sent = false;
             for protocol in &service.protocols {
                 if let Some(inspection) = protocol.inspection().filter(|_| !is_sent) {

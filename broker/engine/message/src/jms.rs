@@ -4,6 +4,7 @@
 //! Selectors, dispatch and OpenWire's handler all read these here, so a client sees the values that it has selected by.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
 use magnetar_proto_openwire::Message;
 use magnetar_proto_pulsar::api::KeyValue;
 
@@ -22,6 +23,9 @@ pub const EXPIRATION: &str = "JMSExpiration";
 pub const GROUP_SEQUENCE: &str = "JMSXGroupSeq";
 /// The property that every dead letter has.
 pub const DEAD_LETTER_REASON: &str = "DEAD_LETTER_REASON";
+
+/// The start of the name of a virtual topic.
+pub const VIRTUAL_TOPIC_PREFIX: &str = "VirtualTopic.";
 
 /// The names under which ActiveMQ's clients know the fields of a [`Death`].
 pub const FAILURE_CAUSE: &str = "dlqDeliveryFailureCause";
@@ -55,6 +59,21 @@ pub fn addressee_of(entry: &Entry) -> Option<String> {
         return None;
     }
     find(&metadata.properties, ADDRESSEE).map(str::to_owned)
+}
+
+/// Returns a copy of an entry with one message that only this subscription gets, or `None` if the entry cannot be read.
+pub fn addressed_to(entry: &Bytes, subscription: &str) -> Option<Bytes> {
+    let (mut metadata, payload) = contents::open(entry).ok()?;
+    metadata.producer_name = PRODUCER_NAME.into();
+    metadata.properties.retain(|property| property.key != ADDRESSEE);
+    metadata.properties.push(KeyValue { key: ADDRESSEE.into(), value: subscription.into() });
+    Some(magnetar_proto_pulsar::entry::build(&metadata, &payload))
+}
+
+/// Returns the topic of a queue with a name of the form `Consumer.NAME.VirtualTopic.X`, which is a subscription there.
+pub fn virtual_topic_of(queue: &str) -> Option<&str> {
+    let (_, topic) = queue.strip_prefix("Consumer.")?.split_once('.')?;
+    topic.starts_with(VIRTUAL_TOPIC_PREFIX).then_some(topic)
 }
 
 /// The facts that a dead letter shows to JMS's clients and to their selectors.

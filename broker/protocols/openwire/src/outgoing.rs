@@ -57,7 +57,7 @@ pub(crate) fn to_message(
 
 /// Keeps the client from rejecting a message for its redelivery count before the application has it. After a crash, a whole
 /// backlog is marked as redelivered, although few of its messages have been seen.
-fn exempt_from_limit(fields: &mut MessageFields) {
+pub(crate) fn exempt_from_limit(fields: &mut MessageFields) {
     if let Ok(mut properties) = fields.properties.clone().map_or_else(|| Ok(Map::default()), Map::decode) {
         properties.set(REDELIVERY_DELAY, Value::Long(0));
         fields.properties = Some(properties.encode());

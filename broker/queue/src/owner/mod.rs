@@ -31,6 +31,7 @@ pub(crate) use self::log::{lend_retention, registration};
 use crate::QueueLayer;
 use crate::contract::*;
 use crate::definition::Queue;
+use crate::subscribers::UNDECLARED;
 
 /// Interval between checks for queues that have timed work to do and are not loaded.
 const WAKE_INTERVAL: Duration = Duration::from_secs(10);
@@ -83,6 +84,13 @@ impl Registry {
 
     pub(crate) fn on_policies_changed(&self, namespace: &NamespaceName, id: u64) {
         self.notify(namespace, id, Input::PoliciesChanged);
+    }
+
+    pub(crate) fn on_policies_of_subscribers_changed(&self, namespace: &NamespaceName) {
+        let without_record = (namespace.clone(), UNDECLARED)..=(namespace.clone(), u64::MAX);
+        for (_, inbox) in self.inboxes.lock().range(without_record) {
+            let _ = inbox.send(Input::PoliciesChanged);
+        }
     }
 
     fn notify(&self, namespace: &NamespaceName, id: u64, input: Input) {

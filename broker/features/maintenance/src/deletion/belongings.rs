@@ -8,7 +8,7 @@ use magnetar_broker_cluster::groups::Deleted;
 use magnetar_broker_metadata::namespace::{
     Mode, SCHEMAS, StoreError, TOPIC_POLICIES, TOPIC_RECORDS, Target, topic_policies_key, topic_record_key,
 };
-use magnetar_broker_metadata::records::{Area, topic_routing_key};
+use magnetar_broker_metadata::records::Area;
 use magnetar_broker_metadata::schemas::schemas_key;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, Op};
@@ -121,12 +121,11 @@ impl Deletions {
             Belonging::TopicRecords if topic.domain() == Domain::NonPersistent => Ok(()),
             Belonging::TopicRecords => self.node.store.remove(&topic_record_key(topic), fence).await,
             Belonging::Records(Area::Routing) if topic.domain() == Domain::Persistent => {
-                let key = topic_routing_key(topic);
-                if self.node.metadata.get(&key).await?.is_some_and(|found| found.lease.is_some()) {
-                    return Ok(());
+                for key in self.node.store.destination_keys(topic).await? {
+                    self.node.store.remove(&key, fence).await?;
+                    self.node.store.remove_parts(&key, fence).await?;
                 }
-                self.node.store.remove(&key, fence).await?;
-                self.node.store.remove_parts(&key, fence).await
+                Ok(())
             }
             // The partitioned topic's record is removed together with the mark.
             Belonging::PartitionedTopics => Ok(()),

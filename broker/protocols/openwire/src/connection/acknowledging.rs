@@ -14,11 +14,17 @@ const DUPLICATE_CAUSE: &str = "Suppressing duplicate delivery";
 pub(super) struct Receipt {
     first: Option<(LinkId, u64)>,
     duplicates: Vec<(LinkId, u64)>,
+    /// Whether the broker delivers the message again if the client gives it up.
+    pub(super) is_retried: bool,
 }
 
 impl Receipt {
     pub(super) fn of(link: LinkId, delivery: &Delivery) -> Receipt {
-        Receipt { first: (!delivery.is_copy).then_some((link, delivery.id)), duplicates: Vec::new() }
+        Receipt {
+            first: (!delivery.is_copy).then_some((link, delivery.id)),
+            duplicates: Vec::new(),
+            is_retried: false,
+        }
     }
 
     pub(super) fn deliveries(&self) -> impl Iterator<Item = (LinkId, u64)> {
@@ -81,7 +87,10 @@ impl Connection<'_> {
             }
             Ok(taken) => {
                 for dispatched in taken {
-                    dispatched.receipt.settle(&mut self.links, Some(how));
+                    let is_retried = ack.kind == MessageAck::POISON && dispatched.receipt.is_retried;
+                    dispatched
+                        .receipt
+                        .settle(&mut self.links, Some(if is_retried { Settlement::Requeue } else { how }));
                 }
             }
             // The message came over an earlier connection, and its queue has it back.

@@ -10,11 +10,13 @@ mod destinations;
 mod dispatching;
 mod durable;
 mod handshake;
+mod listing;
 mod patterns;
 mod schedules;
 mod sending;
 mod transactions;
 mod transport;
+mod virtual_topics;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -278,6 +280,9 @@ impl<'a> Connection<'a> {
             if !self.incomplete_consumers.is_empty() {
                 Box::pin(self.complete_consumers()).await?;
             }
+            if self.advisories.listing.is_due {
+                Box::pin(self.update_listing()).await?;
+            }
             let is_reading = self.may_read();
             if is_reading && self.transport.socket.input.len() > UNCHARGED_BYTES {
                 Box::pin(self.make_room_for_frame()).await?;
@@ -504,6 +509,7 @@ impl<'a> Connection<'a> {
         if now >= self.review_at {
             self.review_at = now + REVIEW_INTERVAL;
             self.incomplete_consumers.extend(self.consumers.keys());
+            self.advisories.listing.is_due |= self.advisories.listing.has_listeners();
             self.links.close_unused(|_| false);
             self.sending.forget_unused_targets();
         }

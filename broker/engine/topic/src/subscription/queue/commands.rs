@@ -112,7 +112,8 @@ impl Subscription {
     fn configure(&mut self, options: QueueOptions, cx: &Context<'_>) {
         let queue = self.queue_mut();
         let lacks_sizes = options.limit.bytes.is_some() && queue.options.limit.bytes.is_none();
-        let needs_ranking = options.limit.is_set() && (queue.ranking.is_none() || lacks_sizes);
+        let needs_ranking = options.priority_max != queue.options.priority_max
+            || (options.limit.is_set() && (queue.ranking.is_none() || lacks_sizes));
         if options.message_ttl_ms != queue.options.message_ttl_ms {
             queue.note_expiry_aside(Some(cx.now_ms));
         }
