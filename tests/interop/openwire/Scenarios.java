@@ -571,4 +571,62 @@ public class Scenarios {
         source.start();
         same(true, listed.get(TIMEOUT_MS, TimeUnit.MILLISECONDS));
     }
+
+    static void sendInGroup(Session session, Queue queue, String text, int sequence) throws JMSException {
+        Message message = session.createTextMessage(text);
+        message.setStringProperty("JMSXGroupID", text.substring(0, 1));
+        message.setIntProperty("JMSXGroupSeq", sequence);
+        session.createProducer(queue).send(message, DeliveryMode.PERSISTENT, 4, 0);
+    }
+
+    public void aClosedGroupGoesToAnotherConsumer() throws JMSException {
+        Session session = session("jms.prefetchPolicy.all=0", Session.AUTO_ACKNOWLEDGE);
+        Queue queue = session.createQueue(name);
+        MessageConsumer first = session.createConsumer(queue);
+        sendInGroup(session, queue, "a1", 1);
+        sendInGroup(session, queue, "a2", -1);
+        expect(first, "a1", "a2");
+        sendInGroup(session, queue, "a3", 1);
+        sendInGroup(session, queue, "a4", -1);
+        MessageConsumer second = session.createConsumer(queue);
+        expect(second, "a3", "a4");
+        sendInGroup(session, queue, "a5", 1);
+        same(true, expect(first, "a5").getBooleanProperty("JMSXGroupFirstForConsumer"));
+    }
+
+    public void aSelectorSeesWhyADeadLetterDied() throws JMSException {
+        Session session = session("jms.redeliveryPolicy.maximumRedeliveries=0", Session.SESSION_TRANSACTED);
+        Session sender = session();
+        Queue queue = sender.createQueue(name);
+        Queue letters = sender.createQueue("ActiveMQ.DLQ");
+        send(sender, queue, "rejected");
+        MessageConsumer consumer = session.createConsumer(queue);
+        expect(consumer, "rejected");
+        session.rollback();
+        consumer.close();
+        Message message = sender.createTextMessage("expired");
+        sender.createProducer(queue).send(message, DeliveryMode.PERSISTENT, 4, 300);
+        String own = "JMSDestination = 'queue://" + name + "' AND JMSExpiration = 0 AND ";
+        String expired = "REGEX('(?i)expired', dlqDeliveryFailureCause)";
+        Message letter = expect(sender.createConsumer(letters, own + expired + " AND originalExpiration > 0"), "expired");
+        same(message.getJMSExpiration(), letter.getLongProperty("originalExpiration"));
+        expect(sender.createConsumer(letters, own + "NOT " + expired + " AND originalExpiration = 0"), "rejected");
+    }
+
+    public void selectorsHaveActiveMqsHeadersAndFunctions() throws JMSException {
+        Session session = session();
+        Queue queue = session.createQueue(name);
+        String selector = "convert_string_expressions:JMSReplyTo = 'queue://back' AND JMSActiveMQBrokerInTime > 0 AND count > 3"
+                + " AND REGEX('^eu', region) AND INLIST(SPLIT(region, '-'), 'west') AND region + count = 'eu-west5'";
+        Topic topic = session.createTopic(name + ".topic");
+        MessageConsumer subscriber = session.createConsumer(topic, selector);
+        Message message = session.createTextMessage("selected");
+        message.setJMSReplyTo(session.createQueue("back"));
+        message.setStringProperty("count", "5");
+        message.setStringProperty("region", "eu-west");
+        session.createProducer(queue).send(message);
+        session.createProducer(topic).send(message);
+        same(List.of("selected"), browse(session, queue, selector));
+        expect(subscriber, "selected");
+    }
 }
