@@ -71,7 +71,7 @@ class Migration(unittest.TestCase):
                 self.jms.do("send old topic://news.us m n 7")
         self.jms.do(f"connect s {self.source}?jms.clientID=app:early")
         code, report = self.report("--subscriptions")
-        rows = {row["clientId"]: (row["moved"], row["left"]) for row in report["subscriptions"]}
+        rows = {row["clientId"]: (row["moved"], row["left"]) for row in report["subscriptions"] if row["clientId"].startswith("app:")}
         self.assertEqual((code, rows), (1, {"app:early": (0, None), "app:chosen": (1, 0), "app:wide": (2, 0), "app:empty": (0, 0)}))
         self.jms.do("close s")
         self.assertEqual(self.report("--subscriptions")[0], 0)
@@ -85,6 +85,18 @@ class Migration(unittest.TestCase):
                 received.append(self.jms.ask("receive s"))
             self.assertEqual(sorted(received), [f"text m {{n={number}}}" for number in numbers], name)
             self.jms.do("close s")
+
+    def test_a_subscription_with_another_selector_here_keeps_its_backlog(self):
+        self.jms.do(f"connect s {self.source}?jms.clientID=changed", "subscribe s topic://prices n>1", "close s")
+        self.jms.do(f"connect s {self.login}&jms.clientID=changed", "subscribe s topic://prices", "close s", "send new topic://prices kept")
+        code, report = self.report("--subscriptions")
+        (row,) = (row for row in report["subscriptions"] if row["clientId"] == "changed")
+        self.assertEqual(code, 1)
+        self.assertIn("another topic or selector", row["problem"])
+        self.jms.do(f"connect s {self.login}&jms.clientID=changed", "subscribe s topic://prices")
+        self.assertEqual(self.jms.ask("receive s"), "text kept {}")
+        # The other tests share the source, and expect that all its subscriptions can move.
+        self.jms.do("close s", f"connect s {self.source}?jms.clientID=changed", "subscribe s topic://prices", "close s")
 
     def test_each_queue_of_a_virtual_topic_gets_its_own_backlog_and_an_empty_one_is_created(self):
         queues = {f"Consumer.{name}.VirtualTopic.Sales": texts for name, texts in {"A": "ab", "B": "b", "C": ""}.items()}

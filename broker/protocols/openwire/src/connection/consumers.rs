@@ -138,7 +138,8 @@ impl Connection<'_> {
         }
         let mut is_new_subscription = false;
         if consumer.is_durable {
-            is_new_subscription = self.record_subscription(&mut consumer).await?;
+            is_new_subscription =
+                self.record_subscription(&mut consumer, info.is_network_subscription).await?;
         }
         let subscription = consumer.subscription.clone();
         self.consumers.insert(number, consumer);

@@ -83,8 +83,13 @@ impl Record for DurableRecord {
 }
 
 impl Connection<'_> {
-    /// Records a consumer's durable subscription, and returns whether it is new. One with another topic or selector is deleted.
-    pub(super) async fn record_subscription(&mut self, consumer: &mut Consumer) -> Handled<bool> {
+    /// Records a consumer's durable subscription, and returns whether it is new. One with another topic or selector is deleted,
+    /// unless the consumer stands in for another broker's, which cannot consent to that loss.
+    pub(super) async fn record_subscription(
+        &mut self,
+        consumer: &mut Consumer,
+        is_stand_in: bool,
+    ) -> Handled<bool> {
         let wanted = DurableRecord::of(consumer);
         if wanted.has_pattern() {
             self.require_whole_jms("a durable subscription with wildcards").await?;
@@ -96,6 +101,13 @@ impl Connection<'_> {
             {
                 consumer.earlier_topics = current.login.map(|_| Arc::default());
                 return Ok(false);
+            }
+            Some(current) if is_stand_in => {
+                let reason = format!(
+                    "the subscription '{}' exists here with another topic or selector; unsubscribe it on one side",
+                    current.subscription
+                );
+                return Err(Code::Refused.because(reason).into());
             }
             Some(current) => self.delete_subscriptions(&current).await?,
             None => {}

@@ -155,6 +155,12 @@ impl Sending {
     }
 }
 
+fn is_for_one_subscription(entry: &Bytes) -> bool {
+    contents::may_have_property(entry, &[jms::ADDRESSEE])
+        && contents::open(entry)
+            .is_ok_and(|(metadata, _)| find(&metadata.properties, jms::ADDRESSEE).is_some())
+}
+
 /// Returns the number that selects a message's partition. The messages of one group, or else of one producer, stay in order.
 fn spread_of(fields: &MessageFields) -> usize {
     match (&fields.group, &fields.producer) {
@@ -359,14 +365,14 @@ impl Connection<'_> {
         if check_entry_size(entry.len(), bytes_max).is_err() {
             return Err(self.note_oversized(entry.len()).into());
         }
-        // The readers of any other log would skip such an entry.
-        if route.is_some()
-            && contents::open(&entry)
-                .is_ok_and(|(metadata, _)| find(&metadata.properties, jms::ADDRESSEE).is_some())
-        {
-            return Err(Code::MessageFormat
-                .because("a message for one subscription cannot be forwarded")
-                .into());
+        if is_for_one_subscription(&entry) {
+            // The readers of any other log would skip such an entry.
+            if route.is_some() {
+                return Err(Code::MessageFormat
+                    .because("a message for one subscription cannot be forwarded")
+                    .into());
+            }
+            Box::pin(self.require_whole_jms("a message for one subscription")).await?;
         }
         // Each queue of a virtual topic has an entry of its own.
         let addressed = queues.iter().filter(|queue| queue.subscriber().is_some()).count();

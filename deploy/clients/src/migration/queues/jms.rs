@@ -209,7 +209,8 @@ pub(super) struct Producer {
 /// Creates a durable subscription in Magnetar, unless it exists. The consumer has no prefetch, so it gets no message.
 async fn subscribe(to: &Endpoint, inbox: &Inbox, durable: &Durable) -> Result<()> {
     let mut connection = Connection::open(to, Role::Subscriber(&durable.client_id)).await?;
-    connection.add_consumer(inbox.consumer(0)).await?;
+    // With this flag, Magnetar does not replace a subscription that has another topic or selector.
+    connection.add_consumer(ConsumerInfo { is_network_subscription: true, ..inbox.consumer(0) }).await?;
     connection.close().await
 }
 
