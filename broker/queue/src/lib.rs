@@ -33,6 +33,7 @@ mod subscribers;
 pub mod topology;
 mod transient;
 mod turns;
+pub mod xa;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -48,7 +49,7 @@ use magnetar_common::topic_name::NamespaceName;
 
 pub use self::calls::{TUNNEL, announcement};
 pub use self::catalog::{Declaration, DeclaredSettings, permission_to, queue_of, topic_of};
-pub use self::commits::Commit;
+pub use self::commits::{Commit, check_uncommitted};
 pub use self::contract::{
     Attempt, ConsumerSpec, Counts, Delivery, Lease, LinkId, Message, Outcome, Reply, Request, Settlement,
     StreamOffset,
@@ -92,6 +93,8 @@ struct QueueState {
     schedules: schedules::Runners,
     /// Whether the broker serves queues.
     is_on: AtomicBool,
+    /// Whether the cluster's format version is known to allow XA.
+    has_xa: AtomicBool,
     /// Given once the queues of the broker's previous process are removed, and clients may use the others.
     started: Signal,
     /// Ends all tasks of this crate when the broker shuts down.

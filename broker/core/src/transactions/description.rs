@@ -1,6 +1,6 @@
 //! Describes a coordinator's transactions and named producers for operators.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use magnetar_broker_topic::transactions::{Outcome, Participant, ProducerEpoch, TransactionInfo};
 use serde::{Deserialize, Serialize};
@@ -38,7 +38,7 @@ pub struct ProducerDescription {
 pub struct Overview {
     /// Number of transactions that have not completed.
     pub active: u64,
-    /// The oldest of those transactions, oldest first.
+    /// The oldest of those transactions, oldest first. Those of XA branches hold up no reader, and are left out.
     pub oldest: Vec<Description>,
     /// The number that the next transaction gets.
     pub next_number: u64,
@@ -47,6 +47,9 @@ pub struct Overview {
     /// Number of aborted transactions, including those that timed out.
     pub aborted: u64,
     pub timed_out: u64,
+    /// The time since which each namespace's oldest prepared XA branch waits, in ms since 1970.
+    #[serde(default)]
+    pub prepared_since: BTreeMap<String, u64>,
 }
 
 /// Returns the tenant of a participant's topic or group.
@@ -75,13 +78,15 @@ impl Table {
     }
 
     pub(super) fn overview(&self) -> Overview {
-        let oldest = self.transactions.iter().take(LISTED_MAX);
+        let oldest =
+            self.transactions.iter().filter(|(number, _)| !self.branches.owns(**number)).take(LISTED_MAX);
         Overview {
             active: self.transactions.len() as u64,
             oldest: oldest
                 .map(|(number, found)| self.description(*number, found, LISTED_PARTICIPANTS_MAX))
                 .collect(),
             next_number: self.next_number,
+            prepared_since: self.branches.prepared_since(),
             ..self.totals.clone()
         }
     }
@@ -94,7 +99,7 @@ impl Table {
                 .iter()
                 .filter(|participant| tenants.contains(tenant_of(participant)));
             let participants = Vec::from_iter(own.take(LISTED_PARTICIPANTS_MAX).cloned());
-            (!participants.is_empty())
+            (!participants.is_empty() && !self.branches.owns(*number))
                 .then(|| Description { participants, ..self.description(*number, transaction, 0) })
         };
         self.transactions.iter().filter_map(describe).take(LISTED_MAX).collect()

@@ -9,6 +9,7 @@ use magnetar_broker_topic::transactions::{
 };
 use tokio::sync::oneshot;
 
+use super::branch::{Actor, Branch, BranchName, Step};
 use super::table::Table;
 use super::{
     COORDINATORS, Origin, Overview, ProducerDescription, Protocol, Request, Response, Transactions,
@@ -254,6 +255,32 @@ impl Local {
         self.call(|table| Ok((table.shard, table.overview()))).await
     }
 
+    /// Takes a step of an XA branch. If that ends the branch, readers see its outcome as they do after [`Self::end`].
+    async fn step_branch(
+        &self,
+        name: BranchName,
+        actor: Actor,
+        step: Step,
+    ) -> Result<Option<Branch>, TransactionError> {
+        let is_commit = matches!(step, Step::Commit { .. });
+        let waits = is_commit || matches!(step, Step::RollBack { .. });
+        let request = move |table: &mut Table| -> Result<_, TransactionError> {
+            let branch = table.step_branch(&name, &actor, step)?;
+            let numbers = branch
+                .as_ref()
+                .filter(|_| waits)
+                .map_or([None; 2], |ended| [Some(ended.number), ended.attempt]);
+            Ok((branch, numbers.map(|number| table.completion_of(number?))))
+        };
+        let (branch, [first, second]) = if is_commit {
+            self.decide(Outcome::Committed, request).await?
+        } else {
+            self.call(request).await?
+        };
+        futures::future::join(self.wait(first), self.wait(second)).await;
+        Ok(branch)
+    }
+
     pub(super) async fn serve(&self, request: Request) -> Result<Response, TransactionError> {
         match request {
             Request::Join(claim @ Claim::Id { .. }, participant) => {
@@ -300,6 +327,20 @@ impl Local {
                 )
                 .await;
                 Ok(Response::Done)
+            }
+            Request::StepBranch(name, actor, step) => {
+                Box::pin(self.step_branch(name, actor, step)).await.map(Response::Branch)
+            }
+            Request::ReadBranch(name, actor, index) => {
+                self.call(move |table| table.read_branch(&name, &actor, index).map(Response::Sends)).await
+            }
+            Request::BranchesInDoubt(namespace) => {
+                self.call(move |table| {
+                    // The write fails if another broker has taken the coordinator over, and may know more branches.
+                    table.save_term();
+                    Ok(Response::Branches(table.branches.in_doubt(&namespace)))
+                })
+                .await
             }
             Request::ForgetNamespace(namespace) => {
                 let forget = move |table: &mut Table| table.forget_namespace(&namespace);

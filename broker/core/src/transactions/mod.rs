@@ -7,6 +7,8 @@
 //! never depend on a protocol's requests.
 
 mod assignments;
+mod branch;
+mod branches;
 mod completion;
 mod description;
 mod local;
@@ -30,12 +32,13 @@ use magnetar_common::topic_name::TopicName;
 use crate::coordinator::Coordinator;
 
 pub use self::assignments::assignments;
+pub use self::branch::{Actor, Branch, BranchName, BranchSize, BranchState, Member, Sends, Step};
 pub use self::description::{Description, Overview, ProducerDescription, tenant_of};
 pub use self::local::Local;
 pub use self::producers::{Origin, Protocol};
 pub(crate) use self::routing::forget_namespace;
 pub use self::routing::{
-    PEER, PeerRequest, Request, Response, call, join, overviews, overviews_of, serve_peer, status,
+    PEER, PeerRequest, Request, Response, call, call_all, join, overviews, overviews_of, serve_peer, status,
     topic_stats,
 };
 use magnetar_common::shutdown::Signal;

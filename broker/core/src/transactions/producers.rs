@@ -386,8 +386,9 @@ impl Table {
         }
     }
 
-    /// Aborts the transactions of a deleted namespace's producers, and forgets the producers.
+    /// Aborts the transactions of a deleted namespace's producers and XA branches, and forgets both.
     pub(super) fn forget_namespace(&mut self, namespace: &str) {
+        self.forget_branches_in(namespace);
         for name in self.producers.names_in(namespace) {
             if let Some(number) = self.producers.get(&name).and_then(|known| self.open_of(known)) {
                 self.decide(number, Verdict::FORCED_ABORT);

@@ -7,6 +7,8 @@
 //! participants  2 u8 | number u64 | part u32   a list of participants, as JSON
 //! outcomes      3 u8 | block u64               changedMs u64 | two bits for each transaction of the block
 //! producer      4 u8 | name                    a `Producer`, as JSON
+//! branch        5 u8 | name, as JSON           a `Branch`, as JSON
+//! sends         6 u8 | number u64 | 2 × u32    a part of the sends of a branch's member, as text
 //! ```
 //! A new format gets a new kind, at which an older broker stops instead of misreading it.
 
@@ -15,6 +17,8 @@ use magnetar_broker_topic::transactions::{Outcome, ProducerEpoch};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::branch::BranchName;
+use super::branches::PartKey;
 use crate::coordinator::{Outbox, UnknownRecord};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,6 +28,8 @@ pub(super) enum Key {
     Participants(u64, u32),
     Outcomes(u64),
     Producer(String),
+    Branch(BranchName),
+    Sends(PartKey),
 }
 
 /// The stored state of a transaction, without its participants.
@@ -70,6 +76,16 @@ impl Key {
                 key.put_u8(4);
                 key.put_slice(name.as_bytes());
             }
+            Key::Branch(name) => {
+                key.put_u8(5);
+                key.extend(serde_json::to_vec(name).expect("a name has only strings"));
+            }
+            Key::Sends((number, member, part)) => {
+                key.put_u8(6);
+                key.put_u64(*number);
+                key.put_u32(*member);
+                key.put_u32(*part);
+            }
         }
         key.into()
     }
@@ -81,6 +97,8 @@ impl Key {
             2 => Key::Participants(key.try_get_u64().ok()?, key.try_get_u32().ok()?),
             3 => Key::Outcomes(key.try_get_u64().ok()?),
             4 => Key::Producer(String::from_utf8(key.to_vec()).ok()?),
+            5 => Key::Branch(parse(&key).ok()?),
+            6 => Key::Sends((key.try_get_u64().ok()?, key.try_get_u32().ok()?, key.try_get_u32().ok()?)),
             _ => return None,
         })
     }

@@ -17,6 +17,7 @@ use magnetar_common::backoff::Backoff;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::{Deserialize, Serialize};
 
+use super::branch::{Actor, Branch, BranchName, Step};
 use super::{COORDINATORS, Description, Local, Overview, STATE_TOPIC, Transactions, timeout_limit};
 
 pub const PEER: Endpoint<PeerRequest, Result<Response, TransactionError>> =
@@ -66,6 +67,12 @@ pub enum Request {
     },
     /// Replies with a [`Response::Overview`] that has only the oldest transactions of these tenants.
     OldestOf(BTreeSet<String>),
+    /// Replies with [`Response::Branch`]. This request and the following ones need format version 6.
+    StepBranch(BranchName, Actor, Step),
+    /// Replies with [`Response::Sends`] for the part with this index.
+    ReadBranch(BranchName, Actor, usize),
+    /// Replies with [`Response::Branches`] for this namespace.
+    BranchesInDoubt(String),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -77,6 +84,9 @@ pub enum Response {
     Overview(Overview),
     Topic(TransactionStats),
     Done,
+    Branch(Option<Branch>),
+    Sends(String),
+    Branches(Vec<(String, Branch)>),
 }
 
 /// A request to the broker that serves a coordinator or a participant.
@@ -148,10 +158,23 @@ pub async fn overviews_of(
     transactions: &Arc<Transactions>,
     request: &Request,
 ) -> Result<BTreeMap<u32, Overview>, TransactionError> {
+    let overview = |(shard, response): (u32, Response)| match response {
+        Response::Overview(overview) => Ok((shard, overview)),
+        other => Err(unexpected(&other)),
+    };
+    call_all(transactions, request).await?.into_iter().map(overview).collect()
+}
+
+/// Sends a request to each coordinator that has ever been used, and returns the responses by the coordinators' numbers.
+#[magnetar_common::boxed]
+pub async fn call_all(
+    transactions: &Arc<Transactions>,
+    request: &Request,
+) -> Result<BTreeMap<u32, Response>, TransactionError> {
     if transactions.node.store.partitions(&STATE_TOPIC.topic_name()).await.map_err(unavailable)?.is_none() {
         return Ok(BTreeMap::new());
     }
-    let overview = |shard| async move {
+    let ask = |shard| async move {
         if !transactions
             .node
             .store
@@ -161,12 +184,9 @@ pub async fn overviews_of(
         {
             return Ok(None);
         }
-        match call(transactions, shard.into(), request.clone()).await? {
-            Response::Overview(overview) => Ok(Some((shard, overview))),
-            other => Err(unexpected(&other)),
-        }
+        call(transactions, shard.into(), request.clone()).await.map(|response| Some((shard, response)))
     };
-    Ok(try_join_all((0..COORDINATORS).map(overview)).await?.into_iter().flatten().collect())
+    Ok(try_join_all((0..COORDINATORS).map(ask)).await?.into_iter().flatten().collect())
 }
 
 /// Sends a request to a coordinator, and retries it for a few seconds while the coordinator is unavailable.
@@ -273,7 +293,7 @@ pub async fn serve_peer(
     }
 }
 
-/// Durably forgets the named producers of a deleted namespace at every coordinator. Idempotent.
+/// Durably forgets the named producers and the XA branches of a deleted namespace at every coordinator. Idempotent.
 pub(crate) async fn forget_namespace(
     transactions: &Arc<Transactions>,
     namespace: &NamespaceName,

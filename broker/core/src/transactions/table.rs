@@ -21,6 +21,7 @@ use magnetar_broker_topic::transactions::{
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
+use super::branches::Branches;
 use super::completion::Completion;
 use super::description::Overview;
 use super::outcomes::Outcomes;
@@ -68,6 +69,7 @@ pub(super) struct Table {
     active_by_role: HashMap<Option<String>, usize>,
     outcomes: Outcomes,
     pub(super) producers: Producers,
+    pub(super) branches: Branches,
     /// The transactions with changes that are not written yet.
     unsaved: BTreeSet<u64>,
     /// The completed transactions whose records are not deleted yet, each with its number of participant records.
@@ -145,7 +147,7 @@ impl Table {
         number
     }
 
-    fn save_term(&mut self) {
+    pub(super) fn save_term(&mut self) {
         Key::Term.put(&self.term, &mut self.out);
         let durable = Arc::clone(&self.durable_term);
         let term = self.term;
@@ -227,6 +229,13 @@ impl Table {
             self.active_by_role.remove(&header.role);
         }
         Some(transaction)
+    }
+
+    /// Keeps a transaction open until it is decided. A restore starts its timeout again.
+    pub(super) fn cancel_timeout(&mut self, number: u64) {
+        if let Some(Transaction { header, .. }) = self.transactions.get(&number) {
+            self.expiries.remove(&(header.began_ms + header.timeout_ms, number));
+        }
     }
 
     /// Returns the verdict of a transaction, or `None` while it is open.
@@ -325,6 +334,7 @@ impl Table {
         outcome: Outcome,
     ) -> Result<(), TransactionError> {
         match self.verdict_for(number, role)? {
+            None if self.branches.owns(number) => return Err(TransactionError::OtherRole),
             None => self.decide(number, Verdict { outcome, by_client: true }),
             Some(verdict) if verdict.outcome == outcome => {}
             Some(verdict) => return Err(verdict.into()),
@@ -338,6 +348,7 @@ impl Table {
         match self.verdict(number)? {
             Some(verdict) if verdict.outcome == Outcome::Committed => return Err(verdict.into()),
             Some(_) => {}
+            None if self.branches.owns(number) => return self.abort_branch_of(number),
             None => match self.transactions[&number].header.producer.clone() {
                 Some((name, _)) => self.fence(&name),
                 None => self.decide(number, Verdict::FORCED_ABORT),
@@ -508,6 +519,7 @@ impl StateMachine for Table {
             active_by_role: HashMap::new(),
             outcomes: Outcomes::default(),
             producers: Producers::default(),
+            branches: Branches::default(),
             unsaved: BTreeSet::new(),
             completed: Vec::new(),
             save_at: None,
@@ -550,6 +562,12 @@ impl StateMachine for Table {
             (Key::Producer(name), value) => {
                 self.producers.restore(name, value.as_deref().map(parse).transpose()?)
             }
+            (Key::Branch(name), value) => self.set_branch(name, value.as_deref().map(parse).transpose()?),
+            // A copy does not keep the whole entry in memory.
+            (Key::Sends(part), Some(value)) => {
+                _ = self.branches.parts.insert(part, Bytes::copy_from_slice(&value))
+            }
+            (Key::Sends(part), None) => _ = self.branches.parts.remove(&part),
         }
         Ok(())
     }
@@ -571,6 +589,7 @@ impl StateMachine for Table {
             }
             self.restore_producer_of(number);
         }
+        self.restore_branches();
         self.on_timer();
     }
 
@@ -594,6 +613,7 @@ impl StateMachine for Table {
             self.sweep_at = self.out.now + SWEEP_INTERVAL;
             self.outcomes.expire(&mut self.out);
             self.producers.expire(&mut self.out);
+            self.expire_branches();
         }
     }
 

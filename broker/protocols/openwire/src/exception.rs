@@ -4,7 +4,9 @@ use std::fmt;
 
 use magnetar_broker_metadata::access::Denied;
 use magnetar_broker_metadata::namespace::{LoadError, StoreError};
+use magnetar_broker_queue::xa::XaError;
 use magnetar_broker_queue::{ErrorCode, QueueError};
+use magnetar_broker_topic::transactions::Outcome;
 use magnetar_common::metadata::MetadataError;
 use magnetar_proto_openwire::Throwable;
 
@@ -22,6 +24,20 @@ pub(crate) enum Code {
     MessageFormat,
     ResourceAllocation,
     RolledBack,
+    Xa(XaCode),
+}
+
+/// The error codes of `XAException`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum XaCode {
+    RolledBack = 100,
+    HeuristicCommit = 7,
+    HeuristicRollback = 6,
+    UnknownBranch = -4,
+    InvalidArgument = -5,
+    InvalidState = -6,
+    /// `XAER_RMFAIL` is the only code that claims nothing about the outcome.
+    Unavailable = -7,
 }
 
 impl Code {
@@ -40,6 +56,7 @@ impl Code {
             Code::MessageFormat => "javax.jms.MessageFormatException",
             Code::ResourceAllocation => "javax.jms.ResourceAllocationException",
             Code::RolledBack => "javax.jms.TransactionRolledBackException",
+            Code::Xa(_) => "javax.transaction.xa.XAException",
         }
     }
 }
@@ -53,8 +70,13 @@ pub(crate) struct Exception {
 
 impl Exception {
     pub(crate) fn to_throwable(&self) -> Throwable {
-        // JMS has no exception for a temporary failure, so only the text can say that.
-        let advice = if self.code == Code::Unavailable { "; try again" } else { "" };
+        let advice = match self.code {
+            // JMS has no exception for a temporary failure, so only the text can say that.
+            Code::Unavailable => "; try again".to_owned(),
+            // The client reads the code from the end of the text, but only for the class `XAException`.
+            Code::Xa(code) => format!(", xaErrorCode:{}", code as i32),
+            _ => String::new(),
+        };
         Throwable { class: Some(self.code.class().into()), message: Some(format!("{}{advice}", self.reason)) }
     }
 }
@@ -74,6 +96,20 @@ impl From<QueueError> for Exception {
             ErrorCode::Unavailable => Code::Unavailable,
         };
         Exception { code, reason }
+    }
+}
+
+impl From<XaError> for Exception {
+    fn from(error: XaError) -> Self {
+        let code = match error {
+            XaError::NotFound => XaCode::UnknownBranch,
+            XaError::RolledBack(_) | XaError::Disabled(_) => XaCode::RolledBack,
+            XaError::Heuristic(Outcome::Committed) => XaCode::HeuristicCommit,
+            XaError::Heuristic(Outcome::Aborted) => XaCode::HeuristicRollback,
+            XaError::InvalidState(_) => XaCode::InvalidState,
+            XaError::Unavailable(_) => XaCode::Unavailable,
+        };
+        Code::Xa(code).because(error)
     }
 }
 

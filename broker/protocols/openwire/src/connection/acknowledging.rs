@@ -50,6 +50,9 @@ impl Connection<'_> {
             return Ok(());
         }
         let number = self.numbers.get(&key).copied();
+        if let Some(number) = number.filter(|_| !is_duplicate(ack)) {
+            self.take_back_from_branch(number, ack);
+        }
         let window =
             number.and_then(|number| self.consumers.get_mut(&number)).map(|consumer| &mut consumer.window);
         self.due_consumers.extend(number);
@@ -111,7 +114,10 @@ impl Connection<'_> {
         };
         match dispatched.chain(uncommitted).find(is_same) {
             Some(earlier) => earlier.receipt.duplicates.extend(duplicate.receipt.deliveries()),
-            None => duplicate.receipt.settle(&mut self.links, Some(Settlement::Acknowledge)),
+            None => {
+                let how = self.branches.settlement_of_duplicate(duplicate.identity);
+                duplicate.receipt.settle(&mut self.links, Some(how));
+            }
         }
     }
 }

@@ -15,6 +15,7 @@ mod schedules;
 mod sending;
 mod transactions;
 mod transport;
+mod xa;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -46,9 +47,10 @@ use self::destinations::TemporaryQueues;
 pub(crate) use self::durable::DurableRecord;
 use self::handshake::Client;
 use self::sending::{Sending, SentCopy};
-use self::transactions::Transaction;
+use self::transactions::{Key, Transaction};
 use self::transport::Transport;
 pub(crate) use self::transport::offer;
+use self::xa::Branches;
 use crate::exception::{Code, Exception, required};
 use crate::incoming::HEADER_BYTES_MAX;
 use crate::{OpenWire, OpenWireProtocol};
@@ -114,7 +116,8 @@ struct Connection<'a> {
     /// The times at which pulls end, each with its consumer.
     pull_deadlines: BTreeSet<(Duration, u64)>,
     sending: Sending,
-    transactions: BTreeMap<i64, Transaction>,
+    transactions: BTreeMap<Key, Transaction>,
+    branches: Branches,
     temporary_queues: TemporaryQueues,
     advisories: Advisories,
     /// The names of the namespace's queues that are created or deleted.
@@ -216,6 +219,7 @@ impl<'a> Connection<'a> {
             pull_deadlines: BTreeSet::new(),
             sending: Sending::new(&service.accounts.of_tenant(client.namespace.tenant())),
             transactions: BTreeMap::new(),
+            branches: Branches::default(),
             temporary_queues: TemporaryQueues::new(broker),
             advisories: Advisories::default(),
             changes: broker.layer.watch(&client.namespace),
@@ -277,6 +281,12 @@ impl<'a> Connection<'a> {
             }
             if !self.incomplete_consumers.is_empty() {
                 Box::pin(self.complete_consumers()).await?;
+            }
+            if self.branches.is_check_due {
+                Box::pin(self.check_branches()).await?;
+                // The timer may have expired again meanwhile.
+                self.branches.check_at =
+                    self.branches.check_at.or(self.branches.is_check_due.then_some(Duration::ZERO));
             }
             let is_reading = self.may_read();
             if is_reading && self.transport.socket.input.len() > UNCHARGED_BYTES {
@@ -358,12 +368,13 @@ impl<'a> Connection<'a> {
     }
 
     async fn on_command(&mut self, head: Head, command: Command, received: Received) -> Handled {
+        self.note_command(head);
         match command {
             // A send is answered when it is stored.
             Command::Message(message) => return self.on_message(head, *message, received).await,
             Command::MessageAck(ack) => self.on_acknowledgement(&ack)?,
             Command::MessagePull(pull) => Box::pin(self.on_pull(pull)).await?,
-            Command::TransactionInfo(info) => Box::pin(self.on_transaction(head, info)).await?,
+            Command::TransactionInfo(info) => return Box::pin(self.on_transaction(head, info)).await,
             Command::ConsumerInfo(info) => Box::pin(self.add_consumer(info)).await?,
             Command::ConsumerControl(control) => self.on_consumer_control(&control),
             Command::ProducerInfo(info) => Box::pin(self.add_producer(info)).await?,
@@ -416,8 +427,9 @@ impl<'a> Connection<'a> {
         self.links.flush();
         self.sending.note_memory();
         self.unsent.set(self.transport.socket.unsent_bytes());
-        self.timer
-            .set(Some(self.pull_deadlines.first().map_or(self.review_at, |(at, _)| self.review_at.min(*at))));
+        let deadlines =
+            self.pull_deadlines.first().map(|(at, _)| *at).into_iter().chain(self.branches.check_at);
+        self.timer.set(Some(deadlines.fold(self.review_at, Duration::min)));
         let has_room = !self.is_congested();
         // Only exhausted memory leaves consumers without their credit although the output has room.
         let needs_memory = has_room && !self.due_consumers.is_empty();
@@ -501,6 +513,7 @@ impl<'a> Connection<'a> {
             self.pull_deadlines.pop_first();
             self.end_empty_pull(number);
         }
+        self.branches.is_check_due |= self.branches.check_at.take_if(|at| *at <= now).is_some();
         if now >= self.review_at {
             self.review_at = now + REVIEW_INTERVAL;
             self.incomplete_consumers.extend(self.consumers.keys());
@@ -513,6 +526,7 @@ impl<'a> Connection<'a> {
     async fn finish(mut self: Box<Self>, failure: &Failure) {
         self.is_disconnected |= matches!(failure, Failure::Disconnected(_));
         let last_delivered = if let Failure::LoggedOut(_, last) = failure { *last } else { UNKNOWN_SEQUENCE };
+        self.abandon_branches();
         for (_, transaction) in std::mem::take(&mut self.transactions) {
             self.roll_back(transaction);
         }

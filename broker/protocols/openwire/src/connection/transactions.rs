@@ -1,51 +1,80 @@
-//! Implements local transactions. A transaction keeps its sends and acknowledgements until the commit, which runs them as
-//! one transaction of the broker. After a rollback, the client delivers its messages again from its own memory.
+//! Keeps the sends and acknowledgements of each transaction, and commits those of a local one as one transaction of the
+//! broker. After a rollback, the client delivers its messages again from its own memory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use magnetar_broker_metadata::namespace::internal_topics::is_internal;
-use magnetar_broker_queue::{Attempt, Commit, Queue, REQUEST_TIMEOUT, Request, Settlement};
+use magnetar_broker_queue::xa::Xid;
+use magnetar_broker_queue::{
+    Attempt, Commit, Queue, REQUEST_TIMEOUT, Request, Settlement, check_uncommitted,
+};
 use magnetar_broker_topic::transactions::Claim;
-use magnetar_proto_openwire::commands::{Head, TransactionInfo};
+use magnetar_proto_openwire::commands::{Head, MessageAck, TransactionInfo};
 use magnetar_proto_openwire::ids::TransactionId;
 
 use super::acknowledging::Receipt;
 use super::sending::{COPY_BYTES, Copies, Sending};
+use super::xa::{Membership, xid_of};
 use super::{Connection, Failure, Handled};
 use crate::exception::{Code, Exception};
-use crate::window::{Dispatched, Unmatched};
+use crate::window::{Dispatched, Unmatched, identity_of};
 
-/// Maximum size of the uncommitted messages of one connection, and that size if its tenant's memory is scarce.
-const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
-const UNCOMMITTED_BYTES_MIN: usize = 256 << 10;
 const TRANSACTIONS_MAX: usize = 10_000;
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Key {
+    Local(i64),
+    Xa(Xid),
+}
 
 #[derive(Default)]
 pub(super) struct Transaction {
-    sends: Copies,
-    bytes: usize,
+    pub(super) sends: Copies,
+    pub(super) bytes: usize,
     /// The acknowledged messages, each with the number of its consumer.
-    acknowledged: Vec<(u64, Dispatched<Receipt>)>,
+    pub(super) acknowledged: Vec<(u64, Dispatched<Receipt>)>,
     /// The reason why the transaction must not commit. The client may not have learnt that one of its parts has failed.
-    failure: Option<Failure>,
+    pub(super) failure: Option<Failure>,
+    pub(super) membership: Membership,
 }
 
 impl Transaction {
+    pub(super) fn is_empty(&self) -> bool {
+        self.sends.is_empty() && self.acknowledged.is_empty()
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.failure.is_some()
+    }
+
+    /// Keeps the transaction from committing. Only the first reason is kept.
+    pub(super) fn fail(&mut self, failure: Failure) {
+        self.failure.get_or_insert(failure);
+    }
+
+    /// Moves the sends and the acknowledgements into a transaction of their own.
+    pub(super) fn take_work(&mut self) -> Transaction {
+        Transaction {
+            sends: std::mem::take(&mut self.sends),
+            bytes: std::mem::take(&mut self.bytes),
+            acknowledged: std::mem::take(&mut self.acknowledged),
+            ..Transaction::default()
+        }
+    }
+
     pub(super) fn acknowledged_mut(&mut self) -> impl Iterator<Item = &mut Dispatched<Receipt>> {
         self.acknowledged.iter_mut().map(|(_, dispatched)| dispatched)
     }
 }
 
 /// The acknowledgements of a commit at each queue that stores them, by the queue's id.
-type Acknowledgements = BTreeMap<u64, (Arc<Queue>, Vec<u64>)>;
+pub(super) type Acknowledgements = BTreeMap<u64, (Arc<Queue>, Vec<u64>)>;
 
-fn number_of(id: &TransactionId) -> Result<i64, Exception> {
+fn key_of(id: &TransactionId) -> Result<Key, Exception> {
     match id {
-        TransactionId::Local(local) => Ok(local.value),
-        // The client takes the code XAER_RMERR for its XAException from the text.
-        TransactionId::Xa(_) => Err(Code::Refused
-            .because("Magnetar does not support XA transactions; use a transacted session, xaErrorCode:-3")),
+        TransactionId::Local(local) => Ok(Key::Local(local.value)),
+        TransactionId::Xa(id) => xid_of(id).map(Key::Xa),
     }
 }
 
@@ -58,39 +87,76 @@ fn not_begun() -> Exception {
 }
 
 impl Connection<'_> {
+    /// Handles and answers a command about a transaction.
     pub(super) async fn on_transaction(&mut self, head: Head, info: TransactionInfo) -> Handled {
-        // Only XA's request for the prepared transactions has no id.
-        let number = number_of(&info.id.unwrap_or_else(|| TransactionId::Xa(Default::default())))?;
+        let key = match &info.id {
+            Some(TransactionId::Local(local)) => Key::Local(local.value),
+            Some(TransactionId::Xa(id)) => return Box::pin(self.on_xa(head, Some(id), info.operation)).await,
+            // Only XA's request for the branches in doubt has no id.
+            None if info.operation == TransactionInfo::RECOVER => {
+                return Box::pin(self.on_xa(head, None, info.operation)).await;
+            }
+            None => return Err(Code::Refused.because("the command has no transaction id").into()),
+        };
         match info.operation {
-            TransactionInfo::BEGIN if self.transactions.len() >= TRANSACTIONS_MAX => {
-                let rule = format!("a connection may have at most {TRANSACTIONS_MAX} open transactions");
-                Err(Code::ResourceAllocation.because(rule).into())
-            }
-            TransactionInfo::BEGIN => {
-                self.transactions.entry(number).or_default();
-                Ok(())
-            }
+            TransactionInfo::BEGIN => _ = self.begin(key)?,
             TransactionInfo::ROLLBACK => {
-                if let Some(transaction) = self.transactions.remove(&number) {
+                if let Some(transaction) = self.transactions.remove(&key) {
                     self.roll_back(transaction);
                 }
-                Ok(())
             }
-            TransactionInfo::COMMIT_ONE_PHASE => self.commit(head, number).await,
+            TransactionInfo::COMMIT_ONE_PHASE => self.commit(head, &key).await?,
             _ => {
-                Err(Code::Refused.because("a local transaction can only begin, commit and roll back").into())
+                return Err(Code::Refused
+                    .because("a local transaction can only begin, commit and roll back")
+                    .into());
             }
+        }
+        self.answer(head, Ok(()));
+        Ok(())
+    }
+
+    /// Returns a transaction, and begins it if it is new.
+    pub(super) fn begin(&mut self, key: Key) -> Result<&mut Transaction, Exception> {
+        if self.transactions.len() >= TRANSACTIONS_MAX {
+            // These XA branches have no work here, and are usually finished through another connection.
+            self.transactions.retain(|_, known| !known.is_empty() || !known.membership.is_idle());
+        }
+        if self.transactions.len() >= TRANSACTIONS_MAX {
+            let rule = format!("a connection may have at most {TRANSACTIONS_MAX} open transactions");
+            return Err(Code::ResourceAllocation.because(rule));
+        }
+        Ok(self.transactions.entry(key).or_default())
+    }
+
+    /// Rolls back the ended XA branch that has acknowledged a message, because the client is using that message again. The
+    /// branch was then rolled back through another connection.
+    pub(super) fn take_back_from_branch(&mut self, consumer: u64, ack: &MessageAck) {
+        let Some(last) = &ack.last else { return };
+        let has_message = |known: &Transaction| {
+            let is_same = |(number, dispatched): &(u64, Dispatched<Receipt>)| {
+                *number == consumer
+                    && dispatched.sequence == last.broker_sequence
+                    && dispatched.identity == identity_of(last)
+            };
+            known.membership.is_waiting() && known.acknowledged.iter().any(is_same)
+        };
+        // Local transactions sort first, and are skipped.
+        let mut branches = self.transactions.iter().rev().take_while(|(key, _)| matches!(key, Key::Xa(_)));
+        if ack.kind != MessageAck::DELIVERED
+            && let Some(key) = branches.find(|(_, known)| has_message(known)).map(|(key, _)| key.clone())
+        {
+            self.discard_work(&key);
         }
     }
 
     pub(super) fn add_send_to(&mut self, id: &TransactionId, prepared: Handled<Copies>) -> Handled {
-        let transaction = self.transactions.get_mut(&number_of(id)?).ok_or_else(not_begun)?;
-        let bytes_max =
-            if self.sending.held.is_scarce() { UNCOMMITTED_BYTES_MIN } else { UNCOMMITTED_BYTES_MAX };
-        let error = match prepared {
-            Ok(_) if self.sending.uncommitted_bytes > bytes_max => Code::ResourceAllocation.because(
-                format_args!("the uncommitted messages exceed {bytes_max} bytes; commit more often"),
-            ),
+        let transaction = self.transactions.get_mut(&key_of(id)?).ok_or_else(not_begun)?;
+        let room = check_uncommitted(self.sending.uncommitted_bytes, &self.sending.held);
+        let within_limit = |copies: Copies| {
+            room.map(|()| copies).map_err(|error| Failure::from(Code::ResourceAllocation.because(error)))
+        };
+        let error = match prepared.and_then(within_limit) {
             Ok(copies) => {
                 let bytes = copies.iter().map(|(entry, _)| COPY_BYTES + entry.len()).sum::<usize>();
                 transaction.bytes += bytes;
@@ -114,12 +180,11 @@ impl Connection<'_> {
     ) -> Handled {
         let mut added = Transaction::default();
         added.acknowledged.extend(taken.into_iter().flatten().map(|dispatched| (consumer, dispatched)));
-        let number = number_of(id);
-        let Some(transaction) = number.as_ref().ok().and_then(|number| self.transactions.get_mut(number))
-        else {
+        let key = key_of(id);
+        let Some(transaction) = key.as_ref().ok().and_then(|key| self.transactions.get_mut(key)) else {
             self.roll_back(added);
             // The commit reports a transaction that was not begun.
-            return Ok(number.map(drop)?);
+            return Ok(key.map(drop)?);
         };
         // The others are delivered again, so the transaction's results would be sent twice.
         if added.acknowledged.len() < usize::try_from(count).unwrap_or(0).max(1) {
@@ -141,15 +206,15 @@ impl Connection<'_> {
         }
     }
 
-    async fn commit(&mut self, head: Head, number: i64) -> Handled {
+    async fn commit(&mut self, head: Head, key: &Key) -> Handled {
         // The transaction stays in the connection until the end, so that a failure of the socket rolls it back.
-        let transaction = self.transactions.get_mut(&number).ok_or_else(not_begun)?;
+        let transaction = self.transactions.get_mut(key).ok_or_else(not_begun)?;
         let sends = std::mem::take(&mut transaction.sends);
         let outcome = match transaction.failure.take() {
             Some(failure) => Err(failure),
-            None => self.store(number, &sends).await,
+            None => self.store(key, &sends).await,
         };
-        let transaction = self.transactions.remove(&number).expect("only a command ends a transaction");
+        let transaction = self.transactions.remove(key).expect("only a command ends a transaction");
         match outcome {
             Ok(acknowledgements) => {
                 self.sending.uncommitted_bytes -= transaction.bytes;
@@ -179,12 +244,11 @@ impl Connection<'_> {
         }
     }
 
-    /// Stores the durable part of a transaction, and returns the acknowledgements in it. The connection must end after a failure
-    /// that leaves the client with messages which their queues have taken back, because it could never commit those.
-    async fn store(&mut self, number: i64, sends: &Copies) -> Handled<Acknowledgements> {
+    /// Returns a transaction's acknowledgements at the queues that store them.
+    pub(super) fn acknowledgements_of(&self, key: &Key) -> Acknowledgements {
         let mut acknowledgements = Acknowledgements::new();
         for (link, id) in
-            self.transactions[&number].acknowledged.iter().flat_map(|(_, known)| known.receipt.deliveries())
+            self.transactions[key].acknowledged.iter().flat_map(|(_, known)| known.receipt.deliveries())
         {
             // A queue that has ended delivers nothing again.
             if let Some(queue) = self.links.queue_holding(link, id).filter(|queue| queue.has_stored_cursor())
@@ -196,6 +260,13 @@ impl Connection<'_> {
                     .push(id);
             }
         }
+        acknowledgements
+    }
+
+    /// Stores the durable part of a transaction, and returns the acknowledgements in it. The connection must end after a failure
+    /// that leaves the client with messages which their queues have taken back, because it could never commit those.
+    async fn store(&mut self, key: &Key, sends: &Copies) -> Handled<Acknowledgements> {
+        let acknowledgements = self.acknowledgements_of(key);
         let stored_copies = sends.iter().filter(|(_, queue)| queue.is_stored()).count();
         if stored_copies <= 1 && acknowledgements.is_empty() {
             // A single append is atomic by itself.
@@ -237,6 +308,14 @@ impl Connection<'_> {
                 published => published?,
             }
         }
+        self.acknowledge_in(claim, acknowledgements).await
+    }
+
+    pub(super) async fn acknowledge_in(
+        &mut self,
+        claim: &Claim,
+        acknowledgements: &Acknowledgements,
+    ) -> Handled {
         for (queue, messages) in acknowledgements.values() {
             let request =
                 Request::AcknowledgeIn { messages: messages.clone(), claim: Box::new(claim.clone()) };
