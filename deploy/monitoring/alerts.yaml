@@ -183,6 +183,12 @@ groups:
         annotations:
           summary: "A transaction at coordinator {{ $labels.coordinator_id }} has held up its readers for over five minutes"
           description: "Find its role and its topics with: magnetar admin transactions list"
+      - alert: MagnetarXaBranchInDoubt
+        expr: magnetar_xa_in_doubt_age_seconds > 300
+        labels: {severity: warning}
+        annotations:
+          summary: "An XA branch of {{ $labels.namespace }} has waited for its transaction manager for over five minutes"
+          description: "Find its xid and its role with: magnetar admin transactions list-xa {{ $labels.namespace }}"
       - alert: MagnetarOldBacklog
         expr: pulsar_storage_backlog_age_seconds > 3600
         for: 10m

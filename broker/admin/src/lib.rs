@@ -51,7 +51,9 @@ use crate::tenancy::{
     anti_affinity, bookie_affinity, bundles, namespace_topics, namespaces, policies, resource_groups,
     storage_quotas, tenants,
 };
-use crate::topics::{lookup, offload, partitioners, partitions, scalable, schemas, transactions, views, why};
+use crate::topics::{
+    lookup, offload, partitioners, partitions, scalable, schemas, transactions, views, why, xa,
+};
 
 /// Maximum size of an admin request body. Policies and schemas are only a few KiB.
 const BODY_BYTES_MAX: usize = 1 << 20;
@@ -154,6 +156,7 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
         .nest("/admin/v2", admin)
         .merge(v1::routes())
         .merge(transactions::routes())
+        .merge(xa::routes())
         .merge(backups::routes())
         .merge(setup::routes())
         .merge(lookup::routes())

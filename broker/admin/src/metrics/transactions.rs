@@ -17,11 +17,18 @@ struct CoordinatorLabels {
     coordinator_id: u64,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct NamespaceLabels {
+    cluster: String,
+    namespace: String,
+}
+
 /// Registers the metrics. A coordinator that does not respond in time is omitted.
 pub(super) async fn register(registry: &mut Registry, service: &Arc<BrokerService>) {
     let [active, oldest_age] = [(); 2].map(|()| Family::<CoordinatorLabels, Gauge>::default());
     let [created, committed, aborted, timed_out] =
         [(); 4].map(|()| Family::<CoordinatorLabels, Counter>::default());
+    let in_doubt_age = Family::<NamespaceLabels, Gauge>::default();
     let overview = |coordinator: Local| async move {
         tokio::time::timeout(super::STATS_TIMEOUT, coordinator.overview()).await.ok()?.ok()
     };
@@ -36,12 +43,22 @@ pub(super) async fn register(registry: &mut Registry, service: &Arc<BrokerServic
         committed.get_or_create(&labels).inc_by(overview.committed);
         aborted.get_or_create(&labels).inc_by(overview.aborted);
         timed_out.get_or_create(&labels).inc_by(overview.timed_out);
+        for (namespace, since_ms) in overview.prepared_since {
+            let labels = NamespaceLabels { cluster: service.config.cluster.clone(), namespace };
+            let age = in_doubt_age.get_or_create(&labels);
+            age.set(age.get().max((now_ms.saturating_sub(since_ms) / 1_000).cast_signed()));
+        }
     }
     registry.register("pulsar_txn_active_count", "Number of transactions that have not completed", active);
     registry.register(
         "magnetar_txn_oldest_age_seconds",
         "Age of the oldest transaction that has not completed",
         oldest_age,
+    );
+    registry.register(
+        "magnetar_xa_in_doubt_age_seconds",
+        "Age of the oldest prepared XA branch",
+        in_doubt_age,
     );
     registry.register("pulsar_txn_created", "Transactions that have begun", created);
     registry.register("pulsar_txn_committed", "Transactions that were committed", committed);

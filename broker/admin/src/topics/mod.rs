@@ -12,6 +12,7 @@ pub(crate) mod schemas;
 pub(crate) mod transactions;
 pub(crate) mod views;
 pub(crate) mod why;
+pub(crate) mod xa;
 
 use std::collections::BTreeMap;
 
