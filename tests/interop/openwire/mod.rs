@@ -27,3 +27,8 @@ fn the_backlog_of_an_activemq_moves_in() -> Result<()> {
 fn clients_go_on_through_kills_and_moves() -> Result<()> {
     run_suite("interop/openwire", "cluster", variable("MAGNETAR_OPENWIRE").and(etcd::program()).map(drop))
 }
+
+#[test]
+fn an_xa_branch_outlasts_its_brokers() -> Result<()> {
+    run_suite("interop/openwire", "xa", variable("MAGNETAR_OPENWIRE").and(etcd::program()).map(drop))
+}

@@ -6,10 +6,11 @@ mod jms;
 mod memory;
 mod options;
 mod schedules;
+mod xa;
 
 use std::time::Duration;
 
-use futures::future::{join, join3, join5};
+use futures::future::{join3, join4, join5};
 use serde_json::Value;
 
 use self::jms::Jms;
@@ -47,8 +48,9 @@ pub(crate) async fn run(context: &Context, dice: &Dice) -> String {
         jms.subscribe_durably(),
         jms.schedule(),
     );
-    let ((selected, grouped, transactions, subscribed, scheduled), (), ()) =
-        join3(turbulent, jms.resend(), disturb(context, dice, has_crashes)).await;
+    let ((selected, grouped, transactions, subscribed, scheduled), (), manager, ()) =
+        join4(turbulent, jms.resend(), Box::pin(jms.copy_with_xa()), disturb(context, dice, has_crashes))
+            .await;
     sleep(context.plan.cluster.lease + Duration::from_secs(30)).await;
     let scripted = async {
         options::take_all(queue(SCRIPTED, "claimed")).await
@@ -69,8 +71,9 @@ pub(crate) async fn run(context: &Context, dice: &Dice) -> String {
         + released
         + jms.request_and_reply().await
         + jms.pass_refusing_target().await;
-    let (passed, filled) = join(jms.pass_oversized_message(), jms.fill_short_queue()).await;
-    let of_jms = of_jms + passed + filled;
+    let (passed, filled, of_xa) =
+        join3(jms.pass_oversized_message(), jms.fill_short_queue(), Box::pin(jms.check_xa(manager))).await;
+    let of_jms = of_jms + passed + filled + of_xa;
     let paged = memory::page_out(queue(TURBULENT, "paged")).await;
     let fanned_out = memory::outlive_subscriber(queue(TURBULENT, "surviving")).await;
     format!("messages={}", selected + grouped + scripted + browsed + paged + fanned_out + of_jms)

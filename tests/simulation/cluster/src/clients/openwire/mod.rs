@@ -2,6 +2,7 @@
 
 pub(crate) mod route;
 pub(crate) mod scheduling;
+mod xa;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -74,6 +75,7 @@ impl<'a> Client<'a> {
             last_number: self.connections << 32,
             dispatched: VecDeque::new(),
             advised: BTreeSet::new(),
+            recovered: Vec::new(),
         };
         let offer = Offer { version: VERSION_MAX, options: Map::default() };
         frame::put(&mut connection.socket.output, VERSION_MAX, &Frame::Offer(offer));
@@ -100,6 +102,8 @@ pub(crate) struct Connection {
     dispatched: VecDeque<MessageFields>,
     /// The temporary destinations that the broker has announced.
     pub(crate) advised: BTreeSet<Destination>,
+    /// The branches in the latest answer to a recovery.
+    recovered: Vec<TransactionId>,
 }
 
 impl Connection {
@@ -138,6 +142,11 @@ impl Connection {
         };
         match command {
             Command::Response(response) => return Ok(Some(response.request)),
+            Command::IntegerResponse(vote) => return Ok(Some(vote.request)),
+            Command::DataArrayResponse(found) => {
+                self.recovered = found.transactions.unwrap_or_default();
+                return Ok(Some(found.request));
+            }
             Command::ExceptionResponse(_) | Command::ConnectionError(_) => {
                 return Err(Retry(format!("{command:?}")));
             }
