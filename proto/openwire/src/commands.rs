@@ -185,6 +185,12 @@ structs! {
         transactions: Option<Vec<TransactionId>>,
     }
 
+    /// The response to [`TransactionInfo::PREPARE`].
+    IntegerResponse {
+        request: i32,
+        result: i32,
+    }
+
     /// The durable subscriptions that ActiveMQ reports after a [`BrokerInfo`] with the property `syncDurableSubs`.
     BrokerSubscriptionInfo {
         broker: Option<BrokerId>,
@@ -205,10 +211,14 @@ nested! {
 
 impl TransactionInfo {
     pub const BEGIN: u8 = 0;
+    pub const PREPARE: u8 = 1;
     pub const COMMIT_ONE_PHASE: u8 = 2;
+    pub const COMMIT_TWO_PHASE: u8 = 3;
     pub const ROLLBACK: u8 = 4;
     /// Lists the prepared XA transactions.
     pub const RECOVER: u8 = 5;
+    pub const FORGET: u8 = 6;
+    pub const END: u8 = 7;
 }
 
 impl MessageAck {
@@ -309,5 +319,6 @@ commands! {
     Response = 30,
     ExceptionResponse = 31,
     DataArrayResponse = 33,
+    IntegerResponse = 34,
     BrokerSubscriptionInfo = 92,
 }

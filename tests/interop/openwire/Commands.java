@@ -6,7 +6,6 @@ import java.util.Collections;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.TreeMap;
-import javax.transaction.xa.XAResource;
 import org.apache.activemq.ActiveMQConnection;
 import org.apache.activemq.ActiveMQConnectionFactory;
 import org.apache.activemq.ActiveMQSession;
@@ -54,7 +53,6 @@ public class Commands {
             case "close" -> ((ActiveMQSession) session).getConnection().close();
             case "commit" -> session.commit();
             case "rollback" -> session.rollback();
-            case "xa" -> new ActiveMQXAConnectionFactory(words[1]).createXAConnection().createXASession().getXAResource().recover(XAResource.TMSTARTRSCAN);
             case "prepare" -> {
                 XAConnection connection = new ActiveMQXAConnectionFactory(words[1]).createXAConnection();
                 XASession branch = connection.createXASession();

@@ -11,6 +11,8 @@ import re
 import resource
 import shutil
 import signal
+import socket
+import struct
 import time
 import unittest
 
@@ -56,6 +58,24 @@ def corrupt(folder):
     for path in folder.glob("**/*"):
         if path.is_file() and b"intact" in (stored := path.read_bytes()):
             path.write_bytes(stored.replace(b"intact", b"broken"))
+
+
+def prepare_xa_branch(address):
+    """Prepares a branch with one message, with OpenWire's frames. Returns their connection."""
+
+    def text(value):
+        return b"\1" + struct.pack(">H", len(value)) + value
+
+    xid = b"\1\x70" + struct.pack(">i", 1) + 2 * (b"\1" + struct.pack(">i", 1) + b"x")
+    producer = b"\1\x7b" + text(b"c") + bytes(16)
+    message = producer + b"\1\x64" + text(b"doubted") + xid + b"\0\1\x6e\0" + producer + bytes(16 + 66)
+    begin, end, prepare = ((7, b"\0" + xid + bytes([operation])) for operation in (0, 7, 1))
+    commands = [(3, b"\1\x78" + text(b"c") + text(b"c") + bytes(9)), begin, (23, message), end, prepare]
+    frames = [b"\1ActiveMQ" + struct.pack(">iB", 12, 0)] + [struct.pack(">BiB", kind, 0, 0) + body for kind, body in commands]
+    host, port = address.rsplit(":", 1)
+    connection = socket.create_connection((host, int(port)))
+    connection.sendall(b"".join(struct.pack(">i", len(frame)) + frame for frame in frames))
+    return connection
 
 
 class Scenarios:
@@ -107,9 +127,10 @@ class Scenarios:
 
         return process, leave_free
 
-    @causes("OldTransaction", "OldBacklog", "KafkaGroupStalled", "KafkaLagGrowing", "QueueWithoutConsumers", "UnroutableMessages", "TopicsOverQuota", "StorageQuota")
+    @causes("XaBranchInDoubt", "OldTransaction", "OldBacklog", "KafkaGroupStalled", "KafkaLagGrowing", "QueueWithoutConsumers", "UnroutableMessages", "TopicsOverQuota", "StorageQuota")
     def clients_misbehave(self):
         on = self.on
+        self.enterContext(prepare_xa_branch(on.process.told["openwire"]))
         producer = rdkafka.Producer(records.settings(on) | {"transactional.id": "stuck", "transaction.timeout.ms": 900_000})
         producer.init_transactions(SOON)
         producer.begin_transaction()
@@ -140,7 +161,7 @@ class Scenarios:
             channel.basic_publish("amq.direct", "mistyped", "x")
 
         self.expect("KafkaLagGrowing", consumergroup="slow", meanwhile=fall_behind_and_misroute)
-        self.expect("OldTransaction", "TopicsOverQuota", "UnroutableMessages", meanwhile=fall_behind_and_misroute)
+        self.expect("XaBranchInDoubt", "OldTransaction", "TopicsOverQuota", "UnroutableMessages", meanwhile=fall_behind_and_misroute)
         self.expect("KafkaGroupStalled", consumergroup="stuck")
         self.expect("OldBacklog", topic="persistent://public/default/lagging-partition-0")
         self.expect("QueueWithoutConsumers", queue="forgotten")
@@ -282,7 +303,7 @@ class Cluster(Scenarios, unittest.TestCase):
         self.etcd = on.etcd()
         self.bookies = [on.bookie(self.etcd, f"b{number}", QUICK) for number in range(3)]
         self.renew_certificates()
-        on.broker(f"broker {self.etcd} {LISTENERS} {TLS} --lease 120 --object-store store")
+        on.broker(f"broker {self.etcd} {LISTENERS} --openwire-port 0 {TLS} --lease 120 --object-store store")
         self.start_prometheus(self.bookies)
 
     def storage_process(self):
@@ -385,7 +406,7 @@ class Standalone(Scenarios, unittest.TestCase):
         self.start_prometheus()
 
     def start(self):
-        self.on.broker(f"standalone --data-dir data --bookies 4 {LISTENERS} {TLS} --object-store store")
+        self.on.broker(f"standalone --data-dir data --bookies 4 {LISTENERS} --openwire-port 0 {TLS} --object-store store")
 
     def storage_process(self):
         return self.on.process

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use magnetar_broker_queue::forms::amqp::{MESSAGE_COST_BYTES, Message};
-use magnetar_broker_queue::{Commit, LinkId, Queue, REQUEST_TIMEOUT, Request, Settlement};
+use magnetar_broker_queue::{Commit, LinkId, Queue, REQUEST_TIMEOUT, Request, Settlement, check_uncommitted};
 use magnetar_broker_topic::transactions::Claim;
 use magnetar_proto_amqp::Method;
 use magnetar_proto_amqp::tx::AMQPMethod;
@@ -16,10 +16,6 @@ use super::publishing::{Awaiting, Publishing};
 use super::{Connection, Failure, Handled};
 use crate::exception::{Code, Exception};
 use crate::publication::Publication;
-
-/// Maximum size of the uncommitted messages of one connection, and that size if its tenant's memory is exhausted.
-const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
-const UNCOMMITTED_BYTES_MIN: usize = 256 << 10;
 
 #[derive(Default)]
 pub(super) struct Transaction {
@@ -90,13 +86,8 @@ impl Connection {
         let bytes = publication.message.cost()
             + publication.entry.len()
             + MESSAGE_COST_BYTES * publication.queues.len();
-        let bytes_max =
-            if self.publishing.held.is_scarce() { UNCOMMITTED_BYTES_MIN } else { UNCOMMITTED_BYTES_MAX };
-        if self.publishing.uncommitted_bytes > bytes_max {
-            return Err(Code::PreconditionFailed
-                .because(format_args!("the uncommitted messages exceed {bytes_max} bytes; commit more often"))
-                .into());
-        }
+        check_uncommitted(self.publishing.uncommitted_bytes, &self.publishing.held)
+            .map_err(|error| Code::PreconditionFailed.because(error))?;
         self.publishing.uncommitted_bytes += bytes;
         let transaction = self.channel(number).transaction.get_or_insert_default();
         transaction.bytes += bytes;

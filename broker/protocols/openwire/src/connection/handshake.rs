@@ -69,7 +69,9 @@ pub(super) async fn negotiate(broker: &OpenWire, transport: &mut Transport) -> H
     transport.agree(&offer).map_err(Failure::Fatal)?;
     // The client is not authenticated yet, so it does not learn the broker's address.
     let name = Some(broker.service.config.cluster.clone());
-    let id = Some(BrokerId { value: name.clone() });
+    // A transaction manager gives connections with the same id one XA branch, but another one may be in another namespace.
+    let id =
+        Some(BrokerId { value: Some(format!("{}-{:x}", broker.service.config.cluster, broker.new_id())) });
     transport.send(Command::BrokerInfo(BrokerInfo { id, name, ..BrokerInfo::default() }));
     Ok(())
 }

@@ -74,7 +74,8 @@ pub(crate) async fn run(context: &Context, dice: &Dice) -> String {
     let delayed =
         async { jms.pass_refusing_rocketmq_queue().await + jms.pass_oversized_delayed_message().await };
     let scheduled = async { jms.pass_oversized_message().await + jms.pass_message_above_byte_limit().await };
-    let (delayed, scheduled, filled, of_xa) = join4(delayed, scheduled, jms.fill_short_queue(), Box::pin(jms.check_xa(manager))).await;
+    let (delayed, scheduled, filled, of_xa) =
+        join4(delayed, scheduled, jms.fill_short_queue(), Box::pin(jms.check_xa(manager))).await;
     let of_jms = of_jms + delayed + scheduled + filled + of_xa;
     let paged = memory::page_out(queue(TURBULENT, "paged")).await;
     let fanned_out = memory::outlive_subscriber(queue(TURBULENT, "surviving")).await;
