@@ -2,7 +2,8 @@
 //!
 //! The server starts the layer if any queue protocol has a port. A protocol finds and declares queues through `catalog`, or
 //! through [`host`] if it has exchanges too, and reaches plain topics through `subscribers`. Every broker has all records in
-//! memory ([`topology`]), so the publisher's broker routes a message. Each client uses [`Links`]. A message takes this path:
+//! memory ([`topology`]), so the publisher's broker routes a message. Each client uses [`Links`] and the rules in
+//! [`session`]. A message takes this path:
 //!
 //! ```text
 //! client ─▶ links ─(tunnel)─▶ owner ─▶ topic ─▶ owner ─(tunnel)─▶ links ─▶ client
@@ -29,6 +30,7 @@ mod pages;
 mod pulling;
 mod routing;
 pub mod schedules;
+pub mod session;
 mod subscribers;
 pub mod topology;
 mod transient;

@@ -9,6 +9,7 @@ use magnetar_broker_metadata::access::rules::Operation;
 use magnetar_broker_metadata::access::{Permission, Scope, Subscriptions};
 use magnetar_broker_queue::forms::amqp::Message;
 use magnetar_broker_queue::host::may_consume;
+use magnetar_broker_queue::session::MessageSize;
 use magnetar_broker_queue::topology::interval_seconds;
 use magnetar_broker_queue::{
     self as layer, ConsumerSpec, Delivery, LinkId, Links, QueueKind, Reply, Request, Settlement,
@@ -25,12 +26,6 @@ use super::{Connection, Handled};
 use crate::exception::{Code, Exception};
 use crate::replies::{DirectReply, PSEUDO_QUEUE};
 
-/// A consumer's credit is at most this many messages, and about this many bytes.
-const CREDIT_MAX: u64 = 512;
-const CREDIT_BYTES: usize = 1 << 20;
-const SCARCE_CREDIT_BYTES: usize = 32 << 10;
-/// The assumed size of a message before a consumer has received one.
-const INITIAL_MESSAGE_BYTES: usize = 16 << 10;
 /// Maximum number of consumers of one connection.
 const CONSUMERS_MAX: usize = 20_000;
 /// Maximum number of unacknowledged messages of a consumer without a prefetch limit.
@@ -45,9 +40,7 @@ pub(super) struct Consumer {
     /// The time for which the consumer may hold a message, if it overrides the queue's.
     own_timeout_ms: Option<u64>,
     unacknowledged: u64,
-
-    /// An estimate of the recent message size. It rises at once and decays slowly.
-    message_bytes: usize,
+    message_size: MessageSize,
     _permit: Permit,
 }
 
@@ -240,8 +233,8 @@ impl Connection {
             ..extensions
         };
         // A stream or a browser cannot take a message back, so such a consumer starts with one.
-        let message_bytes =
-            if offset.is_some() || spec.is_browser { CREDIT_BYTES } else { INITIAL_MESSAGE_BYTES };
+        let message_size =
+            if offset.is_some() || spec.is_browser { MessageSize::LARGE } else { MessageSize::INITIAL };
         self.ask(&queue, Request::Consume(spec)).await?;
         if !self.links.has_consumer(queue.id(), id) {
             return Err(Exception::from(queue.not_found()).into());
@@ -259,7 +252,7 @@ impl Connection {
             prefetch: if prefetch == 0 { UNACKNOWLEDGED_MAX } else { prefetch },
             own_timeout_ms,
             unacknowledged: 0,
-            message_bytes,
+            message_size,
             _permit: permit,
         };
         self.consumers.insert(id, consumer);
@@ -371,12 +364,11 @@ impl Connection {
         if is_scarce && self.unsent.is_exhausted() {
             return;
         }
-        let credit_bytes = if is_scarce { SCARCE_CREDIT_BYTES } else { CREDIT_BYTES };
         while !self.output.is_congested()
             && let Some(id) = self.due_consumers.pop_first()
         {
             let Some(consumer) = self.consumers.get_mut(&id) else { continue };
-            let mut room = ((credit_bytes / consumer.message_bytes) as u64).clamp(1, CREDIT_MAX);
+            let mut room = consumer.message_size.credit(is_scarce) as u64;
             if consumer.acknowledges {
                 room = room.min(consumer.prefetch.saturating_sub(consumer.unacknowledged));
                 if let Some(channel) = self.channels.get_mut(&consumer.channel)
@@ -439,7 +431,7 @@ impl Connection {
             return held.settle(&mut self.links, Settlement::Release);
         }
         let message = Message::from(*delivery.message);
-        consumer.message_bytes = message.cost().max(consumer.message_bytes * 7 / 8);
+        consumer.message_size.note(message.cost());
         channel.last_delivery_tag += 1;
         if consumer.acknowledges {
             consumer.unacknowledged += 1;

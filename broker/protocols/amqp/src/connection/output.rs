@@ -3,16 +3,15 @@
 use bytes::BufMut;
 use magnetar_broker_core::session::{Socket, Unsent};
 use magnetar_broker_queue::forms::amqp::Message;
+use magnetar_broker_queue::session::is_congested;
 use magnetar_proto_amqp::frame::{self, Frame, MethodId};
 use magnetar_proto_amqp::{Method, ShortString, channel, connection};
 
 use crate::exception::Exception;
 
-/// Size of the output from which consumers get no more credit.
-const CONGESTED_BYTES: usize = 512 << 10;
 /// Size of the replies to a congested client from which its frames are no longer read.
 const REPLY_BYTES_MAX: usize = 1 << 20;
-/// The value of both limits while the memory for the client's responses is scarce.
+/// The value of that limit while the memory for the client's responses is scarce.
 const SCARCE_BYTES: usize = 16 << 10;
 
 pub(super) struct Output {
@@ -38,7 +37,7 @@ impl Output {
     }
 
     pub(super) fn is_congested(&self) -> bool {
-        self.socket.unsent_bytes() >= if self.is_scarce { SCARCE_BYTES } else { CONGESTED_BYTES }
+        is_congested(self.socket.unsent_bytes(), || self.is_scarce)
     }
 
     pub(super) fn has_too_many_replies(&self) -> bool {

@@ -9,6 +9,7 @@ use magnetar_broker_core::session::Permit;
 use magnetar_broker_message::selector::{Dialect, Selector};
 use magnetar_broker_metadata::access::rules::Operation;
 use magnetar_broker_metadata::access::{Permission, Scope, Subscriptions};
+use magnetar_broker_queue::session::MessageSize;
 use magnetar_broker_queue::{
     ConsumerSpec, ErrorCode, Queue, QueueKind, Request, Role, Settlement, Subscriber, permission_to,
 };
@@ -18,7 +19,7 @@ use magnetar_proto_openwire::ids::{ConsumerId, Destination, DestinationKind};
 
 use super::acknowledging::Receipt;
 use super::advisories::is_advisory;
-use super::dispatching::{INITIAL_MESSAGE_BYTES, Pull, Ready};
+use super::dispatching::{Pull, Ready};
 use super::virtual_topics::subscriber_of;
 use super::{Connection, Failure, Handled, UNKNOWN_SEQUENCE};
 use crate::exception::{Code, Exception, required};
@@ -61,8 +62,7 @@ pub(super) struct Consumer {
     /// The messages that have arrived and wait for room in the window, and those that the client has.
     pub(super) ready: VecDeque<Ready>,
     pub(super) window: Window<Receipt>,
-    /// An estimate of the recent message size. It rises at once and decays slowly.
-    pub(super) message_bytes: usize,
+    pub(super) message_size: MessageSize,
     /// The hashes of the groups of which the consumer has had a message.
     pub(super) groups: BTreeSet<u32>,
 }
@@ -217,7 +217,7 @@ impl Connection<'_> {
             pull: None,
             ready: VecDeque::new(),
             window: Window::new(),
-            message_bytes: INITIAL_MESSAGE_BYTES,
+            message_size: MessageSize::INITIAL,
             groups: BTreeSet::new(),
         })
     }

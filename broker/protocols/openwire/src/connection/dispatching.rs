@@ -18,12 +18,6 @@ use crate::exception::required;
 use crate::window::{Dispatched, identity_of};
 use crate::{names, outgoing};
 
-/// A consumer's credit is at most this many messages, and about this many bytes.
-const CREDIT_MAX: usize = 512;
-const CREDIT_BYTES: usize = 1 << 20;
-const SCARCE_CREDIT_BYTES: usize = 32 << 10;
-/// The assumed size of a message before a consumer has received one.
-pub(super) const INITIAL_MESSAGE_BYTES: usize = 16 << 10;
 /// Number of groups that a consumer remembers, to flag the first message of each.
 const GROUPS_MAX: usize = 4_096;
 
@@ -117,7 +111,7 @@ impl Connection<'_> {
             self.take_queue_changes();
         }
         let consumer = self.consumers.get_mut(&number).expect("the consumer was found above");
-        consumer.message_bytes = delivery.message.cost().max(consumer.message_bytes * 7 / 8);
+        consumer.message_size.note(delivery.message.cost());
         consumer.ready.push_back(Ready { message: Box::new(message), receipt });
         self.dispatch_ready(number);
     }
@@ -170,13 +164,13 @@ impl Connection<'_> {
         if self.due_consumers.is_empty() || self.unsent.is_exhausted() {
             return;
         }
-        let credit_bytes = if self.unsent.is_scarce() { SCARCE_CREDIT_BYTES } else { CREDIT_BYTES };
+        let is_scarce = self.unsent.is_scarce();
         while !self.is_congested()
             && let Some(number) = self.due_consumers.pop_first()
         {
             self.dispatch_ready(number);
             let Some(consumer) = self.consumers.get(&number) else { continue };
-            let by_size = (credit_bytes / consumer.message_bytes).clamp(1, CREDIT_MAX);
+            let by_size = consumer.message_size.credit(is_scarce);
             let room = consumer.room().saturating_sub(consumer.ready.len()).min(by_size);
             for queue in consumer.sources.keys() {
                 self.links.offer_room(*queue, number, room.div_ceil(consumer.sources.len()) as u64);

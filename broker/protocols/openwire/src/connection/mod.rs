@@ -33,6 +33,7 @@ use magnetar_broker_cluster::connections::Closer;
 use magnetar_broker_core::session::{Intake, Received, Renewal, Socket, UNCHARGED_BYTES, Unsent};
 use magnetar_broker_metadata::namespace::TopicFeed;
 use magnetar_broker_queue::neutral::Form;
+use magnetar_broker_queue::session::is_congested;
 use magnetar_broker_queue::{LinkEvent, Links, Queue, QueueError, REQUEST_TIMEOUT, Reply, Request};
 use magnetar_broker_topic::Timer;
 use magnetar_common::net::{Link, Stream};
@@ -65,9 +66,6 @@ const EVENTS_PER_TURN: usize = 1_024;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time that a client has to read the last frames and hang up.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Size of the output from which consumers get no more credit, and that size while the memory for responses is scarce.
-const CONGESTED_BYTES: usize = 512 << 10;
-const SCARCE_BYTES: usize = 16 << 10;
 /// Size up to which a frame that is too large is read to its end before it is refused.
 const DISCARDED_BYTES_MAX: usize = 256 << 20;
 /// Number of answers to a client that does not read, from which its commands are no longer read.
@@ -348,8 +346,7 @@ impl<'a> Connection<'a> {
     }
 
     fn is_congested(&self) -> bool {
-        let unsent_bytes = self.transport.socket.unsent_bytes();
-        unsent_bytes >= CONGESTED_BYTES || (unsent_bytes >= SCARCE_BYTES && self.unsent.is_scarce())
+        is_congested(self.transport.socket.unsent_bytes(), || self.unsent.is_scarce())
     }
 
     fn may_read(&self) -> bool {

@@ -1,0 +1,8 @@
+//! Holds the rules that the connections of all queue protocols share.
+//!
+//! A protocol's connection owns these values beside its [`Links`](crate::Links), and calls them from its own loop. This module
+//! must never know a frame, a tag or a protocol's errors.
+
+mod credit;
+
+pub use self::credit::{MessageSize, is_congested};
