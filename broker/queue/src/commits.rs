@@ -6,30 +6,9 @@ use std::sync::Arc;
 
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::transactions::{self, COORDINATORS, Request, Response};
-use magnetar_broker_topic::accounts::Charge;
 use magnetar_broker_topic::transactions::{Claim, Outcome, TransactionError, TransactionId};
 
-use crate::error::{ErrorCode, QueueError};
-
 const TIMEOUT_MS: u64 = 30_000;
-
-/// Maximum size of the uncommitted messages of one connection, and that size if its tenant's memory is exhausted.
-const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
-const UNCOMMITTED_BYTES_MIN: usize = 256 << 10;
-
-/// Fails if a connection with this many uncommitted bytes must not add a message. `held` is its charge for them.
-pub fn check_uncommitted(bytes: usize, held: &Charge) -> Result<(), QueueError> {
-    let rule = if bytes > UNCOMMITTED_BYTES_MAX {
-        format!("the uncommitted messages exceed {UNCOMMITTED_BYTES_MAX} bytes")
-    } else if bytes > UNCOMMITTED_BYTES_MIN && held.is_exhausted() {
-        format!(
-            "the uncommitted messages exceed {UNCOMMITTED_BYTES_MIN} bytes, and the memory for queues is used up"
-        )
-    } else {
-        return Ok(());
-    };
-    Err(ErrorCode::Refused.because(format_args!("{rule}; commit more often")))
-}
 
 /// An open transaction. Dropping it aborts it.
 pub struct Commit {

@@ -51,7 +51,7 @@ use magnetar_common::topic_name::NamespaceName;
 
 pub use self::calls::{TUNNEL, announcement};
 pub use self::catalog::{Declaration, DeclaredSettings, permission_to, queue_of, topic_of};
-pub use self::commits::{Commit, check_uncommitted};
+pub use self::commits::Commit;
 pub use self::contract::{
     Attempt, ConsumerSpec, Counts, Delivery, Lease, LinkId, Message, Outcome, Reply, Request, Settlement,
     StreamOffset,

@@ -4,5 +4,7 @@
 //! must never know a frame, a tag or a protocol's errors.
 
 mod credit;
+mod window;
 
 pub use self::credit::{MessageSize, is_congested};
+pub use self::window::{CopyCost, PublishWindow, Uncommitted, cost_of_copy};

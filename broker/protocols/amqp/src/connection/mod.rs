@@ -277,7 +277,7 @@ impl Connection {
     }
 
     fn may_read(&self) -> bool {
-        !self.publishing.is_window_full() && !self.output.has_too_many_replies()
+        !self.publishing.window.is_full() && !self.output.has_too_many_replies()
     }
 
     async fn on_frame(&mut self, number: u16, frame: Frame) -> Handled {
@@ -313,7 +313,7 @@ impl Connection {
     async fn turn<T>(&mut self, is_reading: bool, work: impl Future<Output = T>) -> Handled<Option<T>> {
         self.send_confirms();
         self.links.flush();
-        self.publishing.note_memory();
+        self.publishing.window.note_memory();
         self.send_blocking();
         if self.is_disconnected {
             self.output.socket.discard_output();
@@ -346,7 +346,7 @@ impl Connection {
     }
 
     fn send_blocking(&mut self) {
-        let is_full = self.opened.accepts_blocked && self.publishing.is_window_full();
+        let is_full = self.opened.accepts_blocked && self.publishing.window.is_full();
         if let Some(method) = self.blocking.update(is_full, || self.host.amqp.service.clock.now()) {
             self.output.method(0, Method::Connection(method));
         }
@@ -453,9 +453,11 @@ impl Connection {
                 std::mem::take(&mut self.channels).into_values().flat_map(|channel| self.release(channel)),
             );
             // A failure of the socket does not end the wait.
-            while self.serve_until(DRAIN_TIMEOUT, |connection| connection.publishing.is_idle()).await.is_err()
-            {
-            }
+            while self
+                .serve_until(DRAIN_TIMEOUT, |connection| connection.publishing.window.is_idle())
+                .await
+                .is_err()
+            {}
             // The answer of a queue also shows that it has seen the client's acknowledgements, even if it has just moved.
             let queues = [auto_deleted, self.links.unconfirmed()].concat();
             let _ = self.await_auto_deletion(queues).await;
@@ -470,7 +472,7 @@ impl Connection {
             () = aborted.triggered() => {}
             () = drain => {}
         }
-        if !self.publishing.is_idle() {
+        if !self.publishing.window.is_idle() {
             tracing::warn!(
                 peer = self.host.peer,
                 "an AMQP connection has ended, and some of its unconfirmed messages may not be stored"

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use magnetar_broker_core::session::{Payer, Permit, RequestCharge, UNCHARGED_BYTES};
 use magnetar_broker_queue::Outcome;
-use magnetar_broker_queue::forms::amqp::{MESSAGE_COST_BYTES, Message};
+use magnetar_broker_queue::forms::amqp::Message;
 use magnetar_broker_queue::host::{Publisher, may_produce};
+use magnetar_broker_queue::session::{CopyCost, PublishWindow};
 use magnetar_broker_queue::topology::DeclaredQueue;
-use magnetar_broker_topic::accounts::{Charge, Purpose};
 use magnetar_broker_topic::transactions::Claim;
 use magnetar_proto_amqp::frame::{self, Frame, MethodId};
 use magnetar_proto_amqp::properties::Properties;
@@ -20,9 +20,6 @@ use super::{Connection, Handled};
 use crate::exception::{Code, Exception};
 use crate::host::Host;
 use crate::publication::{Publication, View};
-
-/// Size of a connection's messages without an outcome from which its frames are no longer read.
-const WINDOW_BYTES: usize = 4 << 20;
 
 /// Maximum number of exchanges for which a connection keeps its permission.
 const EXCHANGES_MAX: usize = 256;
@@ -78,7 +75,7 @@ pub(super) enum Awaiting {
 /// The note about one copy of a message that is on its way to a queue.
 pub(super) struct Sent {
     awaiting: Awaiting,
-    cost: usize,
+    cost: CopyCost,
     _charge: Option<Arc<RequestCharge>>,
 }
 
@@ -87,21 +84,16 @@ pub(super) struct Publishing {
     permits: BTreeMap<(u64, Publisher), Permit>,
     /// The permissions for the exchanges that the client has used lately.
     exchanges: BTreeMap<String, (Publisher, Permit)>,
-    /// The cost of the copies that have no outcome.
-    window_bytes: usize,
+    pub(super) window: PublishWindow,
     /// The bytes of incomplete messages on all channels, and their charge once they are large.
     incoming_bytes: usize,
     charge: Option<Arc<RequestCharge>>,
-    /// The cost of the messages of open transactions.
-    pub(super) uncommitted_bytes: usize,
     /// The copies of the current commit that have no outcome, and its first failure.
     pub(super) commit: (usize, Option<Exception>),
     /// The last refusal of a message without confirms whose channel had ended.
     pub(super) loss: Option<Exception>,
     /// The channels that may have confirms to send.
     due_channels: BTreeSet<u16>,
-    /// The charge for the window and the uncommitted messages.
-    pub(super) held: Charge,
 }
 
 impl Publishing {
@@ -109,31 +101,17 @@ impl Publishing {
         Publishing {
             permits: BTreeMap::new(),
             exchanges: BTreeMap::new(),
-            window_bytes: 0,
+            window: PublishWindow::new(&host.amqp.account_of(&host.namespace)),
             incoming_bytes: 0,
             charge: None,
-            uncommitted_bytes: 0,
             commit: (0, None),
             loss: None,
             due_channels: BTreeSet::new(),
-            held: host.amqp.account_of(&host.namespace).charge(Purpose::Queues, 0),
         }
     }
 
-    pub(super) fn is_window_full(&self) -> bool {
-        self.window_bytes >= WINDOW_BYTES || (self.window_bytes > UNCHARGED_BYTES && self.held.is_scarce())
-    }
-
-    pub(super) fn is_idle(&self) -> bool {
-        self.window_bytes == 0
-    }
-
-    pub(super) fn note_memory(&mut self) {
-        self.held.set(self.window_bytes + self.uncommitted_bytes);
-    }
-
     pub(super) fn keep_permits(&mut self, is_needed: impl Fn(u64) -> bool) {
-        self.permits.retain(|(queue, _), _| self.uncommitted_bytes > 0 || is_needed(*queue));
+        self.permits.retain(|(queue, _), _| self.window.has_uncommitted() || is_needed(*queue));
         // An active publisher keeps its permits, so that it does not depend on the metadata store.
         if self.permits.is_empty() {
             self.exchanges.clear();
@@ -327,7 +305,7 @@ impl Connection {
         let mut outcome = Ok(());
         for (sent, queue) in publication.queues.iter().enumerate() {
             // Each copy for another broker takes memory there. All are sent even if the socket fails meanwhile.
-            while sent > 0 && self.publishing.is_window_full() {
+            while sent > 0 && self.publishing.window.is_full() {
                 outcome =
                     outcome.and(Box::pin(self.turn(false, std::future::pending::<()>())).await.map(drop));
             }
@@ -345,8 +323,7 @@ impl Connection {
         claim: Option<&Claim>,
         charge: Option<Arc<RequestCharge>>,
     ) {
-        let cost = MESSAGE_COST_BYTES + publication.entry.len();
-        self.publishing.window_bytes += cost;
+        let cost = self.publishing.window.add_copy(&publication.entry);
         self.publishing.commit.0 += usize::from(matches!(awaiting, Awaiting::Commit));
         let claim = claim.cloned().map(Box::new);
         self.links.publish(queue, publication.entry.clone(), claim, Sent { awaiting, cost, _charge: charge });
@@ -373,7 +350,7 @@ impl Connection {
     }
 
     pub(super) fn on_published(&mut self, sent: Sent, outcome: Outcome) {
-        self.publishing.window_bytes -= sent.cost;
+        self.publishing.window.remove_copy(sent.cost);
         let Awaiting::Channel(number, id, confirm) = sent.awaiting else {
             let (open, failure) = &mut self.publishing.commit;
             *open = open.saturating_sub(1);

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use magnetar_broker_queue::forms::amqp::{MESSAGE_COST_BYTES, Message};
-use magnetar_broker_queue::{Commit, LinkId, Queue, REQUEST_TIMEOUT, Request, Settlement, check_uncommitted};
+use magnetar_broker_queue::session::Uncommitted;
+use magnetar_broker_queue::{Commit, LinkId, Queue, REQUEST_TIMEOUT, Request, Settlement};
 use magnetar_broker_topic::transactions::Claim;
 use magnetar_proto_amqp::Method;
 use magnetar_proto_amqp::tx::AMQPMethod;
@@ -20,9 +21,8 @@ use crate::publication::Publication;
 #[derive(Default)]
 pub(super) struct Transaction {
     /// The messages, each with its `mandatory` flag.
-    publications: Vec<(Publication, bool)>,
+    publications: Uncommitted<(Publication, bool)>,
     settlements: Vec<(u64, Unacknowledged, Settlement)>,
-    bytes: usize,
 }
 
 impl Transaction {
@@ -86,18 +86,16 @@ impl Connection {
         let bytes = publication.message.cost()
             + publication.entry.len()
             + MESSAGE_COST_BYTES * publication.queues.len();
-        check_uncommitted(self.publishing.uncommitted_bytes, &self.publishing.held)
-            .map_err(|error| Code::PreconditionFailed.because(error))?;
-        self.publishing.uncommitted_bytes += bytes;
-        let transaction = self.channel(number).transaction.get_or_insert_default();
-        transaction.bytes += bytes;
-        transaction.publications.push((publication, is_mandatory));
-        Ok(())
+        let channel = self.channels.get_mut(&number).expect("the caller has found the channel");
+        let publications = &mut channel.transaction.get_or_insert_default().publications;
+        publications
+            .add(&mut self.publishing.window, [(publication, is_mandatory)], bytes)
+            .map_err(|error| Code::PreconditionFailed.because(error).into())
     }
 
     /// Drops a transaction's messages, and returns its deliveries by their tags.
-    pub(super) fn discard(&mut self, transaction: Transaction) -> BTreeMap<u64, Unacknowledged> {
-        self.publishing.uncommitted_bytes -= transaction.bytes;
+    pub(super) fn discard(&mut self, mut transaction: Transaction) -> BTreeMap<u64, Unacknowledged> {
+        transaction.publications.release(&mut self.publishing.window);
         transaction.settlements.into_iter().map(|(tag, held, _)| (tag, held)).collect()
     }
 
@@ -106,8 +104,8 @@ impl Connection {
         let transaction =
             self.channels.get_mut(&number).and_then(|channel| channel.transaction.as_deref_mut());
         let transaction = transaction.expect("the caller has found the transaction");
-        let publications = std::mem::take(&mut transaction.publications);
-        self.publishing.uncommitted_bytes -= std::mem::take(&mut transaction.bytes);
+        let publications = transaction.publications.take();
+        transaction.publications.release(&mut self.publishing.window);
         let mut acknowledgements = BTreeMap::<LinkId, Acknowledgements>::new();
         for (_, held, _) in
             transaction.settlements.iter().filter(|(_, _, how)| *how == Settlement::Acknowledge)
@@ -201,8 +199,8 @@ impl Connection {
         for (publication, _) in publications {
             for queue in publication.queues.iter().filter(|queue| queue.is_stored() == are_stored) {
                 // Each copy for another broker takes memory there.
-                if self.publishing.commit.0 > 0 && self.publishing.is_window_full() {
-                    self.await_copies(|publishing| publishing.commit.0 == 0 || !publishing.is_window_full())
+                if self.publishing.commit.0 > 0 && self.publishing.window.is_full() {
+                    self.await_copies(|publishing| publishing.commit.0 == 0 || !publishing.window.is_full())
                         .await?;
                 }
                 self.send_copy(publication, queue, Awaiting::Commit, claim, None);

@@ -134,7 +134,7 @@ impl Connection<'_> {
             .iter()
             .any(|address| matches!(address, Address::Topic(_) | Address::Topics(_)));
         if is_of_topic || info.is_browser {
-            self.serve_until(EARLIER_SENDS_TIMEOUT, |connection| connection.sending.is_idle()).await?;
+            self.serve_until(EARLIER_SENDS_TIMEOUT, |connection| connection.sending.window.is_idle()).await?;
         }
         let mut is_new_subscription = false;
         if consumer.is_durable {

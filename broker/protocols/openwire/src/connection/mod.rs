@@ -350,7 +350,7 @@ impl<'a> Connection<'a> {
     }
 
     fn may_read(&self) -> bool {
-        !self.sending.is_window_full() && (self.unread_answers < UNREAD_ANSWERS_MAX || !self.is_congested())
+        !self.sending.window.is_full() && (self.unread_answers < UNREAD_ANSWERS_MAX || !self.is_congested())
     }
 
     /// Counts a frame that a command of the client has caused.
@@ -427,7 +427,7 @@ impl<'a> Connection<'a> {
         }
         self.serve_due_consumers();
         self.links.flush();
-        self.sending.note_memory();
+        self.sending.window.note_memory();
         self.unsent.set(self.transport.socket.unsent_bytes());
         let deadlines =
             self.pull_deadlines.first().map(|(at, _)| *at).into_iter().chain(self.branches.check_at);
@@ -535,13 +535,15 @@ impl<'a> Connection<'a> {
         }
         self.remove_consumers((i64::MIN, i64::MIN)..=(i64::MAX, i64::MAX), last_delivered);
         // A failure of the socket does not end the wait.
-        while self.serve_until(DRAIN_TIMEOUT, |connection| connection.sending.is_idle()).await.is_err() {}
+        while self.serve_until(DRAIN_TIMEOUT, |connection| connection.sending.window.is_idle()).await.is_err()
+        {
+        }
         // The answer of a queue shows that it has seen the client's acknowledgements, even if it has just moved.
         for queue in self.links.unconfirmed() {
             let _ = self.ask(&queue, Request::Count { is_use: false }).await;
         }
         self.links.flush();
-        if !self.sending.is_idle() {
+        if !self.sending.window.is_idle() {
             tracing::warn!(
                 peer = self.client.peer,
                 "an OpenWire connection has ended, and some of its unconfirmed messages may not be stored"

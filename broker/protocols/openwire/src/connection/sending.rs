@@ -12,8 +12,9 @@ use magnetar_broker_message::selector::properties::find;
 use magnetar_broker_message::{contents, jms};
 use magnetar_broker_metadata::access::{Permission, Scope};
 use magnetar_broker_queue::schedules::{self, Scheduling};
+use magnetar_broker_queue::session::{CopyCost, PublishWindow};
 use magnetar_broker_queue::{Attempt, Outcome, Queue, Role};
-use magnetar_broker_topic::accounts::{Account, Charge, Purpose};
+use magnetar_broker_topic::accounts::Account;
 use magnetar_broker_topic::dispatch::key_hash;
 use magnetar_broker_topic::meters::Oversized;
 use magnetar_common::format_version::{self, FormatVersion};
@@ -30,10 +31,6 @@ use crate::names::{self, Address, CONSUMER_SEPARATOR};
 use crate::scheduling::OF_TIMING;
 use crate::{OpenWireProtocol, forwarding, incoming};
 
-/// Size of a connection's messages without an outcome from which its commands are no longer read.
-const WINDOW_BYTES: usize = 4 << 20;
-/// The memory that is counted for a copy of a message besides its entry.
-pub(super) const COPY_BYTES: usize = 512;
 /// The size that a client counts for a message in its producer's window, besides its properties and its body.
 const CLIENT_MESSAGE_BYTES: usize = 1_024;
 /// Maximum number of destinations for which a connection keeps its permission.
@@ -52,7 +49,7 @@ pub(super) type Copies = Vec<(Bytes, Arc<Queue>)>;
 pub(super) struct SentCopy {
     /// The number of the send, or `None` for a part of a commit.
     send: Option<u64>,
-    cost: usize,
+    cost: CopyCost,
     /// Whether the queue is that of a temporary topic's consumer, which may have left.
     is_optional: bool,
 }
@@ -84,14 +81,10 @@ pub(super) struct Sending {
     /// The producers that wait for room in their windows.
     windowed: BTreeSet<ProducerKey>,
     open: BTreeMap<u64, OpenSend>,
-    /// The cost of the copies that have no outcome, and that of the messages of open transactions.
-    window_bytes: usize,
-    pub(super) uncommitted_bytes: usize,
+    pub(super) window: PublishWindow,
     /// Number of the copies of the current commit that have no outcome, and its first failure.
     pub(super) commit_copies: usize,
     pub(super) commit_failure: Option<Exception>,
-    /// The charge for the window and the uncommitted messages.
-    pub(super) held: Charge,
     /// Whether the cluster is known to have the format version for all of JMS.
     is_whole_jms: bool,
 }
@@ -102,25 +95,11 @@ impl Sending {
             targets: BTreeMap::new(),
             windowed: BTreeSet::new(),
             open: BTreeMap::new(),
-            window_bytes: 0,
-            uncommitted_bytes: 0,
+            window: PublishWindow::new(account),
             commit_copies: 0,
             commit_failure: None,
             is_whole_jms: false,
-            held: account.charge(Purpose::Queues, 0),
         }
-    }
-
-    pub(super) fn is_window_full(&self) -> bool {
-        self.window_bytes >= WINDOW_BYTES || (self.window_bytes > UNCHARGED_BYTES && self.held.is_scarce())
-    }
-
-    pub(super) fn is_idle(&self) -> bool {
-        self.window_bytes == 0
-    }
-
-    pub(super) fn note_memory(&mut self) {
-        self.held.set(self.window_bytes + self.uncommitted_bytes);
     }
 
     pub(super) fn remove_producers(&mut self, keys: RangeInclusive<ProducerKey>) {
@@ -142,7 +121,7 @@ impl Sending {
         self.targets.retain(|_, target| {
             target.partitions.clear();
             target.virtual_queues.clear();
-            std::mem::take(&mut target.is_used) || self.uncommitted_bytes > 0
+            std::mem::take(&mut target.is_used) || self.window.has_uncommitted()
         });
     }
 
@@ -464,7 +443,7 @@ impl Connection<'_> {
         let mut outcome = Ok(());
         for (sent, (entry, queue)) in copies.iter().enumerate() {
             // Each copy for another broker takes memory there. All are sent even if the socket fails meanwhile.
-            while sent > 0 && self.sending.is_window_full() {
+            while sent > 0 && self.sending.window.is_full() {
                 outcome =
                     outcome.and(Box::pin(self.turn(false, std::future::pending::<()>())).await.map(drop));
             }
@@ -491,15 +470,14 @@ impl Connection<'_> {
 
     /// Counts a copy that is about to be published, and returns the note about it.
     pub(super) fn count_copy(&mut self, entry: &Bytes, queue: &Queue, send: Option<u64>) -> SentCopy {
-        let cost = COPY_BYTES + entry.len();
-        self.sending.window_bytes += cost;
+        let cost = self.sending.window.add_copy(entry);
         self.sending.commit_copies += usize::from(send.is_none());
         let is_optional = !queue.is_stored() && queue.name().contains(CONSUMER_SEPARATOR);
         SentCopy { send, cost, is_optional }
     }
 
     pub(super) fn on_published(&mut self, copy: SentCopy, outcome: Outcome) {
-        self.sending.window_bytes -= copy.cost;
+        self.sending.window.remove_copy(copy.cost);
         let failure = match outcome {
             Outcome::Stored => None,
             Outcome::QueueEnded if copy.is_optional => None,

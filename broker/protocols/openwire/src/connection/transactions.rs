@@ -4,17 +4,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use magnetar_broker_metadata::namespace::internal_topics::is_internal;
+use magnetar_broker_queue::session::{Uncommitted, cost_of_copy};
 use magnetar_broker_queue::xa::Xid;
-use magnetar_broker_queue::{
-    Attempt, Commit, Queue, REQUEST_TIMEOUT, Request, Settlement, check_uncommitted,
-};
+use magnetar_broker_queue::{Attempt, Commit, Queue, REQUEST_TIMEOUT, Request, Settlement};
 use magnetar_broker_topic::transactions::Claim;
 use magnetar_proto_openwire::commands::{Head, MessageAck, TransactionInfo};
 use magnetar_proto_openwire::ids::TransactionId;
 
 use super::acknowledging::Receipt;
-use super::sending::{COPY_BYTES, Copies, Sending};
+use super::sending::{Copies, Sending};
 use super::xa::{Membership, xid_of};
 use super::{Connection, Failure, Handled};
 use crate::exception::{Code, Exception};
@@ -30,8 +30,7 @@ pub(super) enum Key {
 
 #[derive(Default)]
 pub(super) struct Transaction {
-    pub(super) sends: Copies,
-    pub(super) bytes: usize,
+    pub(super) sends: Uncommitted<(Bytes, Arc<Queue>)>,
     /// The acknowledged messages, each with the number of its consumer.
     pub(super) acknowledged: Vec<(u64, Dispatched<Receipt>)>,
     /// The reason why the transaction must not commit. The client may not have learnt that one of its parts has failed.
@@ -57,7 +56,6 @@ impl Transaction {
     pub(super) fn take_work(&mut self) -> Transaction {
         Transaction {
             sends: std::mem::take(&mut self.sends),
-            bytes: std::mem::take(&mut self.bytes),
             acknowledged: std::mem::take(&mut self.acknowledged),
             ..Transaction::default()
         }
@@ -152,18 +150,13 @@ impl Connection<'_> {
 
     pub(super) fn add_send_to(&mut self, id: &TransactionId, prepared: Handled<Copies>) -> Handled {
         let transaction = self.transactions.get_mut(&key_of(id)?).ok_or_else(not_begun)?;
-        let room = check_uncommitted(self.sending.uncommitted_bytes, &self.sending.held);
-        let within_limit = |copies: Copies| {
-            room.map(|()| copies).map_err(|error| Failure::from(Code::ResourceAllocation.because(error)))
-        };
-        let error = match prepared.and_then(within_limit) {
-            Ok(copies) => {
-                let bytes = copies.iter().map(|(entry, _)| COPY_BYTES + entry.len()).sum::<usize>();
-                transaction.bytes += bytes;
-                self.sending.uncommitted_bytes += bytes;
-                transaction.sends.extend(copies);
-                return Ok(());
-            }
+        let added = prepared.and_then(|copies| {
+            let bytes = copies.iter().map(|(entry, _)| cost_of_copy(entry)).sum();
+            let added = transaction.sends.add(&mut self.sending.window, copies, bytes);
+            added.map_err(|error| Failure::from(Code::ResourceAllocation.because(error)))
+        });
+        let error = match added {
+            Ok(()) => return Ok(()),
             Err(Failure::Exception(error)) => error,
             Err(failure) => return Err(failure),
         };
@@ -196,8 +189,8 @@ impl Connection<'_> {
     }
 
     /// Drops a transaction's sends, and returns its acknowledged messages to their consumers.
-    pub(super) fn roll_back(&mut self, transaction: Transaction) {
-        self.sending.uncommitted_bytes -= transaction.bytes;
+    pub(super) fn roll_back(&mut self, mut transaction: Transaction) {
+        transaction.sends.release(&mut self.sending.window);
         for (number, dispatched) in transaction.acknowledged {
             match self.consumers.get_mut(&number) {
                 Some(consumer) => consumer.window.insert(Dispatched { is_delivered: true, ..dispatched }),
@@ -209,15 +202,15 @@ impl Connection<'_> {
     async fn commit(&mut self, head: Head, key: &Key) -> Handled {
         // The transaction stays in the connection until the end, so that a failure of the socket rolls it back.
         let transaction = self.transactions.get_mut(key).ok_or_else(not_begun)?;
-        let sends = std::mem::take(&mut transaction.sends);
+        let sends = transaction.sends.take();
         let outcome = match transaction.failure.take() {
             Some(failure) => Err(failure),
             None => self.store(key, &sends).await,
         };
-        let transaction = self.transactions.remove(key).expect("only a command ends a transaction");
+        let mut transaction = self.transactions.remove(key).expect("only a command ends a transaction");
         match outcome {
             Ok(acknowledgements) => {
-                self.sending.uncommitted_bytes -= transaction.bytes;
+                transaction.sends.release(&mut self.sending.window);
                 for (link, id) in
                     transaction.acknowledged.iter().flat_map(|(_, known)| known.receipt.deliveries())
                 {
@@ -328,7 +321,7 @@ impl Connection<'_> {
     async fn publish_copies(&mut self, sends: &Copies, are_stored: bool, claim: Option<&Claim>) -> Handled {
         for (entry, queue) in sends.iter().filter(|(_, queue)| queue.is_stored() == are_stored) {
             // Each copy for another broker takes memory there.
-            self.await_copies(|sending| sending.commit_copies == 0 || !sending.is_window_full()).await?;
+            self.await_copies(|sending| sending.commit_copies == 0 || !sending.window.is_full()).await?;
             let copy = self.count_copy(entry, queue, None);
             match claim {
                 Some(claim) => self.links.publish(queue, entry.clone(), Some(Box::new(claim.clone())), copy),

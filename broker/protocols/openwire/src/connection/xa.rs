@@ -286,7 +286,7 @@ impl Connection<'_> {
             return Ok(());
         }
         let Some(claim) = transaction.membership.claim.clone() else { return Ok(()) };
-        let sends = std::mem::take(&mut transaction.sends);
+        let sends = transaction.sends.take();
         let acknowledgements = self.acknowledgements_of(key);
         let count = acknowledgements.values().map(|(_, messages)| messages.len()).sum();
         let connection = self.connection_number();
@@ -305,7 +305,7 @@ impl Connection<'_> {
             Err(error) => transaction.fail(error.into()),
             Ok(()) => {
                 transaction.membership.has_stored = true;
-                self.sending.uncommitted_bytes -= std::mem::take(&mut transaction.bytes);
+                transaction.sends.release(&mut self.sending.window);
                 // Only the messages of queues without a stored cursor wait here for the outcome.
                 let links = &mut self.links;
                 transaction.acknowledged.retain(|(_, known)| {
