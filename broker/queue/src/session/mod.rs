@@ -3,8 +3,10 @@
 //! A protocol's connection owns these values beside its [`Links`](crate::Links), and calls them from its own loop. This module
 //! must never know a frame, a tag or a protocol's errors.
 
+mod commit_copies;
 mod credit;
 mod window;
 
+pub use self::commit_copies::CommitCopies;
 pub use self::credit::{MessageSize, is_congested};
 pub use self::window::{CopyCost, PublishWindow, Uncommitted, cost_of_copy};

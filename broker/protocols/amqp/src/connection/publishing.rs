@@ -8,7 +8,7 @@ use magnetar_broker_core::session::{Payer, Permit, RequestCharge, UNCHARGED_BYTE
 use magnetar_broker_queue::Outcome;
 use magnetar_broker_queue::forms::amqp::Message;
 use magnetar_broker_queue::host::{Publisher, may_produce};
-use magnetar_broker_queue::session::{CopyCost, PublishWindow};
+use magnetar_broker_queue::session::{CommitCopies, CopyCost, PublishWindow};
 use magnetar_broker_queue::topology::DeclaredQueue;
 use magnetar_broker_topic::transactions::Claim;
 use magnetar_proto_amqp::frame::{self, Frame, MethodId};
@@ -88,8 +88,7 @@ pub(super) struct Publishing {
     /// The bytes of incomplete messages on all channels, and their charge once they are large.
     incoming_bytes: usize,
     charge: Option<Arc<RequestCharge>>,
-    /// The copies of the current commit that have no outcome, and its first failure.
-    pub(super) commit: (usize, Option<Exception>),
+    pub(super) commit: CommitCopies<Exception>,
     /// The last refusal of a message without confirms whose channel had ended.
     pub(super) loss: Option<Exception>,
     /// The channels that may have confirms to send.
@@ -104,7 +103,7 @@ impl Publishing {
             window: PublishWindow::new(&host.amqp.account_of(&host.namespace)),
             incoming_bytes: 0,
             charge: None,
-            commit: (0, None),
+            commit: CommitCopies::default(),
             loss: None,
             due_channels: BTreeSet::new(),
         }
@@ -324,7 +323,9 @@ impl Connection {
         charge: Option<Arc<RequestCharge>>,
     ) {
         let cost = self.publishing.window.add_copy(&publication.entry);
-        self.publishing.commit.0 += usize::from(matches!(awaiting, Awaiting::Commit));
+        if matches!(awaiting, Awaiting::Commit) {
+            self.publishing.commit.on_sent();
+        }
         let claim = claim.cloned().map(Box::new);
         self.links.publish(queue, publication.entry.clone(), claim, Sent { awaiting, cost, _charge: charge });
     }
@@ -352,16 +353,13 @@ impl Connection {
     pub(super) fn on_published(&mut self, sent: Sent, outcome: Outcome) {
         self.publishing.window.remove_copy(sent.cost);
         let Awaiting::Channel(number, id, confirm) = sent.awaiting else {
-            let (open, failure) = &mut self.publishing.commit;
-            *open = open.saturating_sub(1);
-            match outcome {
-                Outcome::Stored => {}
+            self.publishing.commit.on_outcome(match outcome {
+                Outcome::Stored => None,
                 Outcome::Dropped | Outcome::QueueEnded => {
-                    _ = failure
-                        .get_or_insert(Code::PreconditionFailed.because("a queue has refused a message"))
+                    Some(Code::PreconditionFailed.because("a queue has refused a message"))
                 }
-                Outcome::Failed(error) => _ = failure.get_or_insert(error.into()),
-            }
+                Outcome::Failed(error) => Some(error.into()),
+            });
             return;
         };
         let mut channel = self.channels.get_mut(&number).filter(|channel| channel.id == id);

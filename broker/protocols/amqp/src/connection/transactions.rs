@@ -198,16 +198,14 @@ impl Connection {
     ) -> Handled {
         for (publication, _) in publications {
             for queue in publication.queues.iter().filter(|queue| queue.is_stored() == are_stored) {
-                // Each copy for another broker takes memory there.
-                if self.publishing.commit.0 > 0 && self.publishing.window.is_full() {
-                    self.await_copies(|publishing| publishing.commit.0 == 0 || !publishing.window.is_full())
-                        .await?;
+                if !self.publishing.commit.may_send(&self.publishing.window) {
+                    self.await_copies(|publishing| publishing.commit.may_send(&publishing.window)).await?;
                 }
                 self.send_copy(publication, queue, Awaiting::Commit, claim, None);
             }
         }
-        self.await_copies(|publishing| publishing.commit.0 == 0).await?;
-        self.publishing.commit.1.take().map_or(Ok(()), |error| Err(error.into()))
+        self.await_copies(|publishing| publishing.commit.is_done()).await?;
+        Ok(self.publishing.commit.take_result()?)
     }
 
     async fn await_copies(&mut self, is_done: fn(&Publishing) -> bool) -> Handled {

@@ -12,7 +12,7 @@ use magnetar_broker_message::selector::properties::find;
 use magnetar_broker_message::{contents, jms};
 use magnetar_broker_metadata::access::{Permission, Scope};
 use magnetar_broker_queue::schedules::{self, Scheduling};
-use magnetar_broker_queue::session::{CopyCost, PublishWindow};
+use magnetar_broker_queue::session::{CommitCopies, CopyCost, PublishWindow};
 use magnetar_broker_queue::{Attempt, Outcome, Queue, Role};
 use magnetar_broker_topic::accounts::Account;
 use magnetar_broker_topic::dispatch::key_hash;
@@ -82,9 +82,7 @@ pub(super) struct Sending {
     windowed: BTreeSet<ProducerKey>,
     open: BTreeMap<u64, OpenSend>,
     pub(super) window: PublishWindow,
-    /// Number of the copies of the current commit that have no outcome, and its first failure.
-    pub(super) commit_copies: usize,
-    pub(super) commit_failure: Option<Exception>,
+    pub(super) commit: CommitCopies<Exception>,
     /// Whether the cluster is known to have the format version for all of JMS.
     is_whole_jms: bool,
 }
@@ -96,8 +94,7 @@ impl Sending {
             windowed: BTreeSet::new(),
             open: BTreeMap::new(),
             window: PublishWindow::new(account),
-            commit_copies: 0,
-            commit_failure: None,
+            commit: CommitCopies::default(),
             is_whole_jms: false,
         }
     }
@@ -471,7 +468,9 @@ impl Connection<'_> {
     /// Counts a copy that is about to be published, and returns the note about it.
     pub(super) fn count_copy(&mut self, entry: &Bytes, queue: &Queue, send: Option<u64>) -> SentCopy {
         let cost = self.sending.window.add_copy(entry);
-        self.sending.commit_copies += usize::from(send.is_none());
+        if send.is_none() {
+            self.sending.commit.on_sent();
+        }
         let is_optional = !queue.is_stored() && queue.name().contains(CONSUMER_SEPARATOR);
         SentCopy { send, cost, is_optional }
     }
@@ -490,8 +489,7 @@ impl Connection<'_> {
             Outcome::Failed(error) => Some(error.into()),
         };
         let Some(number) = copy.send else {
-            self.sending.commit_copies -= 1;
-            self.sending.commit_failure = self.sending.commit_failure.take().or(failure);
+            self.sending.commit.on_outcome(failure);
             return;
         };
         let send = self.sending.open.get_mut(&number).expect("a send stays until its last outcome");

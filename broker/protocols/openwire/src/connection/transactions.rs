@@ -320,16 +320,15 @@ impl Connection<'_> {
     /// Sends the copies for the durable queues, or those for the queues in memory, and waits for their outcomes.
     async fn publish_copies(&mut self, sends: &Copies, are_stored: bool, claim: Option<&Claim>) -> Handled {
         for (entry, queue) in sends.iter().filter(|(_, queue)| queue.is_stored() == are_stored) {
-            // Each copy for another broker takes memory there.
-            self.await_copies(|sending| sending.commit_copies == 0 || !sending.window.is_full()).await?;
+            self.await_copies(|sending| sending.commit.may_send(&sending.window)).await?;
             let copy = self.count_copy(entry, queue, None);
             match claim {
                 Some(claim) => self.links.publish(queue, entry.clone(), Some(Box::new(claim.clone())), copy),
                 None => self.links.publish_once(queue, entry.clone(), Attempt::First, copy),
             }
         }
-        self.await_copies(|sending| sending.commit_copies == 0).await?;
-        self.sending.commit_failure.take().map_or(Ok(()), |error| Err(error.into()))
+        self.await_copies(|sending| sending.commit.is_done()).await?;
+        Ok(self.sending.commit.take_result()?)
     }
 
     async fn await_copies(&mut self, is_done: fn(&Sending) -> bool) -> Handled {
