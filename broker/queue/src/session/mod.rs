@@ -3,10 +3,12 @@
 //! A protocol's connection owns these values beside its [`Links`](crate::Links), and calls them from its own loop. This module
 //! must never know a frame, a tag or a protocol's errors.
 
+mod acknowledgements;
 mod commit_copies;
 mod credit;
 mod window;
 
+pub use self::acknowledgements::{Acknowledgements, QueueAcknowledgements};
 pub use self::commit_copies::CommitCopies;
 pub use self::credit::{MessageSize, is_congested};
 pub use self::window::{CopyCost, PublishWindow, Uncommitted, cost_of_copy};

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use magnetar_broker_queue::forms::amqp::{MESSAGE_COST_BYTES, Message};
-use magnetar_broker_queue::session::Uncommitted;
-use magnetar_broker_queue::{Commit, LinkId, Queue, REQUEST_TIMEOUT, Request, Settlement};
+use magnetar_broker_queue::session::{Acknowledgements, Uncommitted};
+use magnetar_broker_queue::{Commit, REQUEST_TIMEOUT, Settlement};
 use magnetar_broker_topic::transactions::Claim;
 use magnetar_proto_amqp::Method;
 use magnetar_proto_amqp::tx::AMQPMethod;
@@ -33,12 +33,6 @@ impl Transaction {
     pub(super) fn deliveries(&self) -> impl Iterator<Item = &Unacknowledged> {
         self.settlements.iter().map(|(_, held, _)| held)
     }
-}
-
-/// The acknowledgements of a commit at one durable queue.
-struct Acknowledgements {
-    queue: Arc<Queue>,
-    messages: Vec<u64>,
 }
 
 impl Connection {
@@ -106,31 +100,25 @@ impl Connection {
         let transaction = transaction.expect("the caller has found the transaction");
         let publications = transaction.publications.take();
         transaction.publications.release(&mut self.publishing.window);
-        let mut acknowledgements = BTreeMap::<LinkId, Acknowledgements>::new();
+        let mut acknowledgements = Acknowledgements::default();
         for (_, held, _) in
             transaction.settlements.iter().filter(|(_, _, how)| *how == Settlement::Acknowledge)
         {
             let Some(message) = held.message else { continue };
             // The message is delivered again, so the transaction's results would be published twice.
-            let queue = self
-                .links
-                .queue_holding(held.link, message)
-                .ok_or_else(|| failed("the queue of an acknowledged message has moved or was deleted"))?;
-            if queue.is_stored() {
-                let new = || Acknowledgements { queue: Arc::clone(queue), messages: Vec::new() };
-                acknowledgements.entry(held.link).or_insert_with(new).messages.push(message);
+            if !acknowledgements.add(&self.links, held.link, message) {
+                return Err(failed("the queue of an acknowledged message has moved or was deleted").into());
             }
         }
-        let stored_copies = publications
-            .iter()
-            .flat_map(|(publication, _)| &publication.queues)
-            .filter(|queue| queue.is_stored())
-            .count();
-        let handed_over = Vec::from_iter(acknowledgements.keys().copied());
-        if stored_copies > 1 || !acknowledgements.is_empty() {
-            self.commit_durable_part(&publications, acknowledgements).await?;
+        let needs_transaction = acknowledgements.need_transaction(
+            publications
+                .iter()
+                .flat_map(|(publication, _)| &publication.queues)
+                .map(|queue| &queue.definition),
+        );
+        if needs_transaction {
+            self.commit_durable_part(&publications, &acknowledgements).await?;
         } else {
-            // A single append is atomic by itself.
             self.publish_copies(&publications, true, None).await?;
         }
         self.publish_copies(&publications, false, None).await?;
@@ -145,7 +133,7 @@ impl Connection {
             .unwrap_or_default()
             .settlements;
         for (_, held, how) in settlements {
-            let is_done = how == Settlement::Acknowledge && handed_over.contains(&held.link);
+            let is_done = how == Settlement::Acknowledge && acknowledgements.covers(held.link);
             self.finish_delivery(number, &held, (!is_done).then_some(how));
         }
         Ok(())
@@ -154,7 +142,7 @@ impl Connection {
     async fn commit_durable_part(
         &mut self,
         publications: &[(Publication, bool)],
-        acknowledgements: BTreeMap<LinkId, Acknowledgements>,
+        acknowledgements: &Acknowledgements,
     ) -> Handled {
         let role = self.host.caller.principal().map(str::to_owned);
         let service = Arc::clone(&self.host.amqp.service);
@@ -162,17 +150,12 @@ impl Connection {
         let commit = self.while_serving(begin).await?.map_err(failed)?;
         let claim = commit.claim();
         let mut written = self.publish_copies(publications, true, Some(&claim)).await;
-        for (link, Acknowledgements { queue, messages }) in acknowledgements {
+        for at_queue in acknowledgements.queues() {
             written = match written {
-                Ok(())
-                    if messages.iter().any(|message| self.links.queue_holding(link, *message).is_none()) =>
-                {
+                Ok(()) if !at_queue.are_held(&self.links) => {
                     Err(failed("the queue of an acknowledged message has moved").into())
                 }
-                Ok(()) => self
-                    .ask(&queue, Request::AcknowledgeIn { messages, claim: Box::new(claim.clone()) })
-                    .await
-                    .map(drop),
+                Ok(()) => self.ask(&at_queue.queue, at_queue.request(&claim)).await.map(drop),
                 failure => failure,
             };
         }

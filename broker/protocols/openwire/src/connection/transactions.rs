@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use magnetar_broker_metadata::namespace::internal_topics::is_internal;
-use magnetar_broker_queue::session::{Uncommitted, cost_of_copy};
+use magnetar_broker_queue::session::{Acknowledgements, Uncommitted, cost_of_copy};
 use magnetar_broker_queue::xa::Xid;
-use magnetar_broker_queue::{Attempt, Commit, Queue, REQUEST_TIMEOUT, Request, Settlement};
+use magnetar_broker_queue::{Attempt, Commit, Queue, REQUEST_TIMEOUT, Settlement};
 use magnetar_broker_topic::transactions::Claim;
 use magnetar_proto_openwire::commands::{Head, MessageAck, TransactionInfo};
 use magnetar_proto_openwire::ids::TransactionId;
@@ -65,9 +65,6 @@ impl Transaction {
         self.acknowledged.iter_mut().map(|(_, dispatched)| dispatched)
     }
 }
-
-/// The acknowledgements of a commit at each queue that stores them, by the queue's id.
-pub(super) type Acknowledgements = BTreeMap<u64, (Arc<Queue>, Vec<u64>)>;
 
 fn key_of(id: &TransactionId) -> Result<Key, Exception> {
     match id {
@@ -214,7 +211,7 @@ impl Connection<'_> {
                 for (link, id) in
                     transaction.acknowledged.iter().flat_map(|(_, known)| known.receipt.deliveries())
                 {
-                    let is_done = acknowledgements.contains_key(&link.queue);
+                    let is_done = acknowledgements.covers(link);
                     self.links.settle(link, id, (!is_done).then_some(Settlement::Acknowledge));
                 }
                 // The durable part is committed, so a temporary destination that refuses its copy cannot undo that.
@@ -239,19 +236,12 @@ impl Connection<'_> {
 
     /// Returns a transaction's acknowledgements at the queues that store them.
     pub(super) fn acknowledgements_of(&self, key: &Key) -> Acknowledgements {
-        let mut acknowledgements = Acknowledgements::new();
+        let mut acknowledgements = Acknowledgements::default();
         for (link, id) in
             self.transactions[key].acknowledged.iter().flat_map(|(_, known)| known.receipt.deliveries())
         {
             // A queue that has ended delivers nothing again.
-            if let Some(queue) = self.links.queue_holding(link, id).filter(|queue| queue.has_stored_cursor())
-            {
-                acknowledgements
-                    .entry(link.queue)
-                    .or_insert_with(|| (Arc::clone(queue), Vec::new()))
-                    .1
-                    .push(id);
-            }
+            acknowledgements.add(&self.links, link, id);
         }
         acknowledgements
     }
@@ -260,9 +250,8 @@ impl Connection<'_> {
     /// that leaves the client with messages which their queues have taken back, because it could never commit those.
     async fn store(&mut self, key: &Key, sends: &Copies) -> Handled<Acknowledgements> {
         let acknowledgements = self.acknowledgements_of(key);
-        let stored_copies = sends.iter().filter(|(_, queue)| queue.is_stored()).count();
-        if stored_copies <= 1 && acknowledgements.is_empty() {
-            // A single append is atomic by itself.
+        let needs_transaction = acknowledgements.need_transaction(sends.iter().map(|(_, queue)| queue));
+        if !needs_transaction {
             return match self.publish_copies(sends, true, None).await {
                 Ok(()) => Ok(acknowledgements),
                 Err(Failure::Exception(error)) if error.code == Code::Unavailable => {
@@ -309,10 +298,9 @@ impl Connection<'_> {
         claim: &Claim,
         acknowledgements: &Acknowledgements,
     ) -> Handled {
-        for (queue, messages) in acknowledgements.values() {
-            let request =
-                Request::AcknowledgeIn { messages: messages.clone(), claim: Box::new(claim.clone()) };
-            self.ask(queue, request).await?.map_err(|error| Failure::Fatal(rolled_back(error)))?;
+        for at_queue in acknowledgements.queues() {
+            let reply = self.ask(&at_queue.queue, at_queue.request(claim)).await?;
+            reply.map_err(|error| Failure::Fatal(rolled_back(error)))?;
         }
         Ok(())
     }

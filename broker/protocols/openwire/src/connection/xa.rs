@@ -288,7 +288,7 @@ impl Connection<'_> {
         let Some(claim) = transaction.membership.claim.clone() else { return Ok(()) };
         let sends = transaction.sends.take();
         let acknowledgements = self.acknowledgements_of(key);
-        let count = acknowledgements.values().map(|(_, messages)| messages.len()).sum();
+        let count = acknowledgements.message_count();
         let connection = self.connection_number();
         let stored = match self.acknowledge_in(&claim, &acknowledgements).await {
             Ok(()) => {
@@ -309,10 +309,8 @@ impl Connection<'_> {
                 // Only the messages of queues without a stored cursor wait here for the outcome.
                 let links = &mut self.links;
                 transaction.acknowledged.retain(|(_, known)| {
-                    let is_pending = known
-                        .receipt
-                        .deliveries()
-                        .any(|(link, _)| acknowledgements.contains_key(&link.queue));
+                    let is_pending =
+                        known.receipt.deliveries().any(|(link, _)| acknowledgements.covers(link));
                     if is_pending {
                         known.receipt.settle(links, None);
                     }
