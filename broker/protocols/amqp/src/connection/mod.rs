@@ -25,6 +25,7 @@ use futures::future::BoxFuture;
 use magnetar_broker_cluster::connections::Closer;
 use magnetar_broker_core::session::{Renewal, Session, Socket, Unsent};
 use magnetar_broker_queue as layer;
+use magnetar_broker_queue::session::{DRAIN_TIMEOUT, EVENTS_PER_TURN};
 use magnetar_broker_queue::topology::DeclaredQueue;
 use magnetar_broker_queue::{LinkEvent, LinkId, Links, QueueError, REQUEST_TIMEOUT, Reply, Request};
 use magnetar_broker_topic::Timer;
@@ -48,10 +49,6 @@ use crate::replies::{DirectReply, Mailbox};
 const IDLE_TICK: Duration = Duration::from_secs(30);
 /// Number of half heartbeat intervals without a byte after which the client counts as gone.
 const SILENT_TICKS_MAX: u32 = 4;
-/// Maximum number of events from queues that are handled before the socket gets a turn.
-const EVENTS_PER_TURN: usize = 1_024;
-/// Time for which a connection that has ended still sends its messages to their queues.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time that a client has to hang up after its own close, to answer the broker's close, and to read the last frames.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before the deletion of an exclusive queue is retried.

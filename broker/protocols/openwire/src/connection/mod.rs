@@ -33,7 +33,7 @@ use magnetar_broker_cluster::connections::Closer;
 use magnetar_broker_core::session::{Intake, Received, Renewal, Socket, UNCHARGED_BYTES, Unsent};
 use magnetar_broker_metadata::namespace::TopicFeed;
 use magnetar_broker_queue::neutral::Form;
-use magnetar_broker_queue::session::is_congested;
+use magnetar_broker_queue::session::{DRAIN_TIMEOUT, EVENTS_PER_TURN, is_congested};
 use magnetar_broker_queue::{LinkEvent, Links, Queue, QueueError, REQUEST_TIMEOUT, Reply, Request};
 use magnetar_broker_topic::Timer;
 use magnetar_common::net::{Link, Stream};
@@ -60,10 +60,6 @@ use crate::{OpenWire, OpenWireProtocol};
 
 /// Interval at which the consumers look for new partitions, and for queues that they could not join.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(15);
-/// Maximum number of events from queues that are handled before the socket gets a turn.
-const EVENTS_PER_TURN: usize = 1_024;
-/// Time for which a connection that has ended still sends its messages to their queues.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time that a client has to read the last frames and hang up.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Size up to which a frame that is too large is read to its end before it is refused.
