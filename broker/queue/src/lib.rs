@@ -64,6 +64,7 @@ pub use self::forms::neutral;
 pub use self::links::{LinkEvent, Links, REQUEST_TIMEOUT};
 pub use self::pulling::{PullQueue, PullQueues};
 pub use self::routing::Route;
+use self::session::client_ids;
 pub use self::subscribers::{Role, Subscriber};
 pub use self::turns::Turns;
 
@@ -88,6 +89,7 @@ struct QueueState {
     changes: catalog::Changes,
     /// Counts the open connections of all protocols. At a shutdown, the queues go on for a while until it is empty.
     clients: Gate,
+    client_ids: Arc<client_ids::Clients>,
     tunnels: Tunnels<calls::Calls>,
     direct_receiver: OnceLock<calls::DirectReceiver>,
     lease: transient::MemoryLease,
@@ -116,7 +118,9 @@ impl QueueLayer {
     pub fn start(&self, stop: &Signal) -> Vec<RecordType> {
         self.state.is_on.store(true, Ordering::Release);
         tokio::spawn(self.clone().run(stop.clone()));
-        topology::record_types(&self.state)
+        let mut record_types = topology::record_types(&self.state);
+        record_types.push(client_ids::record_type(&self.state.client_ids));
+        record_types
     }
 
     async fn run(self, stop: Signal) {
@@ -140,6 +144,7 @@ impl QueueLayer {
         jobs::spawn(&self.service.node, stop, transient::RemoveDeadQueues::new(self));
         jobs::spawn(&self.service.node, stop, pages::SweepPages(self.clone()));
         jobs::spawn(&self.service.node, stop, host::SweepBindings(self.clone()));
+        jobs::spawn(&self.service.node, stop, client_ids::SweepClientIds(self.clone()));
     }
 
     /// Returns whether this broker serves queues.

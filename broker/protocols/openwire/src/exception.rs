@@ -4,6 +4,7 @@ use std::fmt;
 
 use magnetar_broker_metadata::access::Denied;
 use magnetar_broker_metadata::namespace::{LoadError, StoreError};
+use magnetar_broker_queue::session::ClientIdError;
 use magnetar_broker_queue::xa::XaError;
 use magnetar_broker_queue::{ErrorCode, QueueError};
 use magnetar_broker_topic::transactions::Outcome;
@@ -98,6 +99,16 @@ impl From<QueueError> for Exception {
             ErrorCode::Unavailable => Code::Unavailable,
         };
         Exception { code, reason }
+    }
+}
+
+impl From<ClientIdError> for Exception {
+    fn from(error: ClientIdError) -> Self {
+        match error {
+            ClientIdError::TooLong | ClientIdError::InUse(_) => Code::InvalidClientId.because(error),
+            ClientIdError::Store(error) => error.into(),
+            ClientIdError::Metadata(error) => error.into(),
+        }
     }
 }
 

@@ -4,7 +4,6 @@
 //! that name. This crate must never store a message, choose its consumer, or follow a queue to its broker, and it never decodes
 //! the body of an object message.
 
-mod client_ids;
 mod connection;
 mod exception;
 mod forwarding;
@@ -24,12 +23,11 @@ use magnetar_broker_queue::QueueLayer;
 
 pub use self::registration::{OpenWirePorts, OpenWireProtocol};
 
-/// A broker together with its queues and its OpenWire state. Clones share them.
+/// A broker together with its queues. Clones share both.
 #[derive(Clone)]
 struct OpenWire {
     service: Arc<BrokerService>,
     layer: QueueLayer,
-    clients: Arc<client_ids::Clients>,
 }
 
 impl OpenWire {

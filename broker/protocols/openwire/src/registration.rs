@@ -26,7 +26,6 @@ use magnetar_proto_openwire::frame::{self, Frame};
 use magnetar_proto_openwire::{Command, VERSION_MAX};
 
 use crate::OpenWire;
-use crate::client_ids::{self, Clients, SweepClientIds};
 use crate::connection::{self, DurableRecord};
 use crate::exception::Code;
 
@@ -44,7 +43,6 @@ pub struct OpenWirePorts {
 /// The OpenWire implementation of one broker.
 pub struct OpenWireProtocol {
     ports: OpenWirePorts,
-    clients: Arc<Clients>,
 }
 
 impl OpenWireProtocol {
@@ -52,15 +50,11 @@ impl OpenWireProtocol {
 
     /// The broker must start the queue layer if there is a port.
     pub fn new(ports: OpenWirePorts) -> Self {
-        OpenWireProtocol { ports, clients: Arc::default() }
+        OpenWireProtocol { ports }
     }
 
     fn on(&self, service: &Arc<BrokerService>) -> OpenWire {
-        OpenWire {
-            service: Arc::clone(service),
-            layer: QueueLayer::of(service),
-            clients: Arc::clone(&self.clients),
-        }
+        OpenWire { service: Arc::clone(service), layer: QueueLayer::of(service) }
     }
 }
 
@@ -100,13 +94,12 @@ impl Protocol for OpenWireProtocol {
     }
 
     fn run<'a>(&'a self, service: &'a Arc<BrokerService>, stop: &'a Signal) -> BoxFuture<'a, ()> {
-        jobs::spawn(&service.node, stop, SweepClientIds(self.on(service)));
         jobs::spawn(&service.node, stop, WakeSchedules(self.on(service)));
         future::ready(()).boxed()
     }
 
     fn records(&self) -> Vec<RecordType> {
-        vec![client_ids::record_type(&self.clients), RecordType::of::<DurableRecord>()]
+        vec![RecordType::of::<DurableRecord>()]
     }
 
     fn greeting(&self) -> &dyn Greeting {

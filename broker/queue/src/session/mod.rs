@@ -4,6 +4,7 @@
 //! must never know a frame, a tag or a protocol's errors.
 
 mod acknowledgements;
+pub(crate) mod client_ids;
 mod commit_copies;
 mod credit;
 mod window;
@@ -11,6 +12,7 @@ mod window;
 use std::time::Duration;
 
 pub use self::acknowledgements::{Acknowledgements, QueueAcknowledgements};
+pub use self::client_ids::{ClientIdError, Registered};
 pub use self::commit_copies::CommitCopies;
 pub use self::credit::{MessageSize, is_congested};
 pub use self::window::{CopyCost, PublishWindow, Uncommitted, cost_of_copy};

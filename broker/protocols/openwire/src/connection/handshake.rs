@@ -6,6 +6,7 @@ use std::time::Duration;
 use magnetar_broker_cluster::connections::Closer;
 use magnetar_broker_core::session::{Permit, Session};
 use magnetar_broker_metadata::access::{Login, Permission, home_of};
+use magnetar_broker_queue::session::Registered;
 use magnetar_common::identity::{Credentials, Rejected};
 use magnetar_common::net::Link;
 use magnetar_common::topic_name::NamespaceName;
@@ -17,7 +18,6 @@ use magnetar_proto_openwire::ids::BrokerId;
 use super::transport::{Transport, offer};
 use super::{Failure, Handled};
 use crate::OpenWire;
-use crate::client_ids::Registered;
 use crate::exception::{Code, Exception, required};
 
 /// Maximum frame size before the login. It fits the longest token.
@@ -158,8 +158,10 @@ async fn log_in(
     let connection_id = required(info.id.and_then(|id| id.value), "connection id")?;
     let owner = owner_of(&connection_id, session.caller().principal().unwrap_or_default());
     let client_id = info.client_id.unwrap_or_default();
-    let registered =
-        broker.register(&namespace, &client_id, owner, info.is_reconnect, closer.closed.clone()).await?;
+    let registered = broker
+        .layer
+        .register_client(&namespace, &client_id, owner, info.is_reconnect, closer.closed.clone())
+        .await?;
     let client = Client {
         session,
         namespace,

@@ -164,7 +164,7 @@ pub(crate) async fn serve(broker: OpenWire, stream: Stream, link: Link, login_de
             let mut connection = Connection::new(&broker, client, &mut transport, &closer);
             let failure = connection.run_while_permitted().await;
             Box::pin(connection.finish(&failure)).await;
-            Box::pin(broker.release(registered)).await;
+            Box::pin(broker.layer.release_client(registered)).await;
             let Failure::LoggedOut(head, _) = failure else { return Err(failure) };
             transport.answer(head, Ok(()));
             deadline = deadline.map(|_| service.clock.now() + REVIEW_INTERVAL);

@@ -8,20 +8,34 @@ use std::time::Duration;
 
 use magnetar_broker_cluster::jobs::{Job, Scope};
 use magnetar_broker_cluster::node::Node;
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_metadata::records::{Record, RecordType, Update, key_of};
 use magnetar_broker_topic::accounts::Limit;
+use magnetar_common::metadata::MetadataError;
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::NamespaceName;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::OpenWire;
-use crate::exception::{Code, Exception};
+use crate::QueueLayer;
 
 /// The prefix of the ids that clients generate. They are unique without a record.
 const GENERATED_PREFIX: &str = "ID:";
 const ID_BYTES_MAX: usize = 255;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The reason why a connection did not get its client id.
+#[derive(Debug, thiserror::Error)]
+pub enum ClientIdError {
+    #[error("a client id may have at most {} bytes", ID_BYTES_MAX)]
+    TooLong,
+    #[error("the client id '{0}' is in use by another connection")]
+    InUse(String),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Metadata(#[from] MetadataError),
+}
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -52,8 +66,8 @@ pub(crate) struct Clients {
     records: Mutex<BTreeMap<u64, (NamespaceName, Arc<ClientRecord>)>>,
 }
 
-/// The registration of one connection. If it is dropped without [`OpenWire::release`], the next sweep frees its client id.
-pub(crate) struct Registered {
+/// The registration of one connection. If it is dropped without [`QueueLayer::release_client`], the next sweep frees its client id.
+pub struct Registered {
     clients: Arc<Clients>,
     token: u64,
 }
@@ -83,75 +97,82 @@ pub(crate) fn record_type(clients: &Arc<Clients>) -> RecordType {
     })
 }
 
-impl OpenWire {
+impl QueueLayer {
     /// Registers a connection, unless another one has its client id. `close` is given when a later one replaces it.
-    pub(crate) async fn register(
+    pub async fn register_client(
         &self,
         namespace: &NamespaceName,
         client_id: &str,
         owner: u64,
         is_reconnect: bool,
         close: Signal,
-    ) -> Result<Registered, Exception> {
+    ) -> Result<Registered, ClientIdError> {
         if client_id.len() > ID_BYTES_MAX {
-            return Err(Code::InvalidClientId
-                .because(format_args!("a client id may have at most {ID_BYTES_MAX} bytes")));
+            return Err(ClientIdError::TooLong);
         }
         if is_reconnect {
-            for (_, stale) in self.clients.connected.lock().values().filter(|(other, _)| *other == owner) {
+            for (_, stale) in
+                self.state.client_ids.connected.lock().values().filter(|(other, _)| *other == owner)
+            {
                 stale.trigger();
             }
         }
         let token = self.new_id();
-        self.clients.connected.lock().insert(token, (owner, close));
-        let registered = Registered { clients: Arc::clone(&self.clients), token };
+        self.state.client_ids.connected.lock().insert(token, (owner, close));
+        let registered = Registered { clients: Arc::clone(&self.state.client_ids), token };
         if !client_id.is_empty() && !client_id.starts_with(GENERATED_PREFIX) {
             let broker = self.service.advertised.http_url.clone();
-            self.claim(namespace, ClientRecord { client_id: client_id.to_owned(), owner, broker, token })
-                .await?;
+            self.claim_client_id(
+                namespace,
+                ClientRecord { client_id: client_id.to_owned(), owner, broker, token },
+            )
+            .await?;
         }
         Ok(registered)
     }
 
-    async fn claim(&self, namespace: &NamespaceName, wanted: ClientRecord) -> Result<(), Exception> {
+    async fn claim_client_id(
+        &self,
+        namespace: &NamespaceName,
+        wanted: ClientRecord,
+    ) -> Result<(), ClientIdError> {
         let key = key_of::<ClientRecord>(namespace, &wanted.client_id);
         // A changed record would keep the lease of its earlier broker.
         let remove_stale = |record: &mut Option<ClientRecord>| {
-            record.take_if(|holder| holder.owner == wanted.owner || !self.is_connected(holder));
-            Ok::<_, Exception>(())
+            record.take_if(|holder| holder.owner == wanted.owner || !self.is_client_connected(holder));
+            Ok::<_, StoreError>(())
         };
         self.service.records.change(namespace, &key, None, remove_stale).await?;
         let create = |record: &mut Option<ClientRecord>| {
             if *record.get_or_insert_with(|| wanted.clone()) != wanted {
-                let reason = format!("the client id '{}' is in use by another connection", wanted.client_id);
-                return Err(Code::InvalidClientId.because(reason));
+                return Err(ClientIdError::InUse(wanted.client_id.clone()));
             }
             Ok(())
         };
-        let lease = self.layer.memory_lease().await?;
+        let lease = self.memory_lease().await?;
         self.service.records.change(namespace, &key, Some(lease), create).await.map(drop)
     }
 
-    fn is_connected(&self, holder: &ClientRecord) -> bool {
+    fn is_client_connected(&self, holder: &ClientRecord) -> bool {
         if holder.broker == self.service.advertised.http_url {
-            return self.clients.connected.lock().contains_key(&holder.token);
+            return self.state.client_ids.connected.lock().contains_key(&holder.token);
         }
-        self.layer.other_brokers().iter().any(|broker| broker.http_url == holder.broker)
+        self.other_brokers().iter().any(|broker| broker.http_url == holder.broker)
     }
 
     /// Frees a connection's client id at once.
-    pub(crate) async fn release(&self, registered: Registered) {
-        let held = self.clients.records.lock().get(&registered.token).cloned();
+    pub async fn release_client(&self, registered: Registered) {
+        let held = self.state.client_ids.records.lock().get(&registered.token).cloned();
         drop(registered);
         if let Some((namespace, record)) = held {
-            self.remove(&namespace, &record).await;
+            self.remove_client_id(&namespace, &record).await;
         }
     }
 
-    async fn remove(&self, namespace: &NamespaceName, ended: &ClientRecord) {
+    async fn remove_client_id(&self, namespace: &NamespaceName, ended: &ClientRecord) {
         let remove = |record: &mut Option<ClientRecord>| {
             record.take_if(|holder| holder.token == ended.token);
-            Ok::<_, Exception>(())
+            Ok::<_, StoreError>(())
         };
         let key = key_of::<ClientRecord>(namespace, &ended.client_id);
         if let Err(error) = self.service.records.change(namespace, &key, None, remove).await {
@@ -161,7 +182,7 @@ impl OpenWire {
 }
 
 /// Frees the client ids of this broker's connections that have ended, including those of its previous process.
-pub(crate) struct SweepClientIds(pub(crate) OpenWire);
+pub(crate) struct SweepClientIds(pub(crate) QueueLayer);
 
 impl Job for SweepClientIds {
     const SCOPE: Scope = Scope::EveryBroker;
@@ -171,11 +192,11 @@ impl Job for SweepClientIds {
     }
 
     async fn round(&mut self, node: &Arc<Node>) {
-        let mut own = Vec::from_iter(self.0.clients.records.lock().values().cloned());
+        let mut own = Vec::from_iter(self.0.state.client_ids.records.lock().values().cloned());
         own.retain(|(_, record)| record.broker == node.advertised.http_url);
         for (namespace, record) in own {
-            if !self.0.is_connected(&record) {
-                self.0.remove(&namespace, &record).await;
+            if !self.0.is_client_connected(&record) {
+                self.0.remove_client_id(&namespace, &record).await;
             }
         }
     }
