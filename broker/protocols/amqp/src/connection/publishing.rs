@@ -10,6 +10,7 @@ use magnetar_broker_queue::forms::amqp::Message;
 use magnetar_broker_queue::host::{Publisher, may_produce};
 use magnetar_broker_queue::session::{CommitCopies, CopyCost, PublishWindow};
 use magnetar_broker_queue::topology::DeclaredQueue;
+use magnetar_broker_topic::accounts::Purpose;
 use magnetar_broker_topic::transactions::Claim;
 use magnetar_proto_amqp::frame::{self, Frame, MethodId};
 use magnetar_proto_amqp::properties::Properties;

@@ -1,7 +1,6 @@
 //! Keeps the sends and acknowledgements of each transaction, and commits those of a local one as one transaction of the
 //! broker. After a rollback, the client delivers its messages again from its own memory.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
