@@ -48,11 +48,14 @@ pub(crate) fn route(policies: &Policies, members: &[Destination]) -> Result<Opti
             return Err(Code::InvalidDestination.because(rule));
         }
     }
+    if receivers == members {
+        return Ok(None);
+    }
     if receivers.is_empty() {
         return Err(Code::InvalidDestination
             .because("the policies forward the message in a cycle that nothing stores"));
     }
-    Ok((receivers != members).then_some(Route { visited, receivers }))
+    Ok(Some(Route { visited, receivers }))
 }
 
 impl Route {
