@@ -147,6 +147,8 @@ impl Connection<'_> {
         let mut joined = self.join_sources(number).await;
         if joined.is_ok() && info.subscription.is_some() {
             joined = self.record_login(number).await;
+        } else if joined.is_ok() && !info.is_browser {
+            joined = Box::pin(self.record_virtual_patterns(number)).await;
         }
         match &joined {
             Err(Failure::Exception(error)) => {

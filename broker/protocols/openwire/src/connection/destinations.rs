@@ -10,6 +10,7 @@ use magnetar_common::topic_name::TopicName;
 use magnetar_proto_openwire::commands::DestinationInfo;
 
 use super::handshake::Client;
+use super::virtual_topics::implied_topics;
 use super::{Connection, Handled};
 use crate::OpenWire;
 use crate::exception::{Code, Exception, required};
@@ -180,6 +181,10 @@ impl Connection<'_> {
                 }
                 (Address::Virtual { queue, topic }, true) => {
                     self.delete_virtual_queue(&queue, &topic).await?
+                }
+                (Address::Queues(pattern), true) if implied_topics(&pattern).is_some() => {
+                    let name = self.record_name_of(&pattern);
+                    self.forget_subscription(&name).await?;
                 }
                 // A topic is created by its first producer or consumer.
                 (_, false) => {}

@@ -1,4 +1,6 @@
 //! Keeps the record by which a durable subscription is found from its client id and its name, and deletes such subscriptions.
+//!
+//! A pattern for the queues of virtual topics has such a record too, so that producers create its queues in later topics.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,9 +15,10 @@ use magnetar_proto_openwire::ids::{Destination, DestinationKind};
 use serde::{Deserialize, Serialize};
 
 use super::consumers::{Consumer, may_subscribe};
-use super::{Connection, Handled};
+use super::virtual_topics::{implied_queue, implied_topics};
+use super::{Connection, Failure, Handled};
 use crate::exception::{Code, Exception, required};
-use crate::names;
+use crate::names::{self, Address};
 
 /// The term by which the records with a login are found.
 const WITH_PATTERN: &str = "pattern";
@@ -27,7 +30,7 @@ const NAME_BYTES_MAX: usize = 512;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct DurableRecord {
-    /// The name of the subscription in its topics.
+    /// The name of the record, and without `queues` that of the subscription in its topics.
     subscription: String,
     /// The name of the topic, or a list of topics with commas.
     topics: String,
@@ -37,6 +40,9 @@ pub(crate) struct DurableRecord {
     /// topic without the subscription is then newer than it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     login: Option<StoredCaller>,
+    /// A pattern such as `Consumer.NAME.VirtualTopic.>`, which gives the subscription another name in each topic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    queues: Option<String>,
 }
 
 impl DurableRecord {
@@ -47,6 +53,14 @@ impl DurableRecord {
             selector: consumer.spec.selector.clone(),
             is_no_local: consumer.is_no_local,
             login: None,
+            queues: None,
+        }
+    }
+
+    fn subscription_in(&self, topic: &str) -> Option<String> {
+        match &self.queues {
+            Some(pattern) => implied_queue(pattern, topic),
+            None => Some(self.subscription.clone()),
         }
     }
 
@@ -75,6 +89,7 @@ impl Record for DurableRecord {
             + self.topics.len()
             + self.selector.as_ref().map_or(0, String::len)
             + self.login.as_ref().map_or(0, |_| LOGIN_BYTES)
+            + self.queues.as_ref().map_or(0, String::len)
     }
 
     fn terms(&self) -> Vec<String> {
@@ -126,6 +141,45 @@ impl Connection<'_> {
         self.write_record(&record.subscription, Some(&record)).await
     }
 
+    /// Returns the name of the record for a pattern of virtual topics' queues. Each role has its own, so that none can end
+    /// another's. No durable subscription has such a name, because a client id's `%` is encoded.
+    pub(super) fn record_name_of(&self, pattern: &str) -> String {
+        let role = self.client.session.caller().principal().unwrap_or_default();
+        format!("%queues:{}", names::durable_subscription(role, pattern))
+    }
+
+    /// Has the producers of later virtual topics create the queues of a consumer's patterns, with this login's permissions.
+    pub(super) async fn record_virtual_patterns(&mut self, number: u64) -> Handled {
+        for address in self.consumers[&number].addresses.clone() {
+            let Address::Queues(pattern) = address else { continue };
+            let Some(topics) = implied_topics(&pattern) else { continue };
+            if pattern.len() > NAME_BYTES_MAX {
+                let rule = format!("a pattern for virtual topics may have at most {NAME_BYTES_MAX} bytes");
+                return Err(Code::Refused.because(rule).into());
+            }
+            let record = DurableRecord {
+                subscription: self.record_name_of(&pattern),
+                topics: topics.to_owned(),
+                selector: None,
+                is_no_local: false,
+                login: Some(StoredCaller::of(self.client.session.caller())),
+                queues: Some(pattern.clone()),
+            };
+            let key = key_of::<DurableRecord>(&self.client.namespace, &record.subscription);
+            let known = self.broker.service.records.get::<DurableRecord>(&key).map_err(Exception::from)?;
+            if known.as_deref() == Some(&record) {
+                continue;
+            }
+            match self.require_whole_jms("a stored pattern for virtual topics").await {
+                // Until the upgrade is finalised, only a connected consumer creates the queues.
+                Err(Failure::Exception(Exception { code: Code::Refused, .. })) => return Ok(()),
+                required => required?,
+            }
+            self.write_record(&record.subscription, Some(&record)).await?;
+        }
+        Ok(())
+    }
+
     /// Creates the durable subscriptions whose patterns match a topic, so that they keep its messages while they are offline.
     /// `served` has the ids of those that are known to exist, and is updated.
     pub(super) async fn subscribe_patterns(
@@ -140,8 +194,9 @@ impl Connection<'_> {
             service.records.find::<DurableRecord>(&namespace, WITH_PATTERN).map_err(Exception::from)?;
         for record in records.iter().filter(|record| record.matches(name)) {
             let Some(login) = &record.login else { continue };
+            let Some(subscription) = record.subscription_in(name) else { continue };
             let subscriber = Subscriber {
-                name: record.subscription.clone(),
+                name: subscription,
                 is_durable: true,
                 selector: record.selector.clone(),
                 is_retroactive: true,
@@ -154,7 +209,7 @@ impl Connection<'_> {
                 partitions.iter().map(of_partition).filter(|queue| !served.contains(&queue.id())),
             );
             let Some(first) = missing.first() else { continue };
-            let permission = may_subscribe(&first.topic.whole(), &record.subscription);
+            let permission = may_subscribe(&first.topic.whole(), &subscriber.name);
             let lost = self.while_serving(service.access.lost_access(login, &permission)).await?;
             if lost.map_err(Exception::from)?.is_some() {
                 continue;

@@ -17,11 +17,16 @@ pub(super) fn subscriber_of(queue: &str) -> Subscriber {
     Subscriber { name: queue.to_owned(), is_durable: true, ..Default::default() }
 }
 
-/// Returns the queue that a pattern such as `Consumer.NAME.VirtualTopic.>` has in a topic, even if it does not exist yet.
-fn implied_queue(pattern: &str, topic: &str) -> Option<String> {
-    virtual_topic_of(pattern)?;
-    let consumer = pattern.split('.').nth(1).filter(|part| !names::has_wildcard(part))?;
-    Some(format!("Consumer.{consumer}.{topic}"))
+/// Returns the pattern of the topics in which a pattern such as `Consumer.NAME.VirtualTopic.>` creates a queue.
+pub(super) fn implied_topics(pattern: &str) -> Option<&str> {
+    pattern.split('.').nth(1).filter(|consumer| !names::has_wildcard(consumer))?;
+    virtual_topic_of(pattern)
+}
+
+/// Returns the queue that such a pattern has in a topic, even if it does not exist yet.
+pub(super) fn implied_queue(pattern: &str, topic: &str) -> Option<String> {
+    let start = pattern.strip_suffix(implied_topics(pattern)?)?;
+    topic.starts_with(VIRTUAL_TOPIC_PREFIX).then(|| format!("{start}{topic}"))
 }
 
 impl Connection<'_> {

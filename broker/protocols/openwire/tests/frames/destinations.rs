@@ -128,6 +128,20 @@ fn a_durable_pattern_keeps_the_messages_of_a_topic_that_is_created_while_it_is_o
     assert_eq!(["news.old", "news.new"].map(|name| broker.backlog(name, "office:desk")), [None, None]);
 }
 
+#[test]
+fn a_virtual_pattern_gets_a_queue_in_later_topics_while_it_is_offline_until_it_is_deleted() {
+    let broker = TestBroker::start();
+    let pattern = "Consumer.a.VirtualTopic.>";
+    assert_eq!(backlog(&broker, pattern), NOTHING);
+    broker.kill_and_restart();
+    let mut client = Client::open(&broker, "ID:a");
+    client.publish("VirtualTopic.x", 1);
+    client.change(pattern, true);
+    client.publish("VirtualTopic.y", 2);
+    assert_eq!(broker.backlog("VirtualTopic.y", "Consumer.a.VirtualTopic.y"), None);
+    assert_eq!(backlog(&broker, pattern), [1]);
+}
+
 fn set_policy(broker: &TestBroker, pattern: &str, apply_to: &str, keys: &str) {
     let policy = format!(r#"{{"pattern": "{pattern}", "apply-to": "{apply_to}", "definition": {{{keys}}}}}"#);
     let response = broker.http("PUT", &format!("/api/policies/%2F/{apply_to}"), policy.parse().unwrap());
