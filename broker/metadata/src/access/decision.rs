@@ -17,7 +17,7 @@ use super::origins::{Origins, origins_of};
 use super::permission::{Object, Otherwise, Permission, REPLICATION, Scope, Subscriptions};
 use super::rules::{Effect, Match, NamespaceRules, Operation, Question, Resource, Rule, WILDCARD};
 use crate::namespace::internal_topics::is_protected;
-use crate::namespace::own_logs::{plain_name, plain_topic};
+use crate::namespace::own_logs::{OF_QUEUE, OF_TOPIC, plain_name, plain_topic};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
@@ -250,7 +250,15 @@ impl Judge<'_> {
                 || self.rules.find(&Question { name: Some(queue.as_deref()?), ..question }, effect);
             self.rules.find(&question, effect).or_else(of_queue)
         };
-        if let Some(rule) = find(Effect::Deny) {
+        // JMS's clients are checked by the plain name, so the denial of an own log holds only if it covers that name too.
+        let of_own_log = || {
+            let plain = name.filter(|_| is_topic && self.rules.denies_some_name(&question))?;
+            [OF_QUEUE, OF_TOPIC].into_iter().find_map(|suffix| {
+                let log = format!("{plain}{suffix}");
+                self.rules.find(&Question { name: Some(log.as_str()), ..question }, Effect::Deny)
+            })
+        };
+        if let Some(rule) = find(Effect::Deny).or_else(of_own_log) {
             return Verdict::DeniedBy(rule);
         }
         // A list of names is no reason to refuse everything, so only reading and writing depend on single names.

@@ -124,6 +124,19 @@ fn a_denial_wins_over_a_grant_and_covers_every_partition_and_every_request_for_a
 }
 
 #[test]
+fn a_denial_of_any_log_of_a_queue_and_a_topic_of_one_name_covers_both() {
+    let reading = |name| Permission::Consume(Scope::Topic(topic(name)), Subscriptions::None);
+    let logs = ["orders", "orders%queue", "orders%topic"];
+    for denied in logs {
+        let denial = format!("deny me read topic {denied}");
+        for log in logs {
+            assert!(!decide(everything(), &[denial.as_str()], &reading(log)).is_allowed(), "{denied} {log}");
+        }
+        assert!(decide(everything(), &[denial.as_str()], &reading("payments%queue")).is_allowed());
+    }
+}
+
+#[test]
 fn a_denial_covers_the_topics_with_its_retries_and_dead_letters_unless_a_rule_names_them() {
     let reading = |name| Permission::Consume(Scope::Topic(topic(name)), Subscriptions::None);
     let writing = |name| Permission::Produce(Scope::Topic(topic(name)));
