@@ -109,18 +109,21 @@ mod tests {
         let delivered = format!(
             r#"{{"Event":{{"link":1,"event":{{"Delivered":{{"consumer":2,"epoch":3,"delivery":{delivery}}}}}}}}}"#
         );
-        let publish = r#"{"Command":{"link":1,"command":{"Publish":{"number":2,"claim":null}}}}"#;
+        let publish =
+            r#"{"Command":{"link":1,"command":{"Publish":{"number":2,"claim":null,"attempt":"First"}}}}"#;
+        let of_previous_release = publish.replace(r#","attempt":"First""#, "");
+        assert!(Packet::<Calls>::decode(&[of_previous_release.into(), "entry".into()]).is_ok());
         let refused = r#"{"Event":{"link":1,"event":{"Reply":{"Err":{"code":"NotFound","reason":"r"}}}}}"#;
         let message = ["exchange", "key", "\0\0", "body"];
         // The binary form may change only together with `Calls::LAYOUT`.
         for (json, payloads, binary) in [
-            (delivered.as_str(), &message[..], "0403010001020307000101010203040506"),
-            (publish, &["entry"], "040101000200"),
-            (refused, &[], "040301000301"),
-            (r#"{"Refresh":{"number":1,"key":"k"}}"#, &[], "04000101016b"),
-            (r#"{"Refreshed":{"number":1}}"#, &[], "04030101"),
-            (r#"{"Reply":{"namespace":"n"}}"#, &message, "04000002016e"),
-            (r#"{"Close":{"link":1}}"#, &[], "040201"),
+            (delivered.as_str(), &message[..], "0503010001020307000101010203040506"),
+            (publish, &["entry"], "05010100020001"),
+            (refused, &[], "050301000301"),
+            (r#"{"Refresh":{"number":1,"key":"k"}}"#, &[], "05000101016b"),
+            (r#"{"Refreshed":{"number":1}}"#, &[], "05030101"),
+            (r#"{"Reply":{"namespace":"n"}}"#, &message, "05000002016e"),
+            (r#"{"Close":{"link":1}}"#, &[], "050201"),
         ] {
             let parts =
                 Vec::from_iter([json].iter().chain(payloads).map(|part| Bytes::from(part.to_string())));

@@ -202,7 +202,15 @@ pub(super) const PAGES: &[Page] = &[
     page("magnetar admin access", &["show --role till"], &[]),
     page("magnetar admin connections", &["list"], &[]),
     page("magnetar admin schemas", &["get orders"], &[]),
-    page("magnetar admin transactions", &["list"], &[]),
+    page(
+        "magnetar admin transactions",
+        &["list"],
+        &[
+            group("Transactions", "list transaction-metadata abort-transaction"),
+            group("XA branches", "list-xa commit-xa rollback-xa forget-xa"),
+            group("Coordinators", "coordinators-list coordinator-stats"),
+        ],
+    ),
     page("magnetar admin bundles", &["list"], &[]),
     page("magnetar admin resourcegroups", &["create cheap --byte-publish-rate 10M"], &[]),
     page("magnetar admin upgrade", &["status"], &[]),
