@@ -224,6 +224,38 @@ fn a_replay_repeats_no_committed_send_and_commits_no_send_without_its_acknowledg
 }
 
 #[test]
+fn a_restored_consumers_branch_is_not_committed_without_its_acknowledgement() {
+    let broker = TestBroker::start();
+    let mut sender = Client::open(&broker, "sender");
+    for number in [1, 2] {
+        sender.send("in", number, None);
+    }
+    let mut returned = Client::login(&broker, "copier", true);
+    let first = returned.consume(&broker, "in", 10).remove(0);
+    assert_eq!(returned.work(1, None, 10), Ok(0));
+    assert_eq!(returned.xa(1, PREPARE), Err(XA_RBROLLBACK));
+    for (branch, taken, sent) in [(2, Some(&first), 20), (3, None, 30)] {
+        assert_eq!(returned.work(branch, taken, sent), Ok(0));
+        assert_eq!(returned.xa(branch, COMMIT_ONE_PHASE), Ok(0));
+    }
+    assert_eq!(backlog(&broker, "out"), [20, 30]);
+}
+
+#[test]
+fn an_idle_restored_consumer_fails_only_three_branches_of_other_sessions() {
+    let broker = TestBroker::start();
+    Client::open(&broker, "sender").send("in", 1, None);
+    let mut returned = Client::login(&broker, "copier", true);
+    assert_eq!(returned.consume(&broker, "in", 10).len(), 1);
+    for branch in 1..=4_u8 {
+        assert_eq!(returned.work(branch, None, branch.into()), Ok(0));
+        let outcome = if branch <= 3 { Err(XA_RBROLLBACK) } else { Ok(0) };
+        assert_eq!(returned.xa(branch, COMMIT_ONE_PHASE), outcome);
+    }
+    assert_eq!(backlog(&broker, "out"), [4]);
+}
+
+#[test]
 fn a_branch_has_the_work_of_all_its_connections() {
     let broker = TestBroker::start();
     let (first, _) = copier(&broker);

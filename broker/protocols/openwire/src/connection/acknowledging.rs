@@ -58,6 +58,7 @@ impl Connection<'_> {
         let number = self.numbers.get(&key).copied();
         if let Some(number) = number.filter(|_| !is_duplicate(ack)) {
             self.take_back_from_branch(number, ack);
+            self.note_acknowledgement(number, ack);
         }
         let window =
             number.and_then(|number| self.consumers.get_mut(&number)).map(|consumer| &mut consumer.window);

@@ -72,6 +72,9 @@ pub(super) struct Branches {
     pub(super) is_check_due: bool,
     /// The ids of the commands since a failover.
     replayed: BTreeSet<i32>,
+    /// The consumers that a failover has restored and that have acknowledged nothing since, each with the number of branches
+    /// that may still be rolled back for it.
+    unproven: BTreeMap<u64, u32>,
     /// A random number that distinguishes the connection from the client's other ones.
     connection: Option<u64>,
     is_used: bool,
@@ -122,7 +125,9 @@ impl Connection<'_> {
         let Some(id) = id.filter(|_| operation != TransactionInfo::RECOVER) else {
             return self.recover(head).await;
         };
-        self.branches.is_used = true;
+        if !std::mem::replace(&mut self.branches.is_used, true) {
+            self.note_restored_consumers();
+        }
         let xid = xid_of(id)?;
         let key = Key::Xa(xid.clone());
         if operation == TransactionInfo::BEGIN {

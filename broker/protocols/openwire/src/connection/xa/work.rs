@@ -16,7 +16,9 @@ impl Connection<'_> {
     /// Ends a session's work, and makes sure that the branch is not committed without it.
     pub(super) async fn end_work(&mut self, head: Head, key: &Key, branch: &XaBranch) -> Handled {
         let began_with = self.transactions.get(key).and_then(|known| known.membership.began_with);
-        let is_torn = began_with.is_some_and(|first| self.may_lack_acknowledgements(first, head.id));
+        let has_none = self.transactions.get(key).is_some_and(|known| known.acknowledged.is_empty());
+        let is_torn = began_with.is_some_and(|first| self.may_lack_acknowledgements(first, head.id))
+            || (has_none && self.suspect_withheld_acknowledgements());
         let Some(transaction) = self.transactions.get_mut(key) else {
             // The work may have been lost, unless the branch was rolled back before its end.
             return self.while_serving(Box::pin(branch.abandon())).await?.map(drop).map_err(failure_of);
