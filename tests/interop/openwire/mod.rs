@@ -32,3 +32,10 @@ fn clients_go_on_through_kills_and_moves() -> Result<()> {
 fn an_xa_branch_outlasts_its_brokers() -> Result<()> {
     run_suite("interop/openwire", "xa", variable("MAGNETAR_OPENWIRE").and(etcd::program()).map(drop))
 }
+
+#[test]
+fn transaction_managers_move_each_message_once_through_kills() -> Result<()> {
+    let is_full = variable("MAGNETAR_TEST_FULL")
+        .map_err(|_| "only `tests/run full` fetches the transaction managers".to_owned());
+    run_suite("interop/openwire", "jta", is_full.and(variable("MAGNETAR_JTA")).and(etcd::program()).map(drop))
+}

@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- ActiveMQ's client and broker, and the libraries that wrap the client. The jars are copied below -Dout. -->
+<!-- ActiveMQ's client and broker, the libraries that wrap the client, and transaction managers with a database. The jars are copied below -Dout. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>magnetar</groupId>
@@ -21,6 +21,18 @@
       <id>javax</id>
       <dependencies>
         <dependency><groupId>org.apache.activemq</groupId><artifactId>activemq-client</artifactId><version>5.18.3</version></dependency>
+      </dependencies>
+    </profile>
+    <profile>
+      <id>jta</id>
+      <dependencies>
+        <dependency><groupId>org.apache.activemq</groupId><artifactId>activemq-client</artifactId><version>6.3.3</version></dependency>
+        <dependency><groupId>com.atomikos</groupId><artifactId>transactions-jta</artifactId><version>6.0.0</version><classifier>jakarta</classifier></dependency>
+        <dependency><groupId>org.jboss.narayana.jta</groupId><artifactId>narayana-jta</artifactId><version>7.2.2.Final</version></dependency>
+        <dependency><groupId>org.jboss.logging</groupId><artifactId>jboss-logging</artifactId><version>3.6.1.Final</version></dependency>
+        <dependency><groupId>jakarta.transaction</groupId><artifactId>jakarta.transaction-api</artifactId><version>2.0.1</version></dependency>
+        <dependency><groupId>org.apache.derby</groupId><artifactId>derby</artifactId><version>10.16.1.1</version></dependency>
+        <dependency><groupId>org.apache.derby</groupId><artifactId>derbytools</artifactId><version>10.16.1.1</version></dependency>
       </dependencies>
     </profile>
   </profiles>

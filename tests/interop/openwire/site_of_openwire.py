@@ -28,10 +28,10 @@ def java(source, arguments="", client="jakarta"):
 class Program:
     """A Java program that answers each line of its input with one line."""
 
-    def __init__(self, stage, source="Commands.java", arguments=""):
+    def __init__(self, stage, source="Commands.java", arguments="", client="jakarta"):
         self.log = stage.folder / f"{source}.log"
-        with open(self.log, "w") as log:
-            command = ["java", *shlex.split(java(source, arguments))]
+        with open(self.log, "a") as log:
+            command = ["java", *shlex.split(java(source, arguments, client))]
             self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True)
         stage.enter_context(self.process)
         stage.callback(self.process.kill)
