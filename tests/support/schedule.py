@@ -25,8 +25,8 @@ EXTRA_JOBS_MAX = 6
 
 # The number of jobs is adjusted at this interval. It rises if more than IDLE_HIGH cores were idle, and falls below IDLE_LOW.
 ADJUST_SECONDS = 1.0
-IDLE_HIGH = 0.5
-IDLE_LOW = 0.15
+IDLE_HIGH = 0.2
+IDLE_LOW = 0.04
 
 # These tests put a cluster under steady load, and their brokers must renew short leases in time. Only one of them runs at
 # a time, and all other jobs have a lower priority.
