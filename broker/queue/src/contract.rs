@@ -156,7 +156,7 @@ pub(crate) struct Publish {
     pub attempt: Attempt,
 }
 
-/// What a publisher knows about earlier attempts to store a message.
+/// The state of a publish, which says whether its message may be stored already.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Attempt {
     /// The message has no id of its own, so an equal one is another message.
