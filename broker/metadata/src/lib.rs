@@ -18,3 +18,4 @@ pub mod records;
 pub mod scalable;
 pub mod schemas;
 pub mod secret_keys;
+pub mod sizing;
