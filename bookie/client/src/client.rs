@@ -61,6 +61,7 @@ struct Shared {
     env: Environment,
     config: ClientConfig,
     ids: Arc<LedgerIdAllocator>,
+    probes: Arc<health::Probes>,
     reused_ids: ReusedIds,
     bad_replicas: BadReplicas,
     locality: Locality,
@@ -86,7 +87,8 @@ impl Client {
         let context = Context { directory: directory.clone(), env: env.clone(), tls, load };
         let pool = Pool::new(context, config.slow);
         let ids = Arc::new(LedgerIdAllocator::new(metadata.clone(), env.clock.clone()));
-        health::spawn_latency_monitor(&pool, ids.clone());
+        let probes = Arc::new(health::Probes::new(ids.clone()));
+        health::spawn_latency_monitor(&pool, probes.clone());
         let shared = Shared {
             metadata,
             directory,
@@ -97,6 +99,7 @@ impl Client {
             env,
             config,
             ids,
+            probes,
             reused_ids: ReusedIds::default(),
             bad_replicas: BadReplicas::default(),
             locality: Locality::default(),
@@ -224,6 +227,12 @@ impl Client {
     /// does not report its space. Cancel-safe.
     pub async fn disk_space(&self, address: &str) -> Option<DiskSpace> {
         info::disk_space(self.pool().context(), address).await.ok()
+    }
+
+    /// Writes a small entry that belongs to no ledger to a bookie, and returns the time until it was durable. Returns `None`
+    /// if the write fails. Cancel-safe.
+    pub async fn write_latency(&self, bookie: &BookieId) -> Option<std::time::Duration> {
+        self.shared.probes.probe(self.pool(), bookie).await
     }
 
     /// Returns the sum of the disk space of a pool's running bookies that report it, and their number. Cancel-safe.

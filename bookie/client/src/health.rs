@@ -32,10 +32,9 @@ const PROBE_BYTES: usize = 64;
 
 /// Spawns the task that monitors bookie latency until the pool is dropped. The task sleeps while no entries
 /// are sent and no bookie is quarantined.
-pub(crate) fn spawn_latency_monitor(pool: &Pool, ids: Arc<LedgerIdAllocator>) {
+pub(crate) fn spawn_latency_monitor(pool: &Pool, probes: Arc<Probes>) {
     let clock = pool.context().env.clock.clone();
     let (weak, wake) = pool.downgrade();
-    let probes = Arc::new(Probes { ids, ledger: OnceCell::new(), next: AtomicU64::new(0) });
     tokio::spawn(async move {
         let mut windows: u32 = 0;
         loop {
@@ -90,7 +89,7 @@ fn evaluate_window(pool: &Pool, probes: &Arc<Probes>, renotify: bool) {
     }
 }
 
-struct Probes {
+pub(crate) struct Probes {
     ids: Arc<LedgerIdAllocator>,
     /// The ledger id that probes are written to. It is allocated by the first probe.
     ledger: OnceCell<LedgerId>,
@@ -98,9 +97,13 @@ struct Probes {
 }
 
 impl Probes {
+    pub(crate) fn new(ids: Arc<LedgerIdAllocator>) -> Probes {
+        Probes { ids, ledger: OnceCell::new(), next: AtomicU64::new(0) }
+    }
+
     /// Sends one add to the bookie and returns its latency. Returns `None` if the add fails or no ledger id
     /// can be allocated for it.
-    async fn probe(&self, pool: &Pool, bookie: &BookieId) -> Option<Duration> {
+    pub(crate) async fn probe(&self, pool: &Pool, bookie: &BookieId) -> Option<Duration> {
         let ledger = match self.ledger().await {
             Ok(ledger) => ledger,
             Err(error) => {

@@ -123,7 +123,9 @@ impl Limits {
 
     /// Fails with the rule that the limits break. The controller leaves such a group alone.
     pub fn check(&self) -> Result<()> {
-        anyhow::ensure!(self.min <= self.max, "a minimum and a maximum are required, in that order");
+        anyhow::ensure!(self.min <= self.max, "a minimum and a maximum that is no lower are required");
+        // Without a server, there would be no figure that asks for one.
+        anyhow::ensure!(self.min > 0 || self.max == 0, "the minimum can be 0 only if the maximum is 0 too");
         anyhow::ensure!(self.load > 0.0, "the target load must be greater than zero");
         anyhow::ensure!((1..=95).contains(&self.disk_percent), "the target disk use must be 1 to 95 percent");
         anyhow::ensure!(self.latency_ms > 0, "the target latency must be greater than zero");
@@ -144,6 +146,14 @@ impl Limits {
 }
 
 impl Group {
+    /// Returns `brokers` or `bookies`.
+    pub fn layer_name(&self) -> &'static str {
+        match self.layer {
+            Layer::Brokers => "brokers",
+            Layer::Bookies => "bookies",
+        }
+    }
+
     /// Iterates over the servers that should run.
     pub fn running(&self) -> impl DoubleEndedIterator<Item = &Server> {
         self.servers.iter().filter(|server| matches!(server.state, State::Ready | State::NotReady))

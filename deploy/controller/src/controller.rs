@@ -1,14 +1,153 @@
-//! The interface is final; the body follows.
+//! Runs the controller's rounds: it reads the figures, asks the planner, and makes the changes.
 
-pub struct Controller {}
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow};
+use magnetar_common::clock::SharedClock;
+use magnetar_ledger::Client;
+use magnetar_ledger::replication::drain;
+use magnetar_proto_bookkeeper::BookieId;
+
+use crate::backend::{Backend, Group, Server, State};
+use crate::decide::{Action, Outcome, Planner, Verdict};
+use crate::drain_facts::Facts;
+use crate::figures::{AUTHOR, Figures};
+use crate::reporter::Reporter;
+use crate::safe_to_stop;
+
+/// After reading the figures, the controller rests this many times as long. During a drain, reading them scans all ledgers.
+const REST_FACTOR: u32 = 4;
+const REST_MAX: Duration = Duration::from_secs(60);
+
+/// Keeps each group of servers at the size that its limits and its figures call for.
+pub struct Controller {
+    clock: SharedClock,
+    planner: Planner,
+    reporter: Reporter,
+    rests_until: Duration,
+    unfinished: Option<String>,
+}
 
 impl Controller {
-    pub fn new(clock: SharedClock) -> Controller {}
+    pub fn new(clock: SharedClock) -> Controller {
+        Controller {
+            reporter: Reporter::new(clock.clone()),
+            clock,
+            planner: Planner::default(),
+            rests_until: Duration::ZERO,
+            unfinished: Some("the servers have not been surveyed".to_owned()),
+        }
+    }
 
     /// Surveys the servers, reads the figures, makes at most one change to each group, logs each decision with its reason,
-    /// and stores the report. `cluster` is the reason if there is no connection to the cluster. Never fails or hangs.
-    pub async fn round(&mut self, backend: &mut impl Backend, cluster: Result<&Client, String>) {}
+    /// and stores the report. `cluster` is the reason if there is no connection to the cluster. Cancel-safe.
+    pub async fn round(&mut self, backend: &mut impl Backend, cluster: Result<&Client, String>) {
+        if self.clock.now() < self.rests_until {
+            return;
+        }
+        let fleet = match backend.survey().await {
+            Ok(fleet) => fleet,
+            Err(error) => {
+                let failure = format!("could not survey the servers: {error:#}");
+                self.reporter.note_failure(&failure);
+                self.unfinished = Some(failure);
+                self.planner = Planner::default();
+                return;
+            }
+        };
+        let began = self.clock.now();
+        let figures = match &cluster {
+            Ok(client) => Figures::read(client, &fleet).await.map_err(|error| format!("{error:#}")),
+            Err(reason) => Err(reason.clone()),
+        };
+        let now = self.clock.now();
+        if figures.is_ok() {
+            self.rests_until = now + ((now - began) * REST_FACTOR).min(REST_MAX);
+        }
+        let verdicts = self.planner.decide(now, &fleet, figures.as_ref().map_err(String::as_str));
+        let client = cluster.ok();
+        let mut outcomes = Vec::new();
+        for (group, verdict) in fleet.groups.iter().zip(verdicts) {
+            let verdict = self.carry_out(backend, client, group, verdict).await;
+            self.reporter.note(group, &verdict);
+            outcomes.push((group, verdict));
+        }
+        self.unfinished = outcomes.iter().find_map(|(group, verdict)| {
+            let is_finished = group.is_within_limits() && !matches!(verdict.outcome, Outcome::Act(_));
+            (!is_finished).then(|| format!("{} of the pool {}: {}", group.layer_name(), group.pool, verdict.explain(group)))
+        });
+        self.reporter.end_round(client.filter(|_| figures.is_ok()).map(Client::metadata_store)).await;
+    }
 
     /// Returns why the last round found a group outside its limits or in the middle of a change, if it did.
-    pub fn unfinished(&self) -> Option<&str> {}
+    pub fn unfinished(&self) -> Option<&str> {
+        self.unfinished.as_deref()
+    }
+
+    /// Makes the change that a verdict calls for, and returns the verdict that describes what has happened.
+    async fn carry_out(
+        &mut self,
+        backend: &mut impl Backend,
+        client: Option<&Client>,
+        group: &Group,
+        verdict: Verdict,
+    ) -> Verdict {
+        let Outcome::Act(action) = &verdict.outcome else { return verdict };
+        if let (Action::Drain(server), Some(client)) = (action, client) {
+            let obstacle = obstacle_to_drain(client, group, server).await;
+            if let Some(obstacle) = obstacle.unwrap_or_else(|error| Some(format!("{error:#}"))) {
+                let reason = format!("{} cannot be drained: {}", server.name, obstacle.replace('\n', " "));
+                self.planner.handle_refusal(self.clock.now(), group, reason.clone());
+                return Verdict::wait(reason);
+            }
+        }
+        match apply(backend, client, group, action).await {
+            Ok(()) => verdict,
+            Err(error) => Verdict::wait(format!("a change has failed, and is retried: {error:#}")),
+        }
+    }
+}
+
+impl Group {
+    /// Returns whether the group has an allowed size, and no server that has not left completely.
+    pub fn is_within_limits(&self) -> bool {
+        let has_leftovers = self.servers.iter().any(|server| matches!(server.state, State::Stopping | State::Stopped));
+        !has_leftovers && (self.limits.min..=self.limits.max).contains(&self.servers.len())
+    }
+}
+
+async fn apply(backend: &mut impl Backend, client: Option<&Client>, group: &Group, action: &Action) -> Result<()> {
+    let client = || client.ok_or_else(|| anyhow!("there is no connection to the cluster"));
+    match action {
+        Action::Add(count) | Action::Restart(count) => backend.grow(group, group.running().count() + count).await,
+        Action::RemoveBroker(server) | Action::Stop(server) => backend.stop(group, server).await,
+        Action::Drain(server) => Ok(drain::request_as(client()?.metadata_store(), id_of(server)?, AUTHOR).await?),
+        Action::CancelDrain(server) => Ok(drain::cancel(client()?.metadata_store(), id_of(server)?).await?),
+        // This checks once more that no ledger lists the bookie, now that it cannot take a new one.
+        Action::Forget(server) => {
+            let client = client()?;
+            Ok(drain::forget(client.metadata_store(), &client.env().clock, id_of(server)?).await?)
+        }
+        Action::DeleteData(server) => backend.delete_data(group, server).await,
+        Action::GrowVolumes(bytes) => backend.grow_volumes(group, *bytes).await,
+    }
+}
+
+/// Runs the checks of `magnetar bookie safe-to-stop` and `drain`. They scan all ledgers, so they run only before a drain.
+async fn obstacle_to_drain(client: &Client, group: &Group, server: &Server) -> Result<Option<String>> {
+    if let Some(obstacle) = safe_to_stop::obstacle(client).await? {
+        return Ok(Some(obstacle));
+    }
+    let facts = Facts::read(client.metadata_store(), &client.env().clock, id_of(server)?).await?;
+    // A retired pool is meant to take no more writes.
+    let is_blocked = facts.is_needed() || (group.limits.max > 0 && facts.stopped_writes().is_some());
+    Ok(is_blocked.then(|| {
+        let mut sentences = vec!["too few writable bookies would remain.".to_owned()];
+        sentences.extend(facts.obstacles());
+        sentences.join(" ")
+    }))
+}
+
+fn id_of(server: &Server) -> Result<&BookieId> {
+    server.bookie.as_ref().with_context(|| format!("{} has no bookie id", server.name))
 }

@@ -1,4 +1,4 @@
-//! Plans the drain of a bookie: whether other bookies can take its ledgers, and whether its pool can write without it.
+//! Predicts the drain of a bookie: whether other bookies can take its ledgers, and whether its pool can write without it.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +16,6 @@ use magnetar_ledger::replication::drain;
 use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use serde_json::Map;
-
-use crate::plan::Plan;
 
 /// The ensemble size of a broker without flags. It applies while the cluster has no ledger that shows another one.
 const ENSEMBLE_DEFAULT: usize = 3;
@@ -46,6 +44,7 @@ pub struct Facts {
     shortages: BTreeMap<String, Shortage>,
 }
 
+#[derive(Clone, Copy)]
 struct Shortage {
     needed: usize,
     usable: usize,
@@ -209,44 +208,64 @@ impl Facts {
         obstacles
     }
 
-    /// Returns the reason why the drain must not begin: it would make a bookie read-only that the ledgers cannot do without.
-    pub fn refusal(&self, bookie: &BookieId) -> Option<String> {
+    /// Returns how many bookies a ledger needs and how many would remain, if those are too few.
+    fn shortfall(&self) -> Option<Shortage> {
         let needed =
             self.own_ensemble.max(self.open_ensemble.unwrap_or(0)).max(self.wide_policies.widest as usize);
-        let (needed, remaining) = match self.shortages.values().next() {
-            Some(shortage) if needed <= self.remaining => (shortage.needed, shortage.usable),
-            _ => (needed, self.remaining),
-        };
-        let place = self.place();
-        (self.is_writable && needed > remaining).then(|| {
-            let reason = format!(
-                "bookie {bookie} was not drained, because a ledger needs {needed} writable bookies and {remaining} would \
-                 remain{place}; start another bookie first, or use --force to make it read-only anyway"
-            );
-            [vec![reason], self.obstacles()].concat().join("\n")
-        })
+        if needed > self.remaining {
+            return Some(Shortage { needed, usable: self.remaining });
+        }
+        self.shortages.values().next().copied()
     }
 
-    pub fn plan(&self, bookie: &BookieId) -> Plan {
-        let remaining = self.remaining;
-        let mut plan = Plan::with_effect(format!(
-            "Bookie {bookie} is read-only while its {} ledgers are copied to the {remaining} other writable bookies{}.",
-            count(self.ledgers),
+    /// Returns whether ledgers cannot do without the bookie.
+    pub fn is_needed(&self) -> bool {
+        self.shortfall().is_some()
+    }
+
+    /// Returns the reason why the drain must not begin: it would make a bookie read-only that the ledgers cannot do without.
+    pub fn refusal(&self, bookie: &BookieId) -> Option<String> {
+        let Shortage { needed, usable } = self.shortfall().filter(|_| self.is_writable)?;
+        let reason = format!(
+            "bookie {bookie} was not drained, because a ledger needs {needed} writable bookies and {usable} would \
+             remain{}; start another bookie first, or use --force to make it read-only anyway",
             self.place()
-        ));
+        );
+        Some([vec![reason], self.obstacles()].concat().join("\n"))
+    }
+
+    /// Returns a sentence that says what the drain does.
+    pub fn effect(&self, bookie: &BookieId) -> String {
+        format!(
+            "Bookie {bookie} is read-only while its {} ledgers are copied to the {} other writable bookies{}.",
+            count(self.ledgers),
+            self.remaining,
+            self.place()
+        )
+    }
+
+    /// Returns a sentence about the topics that would accept no message during the drain, if there are any.
+    pub fn stopped_writes(&self) -> Option<String> {
         let needed = self.any_ensemble.unwrap_or(ENSEMBLE_DEFAULT).max(self.wide_policies.widest as usize);
-        if self.is_writable && needed > remaining {
-            plan.stop_writes(format!(
-                "Topics whose ledgers need {needed} bookies accept no message until a bookie is added."
-            ));
-        } else if self.is_writable && !self.shortages.is_empty() {
-            plan.stop_writes("Some namespaces accept no message until they get another bookie.".to_owned());
+        if !self.is_writable {
+            None
+        } else if needed > self.remaining {
+            Some(format!("Topics whose ledgers need {needed} bookies accept no message until a bookie is added."))
+        } else if !self.shortages.is_empty() {
+            Some("Some namespaces accept no message until they get another bookie.".to_owned())
+        } else {
+            None
         }
-        if self.own_ensemble > remaining {
-            plan.warnings.push("The drain cannot finish until a bookie is added.".to_owned());
+    }
+
+    /// Returns sentences about everything else that an operator should know before the drain.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if self.own_ensemble > self.remaining {
+            warnings.push("The drain cannot finish until a bookie is added.".to_owned());
         }
-        plan.warnings.extend(self.obstacles());
-        plan
+        warnings.extend(self.obstacles());
+        warnings
     }
 
     /// Returns the words that name the bookie's pool, unless it is the default one.
@@ -264,9 +283,9 @@ mod tests {
         let bookie = BookieId::new("b:1").unwrap();
         let mut facts = Facts { is_writable: true, remaining: 4, ..Facts::default() };
         facts.wide_policies.add("acme", "namespace acme/shop".to_owned(), 5);
-        assert!(facts.refusal(&bookie).is_some() && facts.plan(&bookie).stops_writes);
+        assert!(facts.refusal(&bookie).is_some() && facts.stopped_writes().is_some());
         facts.wide_ledgers.add("old", "topic persistent://old/ns/t".to_owned(), 5);
-        for text in [facts.refusal(&bookie).unwrap(), facts.plan(&bookie).warnings.concat()] {
+        for text in [facts.refusal(&bookie).unwrap(), facts.warnings().concat()] {
             for words in
                 ["tenant acme (namespace acme/shop", "--max-replicas", "persistent://old/ns/t with 5"]
             {
@@ -287,15 +306,15 @@ mod tests {
             refusal.contains("needs 3 writable bookies and 2 would") && refusal.contains("gold/app"),
             "{refusal}"
         );
-        assert!(facts.plan(&bookie).stops_writes);
+        assert!(facts.stopped_writes().is_some());
     }
 
     #[test]
     fn a_drain_is_refused_only_if_it_takes_a_writable_bookie_that_ledgers_need() {
         let bookie = BookieId::new("b:1").unwrap();
         let outcome = |facts: Facts| {
-            let plan = facts.plan(&bookie);
-            (facts.refusal(&bookie).is_some(), plan.stops_writes, plan.is_harmful())
+            let stops_writes = facts.stopped_writes().is_some();
+            (facts.refusal(&bookie).is_some(), stops_writes, stops_writes || !facts.warnings().is_empty())
         };
         let used = || Facts {
             is_writable: true,

@@ -9,6 +9,7 @@ mod controller;
 mod decide;
 pub mod drain_facts;
 mod figures;
+mod reporter;
 pub mod safe_to_stop;
 
 pub use backend::{Backend, Fleet, Group, Limits, Server, State, Volumes};

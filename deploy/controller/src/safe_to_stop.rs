@@ -1,6 +1,6 @@
 //! Decides whether a cluster can spare one bookie for a restart.
 //!
-//! `magnetar bookie safe-to-stop` and the rollout on Kubernetes call this module. It changes nothing.
+//! `magnetar bookie safe-to-stop` and the controller call this module. It changes nothing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,6 @@ use magnetar_ledger::placement::Isolation;
 use magnetar_ledger::replication::census;
 use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
 use parking_lot::Mutex;
-use tokio::net::TcpStream;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -84,7 +83,11 @@ pub async fn obstacle(client: &Client) -> Result<Option<String>, MetadataError> 
 
 /// Returns whether a bookie is running. A refusal counts as a response, because the caller may lack its certificate.
 async fn responds(client: &Client, address: String) -> bool {
-    let ask =
-        async { client.disk_space(&address).await.is_some() || TcpStream::connect(&address).await.is_ok() };
-    tokio::time::timeout(RESPONSE_TIMEOUT, ask).await.unwrap_or(false)
+    let env = client.env();
+    let ask = async { client.disk_space(&address).await.is_some() || env.network.connect(&address).await.is_ok() };
+    tokio::select! {
+        biased;
+        has_responded = ask => has_responded,
+        () = env.clock.sleep(RESPONSE_TIMEOUT) => false,
+    }
 }

@@ -25,7 +25,18 @@ const EXAMPLES: usize = 10;
 /// Requests that a bookie be drained: it becomes read-only, and its replicas are copied to other bookies.
 /// Idempotent.
 pub async fn request(store: &SharedMetadata, bookie: &BookieId) -> Result<(), MetadataError> {
-    store.put(&layout::draining(bookie), bytes::Bytes::new(), Expect::Any).await.map(drop)
+    request_as(store, bookie, "").await
+}
+
+/// Works like [`request`], and records a name by which the author recognises its own request.
+pub async fn request_as(store: &SharedMetadata, bookie: &BookieId, author: &str) -> Result<(), MetadataError> {
+    store.put(&layout::draining(bookie), author.to_owned().into(), Expect::Any).await.map(drop)
+}
+
+/// Returns the author of a bookie's drain request, which is empty for an operator, or `None` if there is no request.
+pub async fn author(store: &SharedMetadata, bookie: &BookieId) -> Result<Option<String>, MetadataError> {
+    let request = store.get(&layout::draining(bookie)).await?;
+    Ok(request.map(|request| String::from_utf8_lossy(&request.bytes).into_owned()))
 }
 
 /// Cancels the request to drain a bookie. Replicas that were already moved stay on their new bookies.

@@ -32,7 +32,7 @@ impl Condition {
         serde_json::from_str(record.protocols.get(Self::ANNOUNCEMENT)?).ok()
     }
 
-    fn is_connected(&self) -> bool {
+    pub fn is_connected(&self) -> bool {
         !(self.lacks_metadata || self.lacks_bookies || self.lacks_brokers)
     }
 }

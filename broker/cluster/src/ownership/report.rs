@@ -23,22 +23,30 @@ const STATS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The load that is currently stored in this broker's registration.
 struct RegisteredLoad {
     load: f64,
+    bundles: u64,
     /// The time of the last update, or `None` if the load is still that of the initial registration.
     at: Option<Duration>,
 }
 
 impl RegisteredLoad {
-    /// Minimum relative change of the load that triggers an update. The change must also be at least
-    /// `CHANGE_MIN`, the load of two unused bundles.
-    const RELATIVE_CHANGE_MIN: f64 = 0.25;
-    const CHANGE_MIN: f64 = 2.0 * BUNDLE_LOAD;
-    /// Minimum interval between updates of the registration, however much the load changes.
-    const UPDATE_INTERVAL_MIN: Duration = Duration::from_secs(30);
+    /// Each row has an age of the registration, the fraction of the greater load that must have changed for an update at
+    /// that age, and the least such change. The controller sizes the pools by these loads, so none may stay wrong for long.
+    const UPDATES: [(Duration, f64, f64); 3] = [
+        (Duration::from_secs(10), 0.5, 2.0 * BUNDLE_LOAD),
+        (Duration::from_secs(30), 0.2, BUNDLE_LOAD),
+        (Duration::from_secs(60), 0.05, BUNDLE_LOAD / 2.0),
+    ];
 
-    fn is_due(&self, now: Duration, load: f64) -> bool {
-        let is_interval_over = self.at.is_none_or(|at| now.saturating_sub(at) >= Self::UPDATE_INTERVAL_MIN);
-        is_interval_over
-            && (load - self.load).abs() >= (self.load * Self::RELATIVE_CHANGE_MIN).max(Self::CHANGE_MIN)
+    /// The loads are also compared without the bundles' nominal load, which would hide a change of the traffic.
+    fn is_due(&self, now: Duration, load: f64, bundles: u64) -> bool {
+        let age = self.at.map_or(Duration::MAX, |at| now.saturating_sub(at));
+        let work = |load: f64, bundles: u64| load - bundles as f64 * BUNDLE_LOAD;
+        let has_changed = |before: f64, after: f64| {
+            Self::UPDATES.iter().any(|(age_min, fraction, change_min)| {
+                age >= *age_min && (after - before).abs() >= (before.max(after) * fraction).max(*change_min)
+            })
+        };
+        has_changed(self.load, load) || has_changed(work(self.load, self.bundles), work(load, bundles))
     }
 }
 
@@ -46,7 +54,7 @@ impl Cluster {
     /// Measures the load periodically until the broker drains or stops. A failed update of the summary is
     /// retried after the next measurement.
     pub(super) async fn keep_reporting(self: Arc<Self>) {
-        let mut registered = RegisteredLoad { load: 0.0, at: None };
+        let mut registered = RegisteredLoad { load: 0.0, bundles: 0, at: None };
         let mut cpu = CpuUse::default();
         loop {
             tokio::select! {
@@ -60,14 +68,15 @@ impl Cluster {
                 share_cpu(cpu.sample(now, spent), &mut report.last_stats);
             }
             let load = report.load();
+            let bundles = report.num_bundles;
             *self.reported.lock() = report;
             let Some(lease) = *self.session.borrow() else { continue };
             if self.draining.is_triggered() {
                 return;
             }
-            if registered.is_due(now, load) {
+            if registered.is_due(now, load, bundles) {
                 match self.announce(lease).await {
-                    Ok(()) => registered = RegisteredLoad { load, at: Some(now) },
+                    Ok(()) => registered = RegisteredLoad { load, bundles, at: Some(now) },
                     Err(error) => {
                         tracing::debug!(%error, "could not update the load in this broker's registration; retrying after the next \
                          measurement")
@@ -130,14 +139,20 @@ mod tests {
     #[test]
     fn only_a_load_that_has_changed_noticeably_is_registered_and_not_often() {
         let second = Duration::from_secs;
-        let new = RegisteredLoad { load: 0.0, at: None };
-        assert!(!new.is_due(second(5), 1.0));
-        assert!(new.is_due(second(5), 4.0), "the first bundles");
-        let registered = RegisteredLoad { load: 200.0, at: Some(second(5)) };
-        for (at, load, due) in
-            [(1_000, 240.0, false), (10, 400.0, false), (35, 400.0, true), (35, 100.0, true)]
-        {
-            assert_eq!(registered.is_due(second(at), load), due, "{load} after {at} s");
+        let new = RegisteredLoad { load: 0.0, bundles: 0, at: None };
+        assert!(!new.is_due(second(5), 0.0, 0));
+        assert!(new.is_due(second(5), 4.0, 4), "the first bundles");
+        let registered = RegisteredLoad { load: 200.0, bundles: 100, at: Some(second(0)) };
+        for (at, load, due) in [
+            (1_000, 204.0, false),
+            (5, 900.0, false),
+            (10, 300.0, true),
+            (10, 240.0, false),
+            (30, 240.0, true),
+            (30, 190.0, false),
+            (60, 190.0, true),
+        ] {
+            assert_eq!(registered.is_due(second(at), load, 100), due, "{load} after {at} s");
         }
     }
 }

@@ -3,4 +3,3 @@
 pub mod drain_plan;
 pub mod drain_progress;
 pub mod rollout;
-pub mod safe_to_stop;

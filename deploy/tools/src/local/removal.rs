@@ -1,12 +1,12 @@
 //! Removes a broker or a bookie from a local cluster without losing a message.
 
 use anyhow::{Context, Result, ensure};
+use magnetar_controller::drain_facts::Facts;
 use magnetar_ledger::replication::drain;
 
 use super::layout::{Layout, Member, Role};
 use super::{Cluster, bookie_id, process};
-use crate::bookies::drain_plan::Facts;
-use crate::bookies::drain_progress;
+use crate::bookies::{drain_plan, drain_progress};
 use crate::output;
 use crate::plan::{Approval, Plan};
 use crate::signals::StopSignals;
@@ -65,7 +65,7 @@ impl Cluster {
         let store = self.connect(layout).await?;
         self.check_running(name)?;
         let facts = Facts::read(&store, clock, &id).await?;
-        let mut plan = facts.plan(&id);
+        let mut plan = drain_plan::of(&facts, &id);
         ensure!(
             facts.refusal(&id).is_none() && !plan.stops_writes,
             "{name} was not removed, because too few writable bookies would remain; run `magnetar local add bookie` first{}",

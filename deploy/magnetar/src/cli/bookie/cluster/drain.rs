@@ -2,11 +2,11 @@
 
 use std::process::ExitCode;
 
+use magnetar_controller::drain_facts::Facts;
 use magnetar_ledger::replication::drain;
 use magnetar_ledger::replication::names;
 use magnetar_proto_bookkeeper::BookieId;
-use magnetar_tools::bookies::drain_plan::Facts;
-use magnetar_tools::bookies::drain_progress;
+use magnetar_tools::bookies::{drain_plan, drain_progress};
 use magnetar_tools::plan::PlanFlags;
 
 use super::{connect, print_line};
@@ -51,7 +51,7 @@ pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> 
     if let Some(reason) = facts.refusal(&bookie).filter(|_| !args.force) {
         anyhow::bail!(reason);
     }
-    if !args.plan.approval().review(&facts.plan(&bookie)).await? {
+    if !args.plan.approval().review(&drain_plan::of(&facts, &bookie)).await? {
         return Ok(ExitCode::SUCCESS);
     }
     drain::request(&store, &bookie).await?;
