@@ -330,7 +330,8 @@ impl Client {
         &self.shared.pool
     }
 
-    pub(crate) fn env(&self) -> &Environment {
+    /// Returns the clock and the network that the client uses.
+    pub fn env(&self) -> &Environment {
         &self.shared.env
     }
 }

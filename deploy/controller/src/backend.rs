@@ -126,7 +126,10 @@ impl Limits {
         anyhow::ensure!(self.min <= self.max, "a minimum and a maximum that is no lower are required");
         // Without a server, there would be no figure that asks for one.
         anyhow::ensure!(self.min > 0 || self.max == 0, "the minimum can be 0 only if the maximum is 0 too");
-        anyhow::ensure!(self.load > 0.0, "the target load must be greater than zero");
+        anyhow::ensure!(
+            self.load > 0.0 && self.load.is_finite(),
+            "the target load must be greater than zero"
+        );
         anyhow::ensure!((1..=95).contains(&self.disk_percent), "the target disk use must be 1 to 95 percent");
         anyhow::ensure!(self.latency_ms > 0, "the target latency must be greater than zero");
         Ok(())

@@ -74,7 +74,9 @@ impl Controller {
         }
         self.unfinished = outcomes.iter().find_map(|(group, verdict)| {
             let is_finished = group.is_within_limits() && !matches!(verdict.outcome, Outcome::Act(_));
-            (!is_finished).then(|| format!("{} of the pool {}: {}", group.layer_name(), group.pool, verdict.explain(group)))
+            (!is_finished).then(|| {
+                format!("{} of the pool {}: {}", group.layer_name(), group.pool, verdict.explain(group))
+            })
         });
         self.reporter.end_round(client.filter(|_| figures.is_ok()).map(Client::metadata_store)).await;
     }
@@ -111,17 +113,27 @@ impl Controller {
 impl Group {
     /// Returns whether the group has an allowed size, and no server that has not left completely.
     pub fn is_within_limits(&self) -> bool {
-        let has_leftovers = self.servers.iter().any(|server| matches!(server.state, State::Stopping | State::Stopped));
+        let has_leftovers =
+            self.servers.iter().any(|server| matches!(server.state, State::Stopping | State::Stopped));
         !has_leftovers && (self.limits.min..=self.limits.max).contains(&self.servers.len())
     }
 }
 
-async fn apply(backend: &mut impl Backend, client: Option<&Client>, group: &Group, action: &Action) -> Result<()> {
+async fn apply(
+    backend: &mut impl Backend,
+    client: Option<&Client>,
+    group: &Group,
+    action: &Action,
+) -> Result<()> {
     let client = || client.ok_or_else(|| anyhow!("there is no connection to the cluster"));
     match action {
-        Action::Add(count) | Action::Restart(count) => backend.grow(group, group.running().count() + count).await,
+        Action::Add(count) | Action::Restart(count) => {
+            backend.grow(group, group.running().count() + count).await
+        }
         Action::RemoveBroker(server) | Action::Stop(server) => backend.stop(group, server).await,
-        Action::Drain(server) => Ok(drain::request_as(client()?.metadata_store(), id_of(server)?, AUTHOR).await?),
+        Action::Drain(server) => {
+            Ok(drain::request_as(client()?.metadata_store(), id_of(server)?, AUTHOR).await?)
+        }
         Action::CancelDrain(server) => Ok(drain::cancel(client()?.metadata_store(), id_of(server)?).await?),
         // This checks once more that no ledger lists the bookie, now that it cannot take a new one.
         Action::Forget(server) => {

@@ -250,7 +250,9 @@ impl Facts {
         if !self.is_writable {
             None
         } else if needed > self.remaining {
-            Some(format!("Topics whose ledgers need {needed} bookies accept no message until a bookie is added."))
+            Some(format!(
+                "Topics whose ledgers need {needed} bookies accept no message until a bookie is added."
+            ))
         } else if !self.shortages.is_empty() {
             Some("Some namespaces accept no message until they get another bookie.".to_owned())
         } else {

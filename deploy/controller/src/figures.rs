@@ -86,7 +86,8 @@ impl Figures {
             let load = record.load() - record.num_bundles as f64 * BUNDLE_LOAD;
             self.broker_loads.entry(record.pool()).or_default().push(load.max(0.0));
             if Condition::of(&record).is_some_and(|condition| !condition.is_connected()) {
-                self.fault = Some(format!("broker {} cannot reach other servers", printable(&record.broker_id)));
+                self.fault =
+                    Some(format!("broker {} cannot reach other servers", printable(&record.broker_id)));
             }
         }
         Ok(())

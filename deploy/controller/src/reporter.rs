@@ -110,12 +110,16 @@ impl Reporter {
                 self.has_news = false;
                 self.written_at = Some(now);
             }
-            Err(error) => tracing::warn!(%error, "could not store the controller's report; the next round retries"),
+            Err(error) => {
+                tracing::warn!(%error, "could not store the controller's report; the next round retries")
+            }
         }
     }
 }
 
 /// Iterates over the words of a sentence that are neither numbers nor units.
 fn words(sentence: &str) -> impl Iterator<Item = &str> {
-    sentence.split(' ').filter(|word| word.len() > 3 && !word.starts_with(|first: char| first.is_ascii_digit()))
+    sentence
+        .split(' ')
+        .filter(|word| word.len() > 3 && !word.starts_with(|first: char| first.is_ascii_digit()))
 }

@@ -84,7 +84,8 @@ pub async fn obstacle(client: &Client) -> Result<Option<String>, MetadataError> 
 /// Returns whether a bookie is running. A refusal counts as a response, because the caller may lack its certificate.
 async fn responds(client: &Client, address: String) -> bool {
     let env = client.env();
-    let ask = async { client.disk_space(&address).await.is_some() || env.network.connect(&address).await.is_ok() };
+    let ask =
+        async { client.disk_space(&address).await.is_some() || env.network.connect(&address).await.is_ok() };
     tokio::select! {
         biased;
         has_responded = ask => has_responded,

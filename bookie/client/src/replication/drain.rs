@@ -29,7 +29,11 @@ pub async fn request(store: &SharedMetadata, bookie: &BookieId) -> Result<(), Me
 }
 
 /// Works like [`request`], and records a name by which the author recognises its own request.
-pub async fn request_as(store: &SharedMetadata, bookie: &BookieId, author: &str) -> Result<(), MetadataError> {
+pub async fn request_as(
+    store: &SharedMetadata,
+    bookie: &BookieId,
+    author: &str,
+) -> Result<(), MetadataError> {
     store.put(&layout::draining(bookie), author.to_owned().into(), Expect::Any).await.map(drop)
 }
 

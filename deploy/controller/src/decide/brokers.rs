@@ -22,7 +22,9 @@ pub(super) fn decide(situation: &Situation<'_>, trend: &mut Trend) -> Verdict {
     if let Some(trouble) = situation.trouble {
         return Verdict::wait(trouble.to_owned());
     }
-    let Some(last) = group.running().next_back() else { return Verdict::keep("the pool is retired".to_owned()) };
+    let Some(last) = group.running().next_back() else {
+        return Verdict::keep("the pool is retired".to_owned());
+    };
     if situation.is_above_maximum() {
         return Verdict::act(Action::RemoveBroker(last.clone()), situation.excess_reason());
     }
@@ -31,7 +33,8 @@ pub(super) fn decide(situation: &Situation<'_>, trend: &mut Trend) -> Verdict {
     let loads = situation.figures.broker_loads.get(&group.pool).map_or(&[][..], Vec::as_slice);
     let total: f64 = loads.iter().sum();
     let mean = total / loads.len() as f64;
-    let reason = format!("the mean load of {} brokers is {mean:.1}, with a target of {}", loads.len(), limits.load);
+    let reason =
+        format!("the mean load of {} brokers is {mean:.1}, with a target of {}", loads.len(), limits.load);
     if limits.min == limits.max {
         return Verdict::keep(format!("the size is fixed; the mean load is {mean:.1}"));
     }

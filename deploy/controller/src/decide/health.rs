@@ -33,8 +33,9 @@ pub(super) fn of_group(group: &Group, figures: &Figures) -> Option<String> {
         Layer::Brokers => {
             let registered = figures.broker_loads.get(&group.pool).map_or(0, Vec::len);
             let running = group.running().count();
-            (registered < running)
-                .then(|| format!("only {registered} of {running} brokers are registered in the pool {}", group.pool))
+            (registered < running).then(|| {
+                format!("only {registered} of {running} brokers are registered in the pool {}", group.pool)
+            })
         }
         Layer::Bookies => {
             let mut members = figures.bookies.iter().filter(|(_, bookie)| bookie.pool == group.pool);

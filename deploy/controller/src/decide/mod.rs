@@ -75,7 +75,12 @@ pub(crate) struct Planner {
 
 impl Planner {
     /// Returns a verdict for each group of the fleet, in the same order. `figures` is the reason if they cannot be read.
-    pub(crate) fn decide(&mut self, now: Duration, fleet: &Fleet, figures: Result<&Figures, &str>) -> Vec<Verdict> {
+    pub(crate) fn decide(
+        &mut self,
+        now: Duration,
+        fleet: &Fleet,
+        figures: Result<&Figures, &str>,
+    ) -> Vec<Verdict> {
         let mut trouble = figures.ok().and_then(|figures| health::of_cluster(fleet, figures));
         let knows_the_fleet = figures.is_ok_and(|figures| health::knows_the_fleet(fleet, figures));
         let mut earlier = std::mem::take(&mut self.trends);

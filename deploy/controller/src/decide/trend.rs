@@ -61,7 +61,12 @@ impl Trend {
     /// Starts the measurements afresh if the group's size has changed.
     pub(super) fn begin_round(&mut self, size: usize) {
         if size != self.size {
-            *self = Trend { size, last_removal: self.last_removal, doublings: self.doublings, ..Trend::default() };
+            *self = Trend {
+                size,
+                last_removal: self.last_removal,
+                doublings: self.doublings,
+                ..Trend::default()
+            };
         }
         for streak in [&mut self.shortage, &mut self.slowness, &mut self.surplus] {
             streak.begin_round();
@@ -129,7 +134,12 @@ impl Trend {
 
     /// Returns the bytes per second by which the pool's data has grown during the last `window`, or 0 before a whole one
     /// was seen. It goes by the median bookie, because data that moves to a new bookie is no growth.
-    pub(super) fn note_disk_use(&mut self, now: Duration, used: BTreeMap<BookieId, u64>, window: Duration) -> f64 {
+    pub(super) fn note_disk_use(
+        &mut self,
+        now: Duration,
+        used: BTreeMap<BookieId, u64>,
+        window: Duration,
+    ) -> f64 {
         if self.disk_use.back().is_some_and(|(_, last)| !last.keys().eq(used.keys())) {
             self.disk_use.clear();
         }
@@ -141,7 +151,8 @@ impl Trend {
             && now > *at
             && now - *at >= window
         {
-            let increases = used.values().zip(before.values()).map(|(now, before)| now.saturating_sub(*before));
+            let increases =
+                used.values().zip(before.values()).map(|(now, before)| now.saturating_sub(*before));
             rate = median(increases).unwrap_or(0) as f64 * used.len() as f64 / (now - *at).as_secs_f64();
         }
         if self.disk_use.back().is_none_or(|(at, _)| now.saturating_sub(*at) >= window / GROWTH_SAMPLES) {

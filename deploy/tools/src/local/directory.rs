@@ -1,7 +1,7 @@
 //! Reads and writes the directory of a local cluster.
 //!
 //! ```text
-//! cluster.json     the members, their ports and their settings
+//! cluster.json     the members, their ports, their settings and their limits
 //! LOCK             flock'ed while a command changes the cluster
 //! etcd/            etcd's data
 //! bookie-N/        a bookie's journal/ and ledgers/
@@ -35,6 +35,10 @@ impl Directory {
     pub(super) fn new(path: &Path) -> Result<Self> {
         let path = std::path::absolute(path).with_context(|| format!("--dir {}", path.display()))?;
         Ok(Self { path })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
     }
 
     pub(super) fn create(&self) -> Result<()> {

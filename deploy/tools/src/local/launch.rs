@@ -26,6 +26,8 @@ const CAUSE_CHARS_MAX: usize = 600;
 /// A drain waits this long for the writer of an open ledger, and the topics of a trial are often idle.
 const GRACE_SECONDS: &str = "2";
 const GRACE_VARIABLE: &str = "MAGNETAR_BOOKIE_OPEN_LEDGER_GRACE";
+const SETTING_PREFIXES: [&str; 5] =
+    ["MAGNETAR_BROKER_", "MAGNETAR_BOOKIE_", "MAGNETAR_STANDALONE_", "MAGNETAR_TLS_", "MAGNETAR_CREDENTIALS"];
 
 /// A process that this command has started.
 struct Started {
@@ -79,6 +81,10 @@ pub(super) async fn start(
             }
         }
     }
+    // The controller outlives the servers that it starts, which would otherwise remain as zombies.
+    for Started { mut child, .. } in started {
+        std::thread::spawn(move || child.wait());
+    }
     outcome
 }
 
@@ -115,6 +121,18 @@ fn command(directory: &Directory, layout: &Layout, member: &Member) -> Result<Co
         return Ok(etcd::command(&program, member, &data, super::folder(layout)?.as_ref()));
     }
     let mut command = Command::new(std::env::current_exe().context("cannot find this program's own file")?);
+    // A server refuses to start with security settings that are meant for another role or for the command line, and the
+    // controller would hand them on.
+    for (name, _) in std::env::vars_os() {
+        let is_setting = SETTING_PREFIXES.iter().any(|prefix| name.to_string_lossy().starts_with(prefix));
+        if is_setting && name != GRACE_VARIABLE {
+            command.env_remove(name);
+        }
+    }
+    if role == Role::Controller {
+        command.args(["local", "control", "--dir"]).arg(directory.path()).env_remove(GRACE_VARIABLE);
+        return Ok(command);
+    }
     command.args([&role.to_string(), "--metadata", &layout.metadata_url(), "--bind", "127.0.0.1"]);
     for (purpose, port) in &member.ports {
         let flag = if purpose == "bookie" { "--port".to_owned() } else { format!("--{purpose}-port") };
@@ -130,22 +148,6 @@ fn command(directory: &Directory, layout: &Layout, member: &Member) -> Result<Co
     if role == Role::Bookie {
         command.arg("--journal-dir").arg(data.join("journal")).arg("--ledger-dir").arg(data.join("ledgers"));
         command.env(GRACE_VARIABLE, GRACE_SECONDS);
-    }
-    // A server refuses to start with security settings that are meant for another role or for the command line.
-    for (name, _) in std::env::vars_os() {
-        if [
-            "MAGNETAR_BROKER_",
-            "MAGNETAR_BOOKIE_",
-            "MAGNETAR_STANDALONE_",
-            "MAGNETAR_TLS_",
-            "MAGNETAR_CREDENTIALS",
-        ]
-        .iter()
-        .any(|prefix| name.to_string_lossy().starts_with(prefix))
-            && name != GRACE_VARIABLE
-        {
-            command.env_remove(name);
-        }
     }
     let own = format!("MAGNETAR_{role}_").to_uppercase();
     command.envs(layout.settings.iter().filter(|(name, _)| name.starts_with(&own)));
@@ -175,7 +177,9 @@ async fn wait_until_ready(directory: &Directory, process: &mut Started) -> Resul
         }
         let is_ready = match name.role {
             Role::Etcd => etcd::is_ready(&text_from(&log, process.log_offset)),
-            Role::Bookie | Role::Broker => text_from(&directory.file(name, "out"), 0).contains(" ready "),
+            Role::Bookie | Role::Broker | Role::Controller => {
+                text_from(&directory.file(name, "out"), 0).contains(" ready ")
+            }
         };
         if is_ready {
             return Ok(());

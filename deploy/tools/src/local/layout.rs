@@ -9,6 +9,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use magnetar_common::pools::PoolName;
+use magnetar_controller::Limits;
 use serde::{Deserialize, Serialize};
 
 pub(super) const VERSION: u32 = 1;
@@ -49,6 +50,9 @@ const TLS_PORTS: [TlsPort; 6] = [
 const FIXED_PORTS: u16 = 20;
 
 const SETTING_PREFIXES: [&str; 2] = ["MAGNETAR_BROKER_", "MAGNETAR_BOOKIE_"];
+/// Only closed ledgers are moved or deleted, so small bookies need short ledgers, and must free their space soon.
+const SMALL_DISK_SETTINGS: [(&str, &str); 2] =
+    [("MAGNETAR_BROKER_LEDGER_AGE_MAX", "5s"), ("MAGNETAR_BOOKIE_GC_GRACE", "1s")];
 
 /// The kinds of processes, in the order in which they start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
@@ -60,6 +64,25 @@ pub enum Role {
     Bookie,
     /// A server for clients, which owns topics
     Broker,
+    #[value(skip)]
+    Controller,
+}
+
+/// A change that the controller has begun to make to a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Phase {
+    Starting,
+    /// The member must not run. A bookie stays in this phase until its data is deleted.
+    Stopped,
+}
+
+/// The limits within which the controller keeps a pool's brokers or bookies.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Sizing {
+    pub(super) role: Role,
+    pub(super) pool: PoolName,
+    pub(super) limits: Limits,
 }
 
 /// The name of a process, such as `broker-2`.
@@ -78,6 +101,8 @@ pub(super) struct Member {
     /// The server's `--pool`, if it was added with one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) pool: Option<PoolName>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) phase: Option<Phase>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -94,19 +119,31 @@ pub(super) struct Layout {
     pub(super) settings: BTreeMap<String, String>,
     /// The members, sorted by name.
     pub(super) members: Vec<Member>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) sizing: Vec<Sizing>,
 }
 
 impl Name {
     pub(super) const ETCD: Name = Name { role: Role::Etcd, number: 1 };
+    pub(super) const CONTROLLER: Name = Name { role: Role::Controller, number: 1 };
 
     /// Returns every name that a process can have, in the order in which they start.
     pub(super) fn all() -> Vec<Name> {
         let of = |role| (1..=MEMBERS_MAX).map(move |number| Name { role, number });
-        [Name::ETCD].into_iter().chain(of(Role::Bookie)).chain(of(Role::Broker)).collect()
+        [Name::ETCD]
+            .into_iter()
+            .chain(of(Role::Bookie))
+            .chain(of(Role::Broker))
+            .chain([Name::CONTROLLER])
+            .collect()
     }
 }
 
 impl Member {
+    pub(super) fn pool(&self) -> PoolName {
+        self.pool.clone().unwrap_or_default()
+    }
+
     /// Returns the address for a purpose that every member of its role has.
     pub(super) fn address(&self, purpose: &str) -> String {
         format!("127.0.0.1:{}", self.ports.get(purpose).copied().unwrap_or_default())
@@ -119,6 +156,7 @@ impl Member {
             Role::Etcd => format!("metadata=etcd://{}", self.address("client")),
             Role::Bookie => format!("bookie={} {http}", self.address("bookie")),
             Role::Broker => format!("broker=pulsar://{} {http}", self.address("broker")),
+            Role::Controller => "-".to_owned(),
         }
     }
 
@@ -139,6 +177,7 @@ impl Layout {
             etcd: None,
             settings: BTreeMap::new(),
             members: Vec::new(),
+            sizing: Vec::new(),
         };
         for (role, count) in [(Role::Etcd, 1), (Role::Bookie, 4), (Role::Broker, 2)] {
             for _ in 0..count {
@@ -163,6 +202,14 @@ impl Layout {
     pub(super) fn set_credentials(&mut self, folder: &str) {
         for prefix in SETTING_PREFIXES {
             self.settings.insert(format!("{prefix}CREDENTIALS"), folder.to_owned());
+        }
+    }
+
+    /// Gives each bookie this many bytes of the disk.
+    pub(super) fn set_bookie_capacity(&mut self, bytes: u64) {
+        self.settings.insert("MAGNETAR_BOOKIE_CAPACITY".to_owned(), bytes.to_string());
+        for (name, value) in SMALL_DISK_SETTINGS {
+            self.settings.entry(name.to_owned()).or_insert_with(|| value.to_owned());
         }
     }
 
@@ -206,12 +253,17 @@ impl Layout {
         let number = number.with_context(|| format!("a local cluster has at most {MEMBERS_MAX} {role}s"))?;
         let name = Name { role, number };
         let index = self.members.partition_point(|member| member.name < name);
-        self.members.insert(index, Member { name, ports: BTreeMap::new(), pool: None });
+        self.members.insert(index, Member { name, ports: BTreeMap::new(), pool: None, phase: None });
         for (purpose, usual, offset) in self.port_choices(name) {
             let port = self.choose_port(usual, offset)?;
             self.members[index].ports.insert(purpose.to_owned(), port);
         }
         Ok(name)
+    }
+
+    pub(super) fn member_mut(&mut self, name: Name) -> Result<&mut Member> {
+        let found = self.members.iter_mut().find(|member| member.name == name);
+        found.with_context(|| format!("the cluster has no {name}"))
     }
 
     /// Returns the member with this number, or else the role's last member.
@@ -241,6 +293,7 @@ impl Layout {
     fn port_choices(&self, Name { role, number }: Name) -> Vec<(&'static str, u16, Option<u16>)> {
         match role {
             Role::Etcd => vec![("client", 2379, Some(0)), ("peer", 2380, Some(1))],
+            Role::Controller => Vec::new(),
             Role::Bookie => {
                 let offset = |first: u16| (number <= 4).then_some(first + number - 1);
                 vec![("bookie", 3180 + number, offset(2)), ("http", 8000 + number, offset(6))]
@@ -279,6 +332,7 @@ impl fmt::Display for Role {
             Role::Etcd => "etcd",
             Role::Bookie => "bookie",
             Role::Broker => "broker",
+            Role::Controller => "controller",
         })
     }
 }
@@ -286,7 +340,7 @@ impl fmt::Display for Role {
 impl fmt::Display for Name {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.role {
-            Role::Etcd => formatter.write_str("etcd"),
+            Role::Etcd | Role::Controller => write!(formatter, "{}", self.role),
             role => write!(formatter, "{role}-{}", self.number),
         }
     }

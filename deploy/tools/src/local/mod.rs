@@ -1,14 +1,16 @@
 //! Runs a cluster of etcd, bookies and brokers as background processes on the loopback interface.
 //!
 //! `magnetar local` calls this module. There is no supervisor: each command reads the cluster's directory, acts and
-//! exits. It uses only the servers' command lines, signals and the metadata store.
+//! exits, and a process that has crashed stays down. It uses only the servers' command lines, signals and the metadata store.
 
+mod backend;
 mod directory;
 mod etcd;
 mod launch;
 mod layout;
 mod process;
 mod removal;
+mod sizing;
 mod view;
 
 use std::path::{Path, PathBuf};
@@ -22,7 +24,7 @@ use magnetar_proto_bookkeeper::BookieId;
 
 use self::directory::Directory;
 pub use self::layout::Role;
-use self::layout::{Layout, Member, Name, PROTOCOL_PORTS};
+use self::layout::{Layout, Member, Name, PROTOCOL_PORTS, Phase};
 use self::process::Process;
 use self::view::View;
 use crate::credentials::{self, Folder};
@@ -52,6 +54,7 @@ impl Cluster {
         etcd: Option<PathBuf>,
         is_pulsar_only: bool,
         credentials: Option<PathBuf>,
+        bookie_capacity: Option<u64>,
     ) -> Result<()> {
         let directory = &self.directory;
         directory.create()?;
@@ -76,25 +79,30 @@ impl Cluster {
                 folder.path().to_str().context("the path of --credentials must be valid UTF-8")?,
             );
         }
-        let names = layout.members.iter().map(|member| member.name);
-        let missing = Vec::from_iter(names.filter(|name| !self.runs(*name)));
+        if let Some(bytes) = bookie_capacity {
+            layout.set_bookie_capacity(bytes);
+        }
+        let wanted = layout.members.iter().filter(|member| member.phase != Some(Phase::Stopped));
+        let (running, missing): (Vec<_>, Vec<_>) =
+            wanted.map(|member| member.name).partition(|name| self.runs(*name));
         let missing = configure(&mut layout, &missing)?;
         let has_changed = layout.settings != unconfigured.settings;
         ensure!(
-            !has_changed || missing.iter().any(|member| member.name.role != Role::Etcd),
+            !has_changed
+                || missing.iter().any(|member| matches!(member.name.role, Role::Bookie | Role::Broker)),
             "the cluster runs with other settings than the environment has; run `magnetar local stop` first"
         );
         ensure!(
-            missing.len() == layout.members.len() || has_same_credentials(&layout, &unconfigured),
+            running.is_empty() || has_same_credentials(&layout, &unconfigured),
             "the running servers have other credentials; run `magnetar local stop` first"
         );
-        if has_changed && missing.len() < layout.members.len() {
+        if has_changed && !running.is_empty() {
             output::note(SETTINGS_CHANGED);
         }
         launch::check_ports(&missing, is_new)?;
         directory.save(&unconfigured, &lock)?;
-        for member in layout.members.iter().filter(|member| self.runs(member.name)) {
-            output::print(&format!("{} is already running", member.name))?;
+        for name in running {
+            output::print(&format!("{name} is already running"))?;
         }
         launch::start(directory, &layout, &missing, &lock).await?;
         directory.save(&layout, &lock)?;
@@ -117,9 +125,7 @@ impl Cluster {
         let mut layout = self.layout()?;
         self.check_running(Name::ETCD)?;
         let name = layout.add(role)?;
-        if let Some(member) = layout.members.iter_mut().find(|member| member.name == name) {
-            member.pool = pool;
-        }
+        layout.member_mut(name)?.pool = pool;
         let earlier_settings = layout.settings.clone();
         let member = configure(&mut layout, &[name])?.remove(0);
         if layout.settings != earlier_settings {
@@ -139,26 +145,19 @@ impl Cluster {
             protocol_addresses(&member),
             member.tls_addresses()
         ))?;
-        output::note(&if role == Role::Broker {
-            "Load balancing gives it topics within about a minute if another broker has some to spare; \
+        output::note(if role == Role::Broker {
+            "Load balancing gives it topics within about 30 s if another broker has some to spare; \
              `magnetar local watch` shows them move."
-                .to_owned()
         } else {
-            let metadata = layout.metadata_url();
-            let mut config =
-                layout.config_file(Role::Bookie).map(|file| format!(" --config {file}")).unwrap_or_default();
-            config
-                .extend(folder(&layout)?.map(|folder| format!(" --credentials {}", folder.path().display())));
-            format!(
-                "New ledgers use it. To move closed ledgers to it, run `magnetar bookie rebalance --metadata {metadata}{config}`."
-            )
+            "New ledgers use it, and it gets its share of the stored ones by itself."
         });
         Ok(())
     }
 
-    /// Stops the brokers, then the bookies, and then etcd. The data is kept.
+    /// Stops the controller, the brokers, the bookies and etcd, in that order. The data is kept.
     pub async fn stop(&self) -> Result<()> {
         self.directory.check()?;
+        process::stop_controller(&self.directory).await?;
         let lock = self.directory.lock()?;
         // The layout is not read, so that a damaged one cannot keep processes running.
         process::stop(&self.directory, &Name::all(), &lock).await?;
@@ -181,7 +180,10 @@ impl Cluster {
             self.env.clock.sleep(WATCH_INTERVAL).await;
             let view = self.view(&self.layout()?, &mut store).await;
             let now = std::time::UNIX_EPOCH + Duration::from_millis(self.env.clock.unix_ms());
-            for line in [view.process_changes(&shown), view.topic_changes(&shown)].concat() {
+            for line in
+                [view.decisions_since(&shown), view.process_changes(&shown), view.topic_changes(&shown)]
+                    .concat()
+            {
                 output::print(&format!("{} {line}", humantime::format_rfc3339_seconds(now)))?;
             }
             shown = view;
@@ -241,13 +243,17 @@ fn configure(layout: &mut Layout, names: &[Name]) -> Result<Vec<Member>> {
     Ok(layout.members.iter().filter(|member| names.contains(&member.name)).cloned().collect())
 }
 
-/// Returns a setting of the brokers from their variables or their config file, by the id of its flag.
 fn broker_setting(layout: &Layout, id: &str) -> Result<Option<String>> {
-    if let Some(value) = layout.settings.get(&format!("MAGNETAR_BROKER_{}", id.to_uppercase())) {
+    server_setting(layout, Role::Broker, id)
+}
+
+/// Returns a setting of a role's servers from their variables or their config file, by the id of its flag.
+fn server_setting(layout: &Layout, role: Role, id: &str) -> Result<Option<String>> {
+    if let Some(value) = layout.settings.get(&format!("MAGNETAR_{role}_{id}").to_uppercase()) {
         return Ok(Some(value.clone()));
     }
-    let Some(path) = layout.config_file(Role::Broker) else { return Ok(None) };
-    Ok(File::load(settings::expand_home(path.into())?)?.value("broker", id))
+    let Some(path) = layout.config_file(role) else { return Ok(None) };
+    Ok(File::load(settings::expand_home(path.into())?)?.value(&role.to_string(), id))
 }
 
 /// Returns the servers' folder of credentials, which etcd uses too.

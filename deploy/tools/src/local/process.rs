@@ -33,6 +33,10 @@ pub(super) struct Process {
 impl Process {
     pub(super) fn find(directory: &Directory, name: Name) -> Option<Process> {
         let pid: i32 = fs::read_to_string(directory.file(name, "pid")).ok()?.trim().parse().ok()?;
+        Process::with_pid(directory, name, pid)
+    }
+
+    fn with_pid(directory: &Directory, name: Name, pid: i32) -> Option<Process> {
         let pid = Pid::from_raw(pid.max(0))?;
         let outputs = [directory.file(name, "out"), directory.file(name, "log")];
         Some(Process { name, pid, outputs }).filter(Process::is_member)
@@ -71,6 +75,22 @@ pub(super) fn check_system() -> Result<()> {
         "a local cluster needs Linux with /proc; use `magnetar standalone`"
     );
     Ok(())
+}
+
+/// Returns whether a member runs. Its pid file is written if the command that started it was killed before it could do so.
+pub(super) fn adopt(directory: &Directory, name: Name) -> bool {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let mut pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let Some(process) = pids.find_map(|pid| Process::with_pid(directory, name, pid)) else { return false };
+    fs::write(directory.file(name, "pid"), format!("{}\n", process.pid())).is_ok()
+}
+
+/// Stops the controller. That needs no lock, because the controller may hold it.
+pub(super) async fn stop_controller(directory: &Directory) -> Result<()> {
+    match Process::find(directory, Name::CONTROLLER) {
+        Some(process) => stop_one(&process).await,
+        None => Ok(()),
+    }
 }
 
 /// Stops those of the named processes that run, in reverse order.

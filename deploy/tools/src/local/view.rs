@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
+use magnetar_broker_metadata::sizing::Report;
 use magnetar_common::bookies::Bookies;
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::clock::SharedClock;
@@ -32,6 +33,8 @@ pub(super) struct View {
     rows: BTreeMap<Name, Row>,
     /// The broker of each stored topic whose bundle has an owner. The system's own topics are left out.
     topics: BTreeMap<String, Name>,
+    /// The controller's report, if the controller runs and etcd was read.
+    sizing: Option<Report>,
 }
 
 struct Row {
@@ -53,7 +56,7 @@ impl View {
                 Row { pid, state, held: None, addresses: member.addresses() + &member.tls_addresses() },
             )
         };
-        View { rows: layout.members.iter().map(row).collect(), topics: BTreeMap::new() }
+        View { rows: layout.members.iter().map(row).collect(), topics: BTreeMap::new(), sizing: None }
     }
 
     pub(super) async fn read(
@@ -65,6 +68,10 @@ impl View {
         let mut view = View::of_processes(directory, layout);
         view.topics = owned_topics(layout, store).await?;
         view.set(Name::ETCD, RUNNING, None);
+        view.set(Name::CONTROLLER, RUNNING, None);
+        if view.rows.get(&Name::CONTROLLER).is_some_and(|row| row.pid.is_some()) {
+            view.sizing = Some(Report::read(store).await?.unwrap_or_default());
+        }
         for broker in layout.of(Role::Broker) {
             let is_registered = store.get(&keys::broker(&broker.address("http"))).await?.is_some();
             let topics = view.topics.values().filter(|owner| **owner == broker.name).count();
@@ -99,7 +106,7 @@ impl View {
         self.rows.values().all(|row| row.state == RUNNING)
     }
 
-    /// Returns a table of the processes and, after an empty line, one of the topics.
+    /// Returns the tables of the processes, of the controller's view and of the topics, with empty lines between them.
     pub(super) fn tables(&self) -> String {
         let mut lines = vec![["NAME", "STATE", "PID", "HOLDS", "ADDRESSES"].map(String::from).to_vec()];
         for (name, row) in &self.rows {
@@ -108,6 +115,15 @@ impl View {
             lines.push(vec![name.to_string(), row.state.to_owned(), pid, held, row.addresses.clone()]);
         }
         let mut text = aligned(&lines);
+        if let Some(report) = self.sizing.as_ref().filter(|report| !report.groups.is_empty()) {
+            let mut lines = vec![["POOL", "SIZE", "LIMITS", "CONTROLLER"].map(String::from).to_vec()];
+            for group in &report.groups {
+                let size = format!("{} {}", group.servers, group.layer);
+                let limits = format!("{} to {}", group.min, group.max);
+                lines.push(vec![group.pool.to_string(), size, limits, printable(&group.explanation)]);
+            }
+            text += &format!("\n\n{}", aligned(&lines));
+        }
         if !self.topics.is_empty() {
             let mut lines = vec![vec!["TOPIC".to_owned(), "BROKER".to_owned()]];
             for (topic, broker) in self.topics.iter().take(TOPICS_SHOWN_MAX) {
@@ -119,6 +135,13 @@ impl View {
             text += &format!("\nand {} more topics", self.topics.len() - TOPICS_SHOWN_MAX);
         }
         text
+    }
+
+    /// Returns a line for each decision of the controller since `earlier`.
+    pub(super) fn decisions_since(&self, earlier: &View) -> Vec<String> {
+        let (Some(report), Some(before)) = (&self.sizing, &earlier.sizing) else { return Vec::new() };
+        let new = report.decisions.iter().filter(|decision| !before.decisions.contains(decision));
+        new.map(|decision| format!("pool {}: {}", decision.pool, printable(&decision.explanation))).collect()
     }
 
     /// Returns a line for each change of a process, and for the progress of each drain, since `earlier`.

@@ -34,7 +34,8 @@ struct Disks {
 impl Disks {
     fn of(situation: &Situation<'_>) -> Disks {
         let figures = situation.figures;
-        let mut disks = Disks { used_by: BTreeMap::new(), used: 0.0, capacity: 0.0, are_writable: true, latency: None };
+        let mut disks =
+            Disks { used_by: BTreeMap::new(), used: 0.0, capacity: 0.0, are_writable: true, latency: None };
         let mut latencies = Vec::new();
         for (id, bookie) in &figures.bookies {
             let is_member = bookie.pool == situation.group.pool && !figures.drains.contains_key(id);
@@ -79,17 +80,21 @@ pub(super) fn decide(situation: &Situation<'_>, trend: &mut Trend) -> Verdict {
     if let Some(trouble) = health::of_group(group, situation.figures) {
         return Verdict::wait(trouble);
     }
-    let Some(last) = group.running().next_back() else { return Verdict::keep("the pool is retired".to_owned()) };
+    let Some(last) = group.running().next_back() else {
+        return Verdict::keep("the pool is retired".to_owned());
+    };
     if situation.is_above_maximum() {
         return remove_excess(situation, trend, &disks, last);
     }
     let limits = &group.limits;
-    let use_now = format!("the disks of {} bookies are {:.0} % full", disks.used_by.len(), disks.percent(disks.used));
+    let use_now =
+        format!("the disks of {} bookies are {:.0} % full", disks.used_by.len(), disks.percent(disks.used));
     if limits.min == limits.max && group.volumes.is_none_or(|volumes| volumes.bytes >= volumes.bytes_max) {
         return Verdict::keep(format!("the size is fixed; {use_now}"));
     }
 
-    let growth = trend.note_disk_use(situation.now, disks.used_by.clone(), limits.forecast() / FORECAST_FACTOR);
+    let growth =
+        trend.note_disk_use(situation.now, disks.used_by.clone(), limits.forecast() / FORECAST_FACTOR);
     let projected = disks.used + growth * limits.forecast().as_secs_f64();
     let mut reason = use_now;
     if disks.percent(projected - disks.used) >= 1.0 {
@@ -110,7 +115,8 @@ pub(super) fn decide(situation: &Situation<'_>, trend: &mut Trend) -> Verdict {
         return Verdict::wait(trouble.to_owned());
     }
     let latency_max = Duration::from_millis(limits.latency_ms);
-    let slowness = format!("a write takes {} ms, with a target of {} ms", latency.as_millis(), limits.latency_ms);
+    let slowness =
+        format!("a write takes {} ms, with a target of {} ms", latency.as_millis(), limits.latency_ms);
     if latency > latency_max {
         if trend.note_slowness(situation.now, limits) {
             return situation.add_towards(situation.size + 1, slowness);

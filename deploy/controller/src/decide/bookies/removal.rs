@@ -70,7 +70,9 @@ fn clean_up(situation: &Situation<'_>, server: &Server) -> Verdict {
     }
     // An empty or foreign metadata store knows no bookie either, and so proves nothing about this one.
     if !situation.knows_the_fleet {
-        return Verdict::wait(format!("the cluster knows none of the other bookies, so the data of {name} is kept"));
+        return Verdict::wait(format!(
+            "the cluster knows none of the other bookies, so the data of {name} is kept"
+        ));
     }
     Verdict::act(Action::DeleteData(server.clone()), "it is forgotten, and no ledger lists it".to_owned())
 }
@@ -82,9 +84,11 @@ fn follow_drain(situation: &Situation<'_>, disks: &Disks, server: &Server) -> Ve
     match (ledgers_of(situation, server), situation.trouble) {
         (Some(0), None) => Verdict::act(Action::Stop(server.clone()), "no ledger needs it".to_owned()),
         (_, Some(trouble)) => Verdict::wait(trouble.to_owned()),
-        (ledgers, None) => {
-            Verdict::wait(format!("{} ledgers still need {}", count(ledgers.unwrap_or_default()), server.name))
-        }
+        (ledgers, None) => Verdict::wait(format!(
+            "{} ledgers still need {}",
+            count(ledgers.unwrap_or_default()),
+            server.name
+        )),
     }
 }
 

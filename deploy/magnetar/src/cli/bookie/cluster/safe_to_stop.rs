@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use magnetar_tools::bookies::safe_to_stop;
+use magnetar_controller::safe_to_stop;
 
 use super::{BookieTls, print_line};
 
