@@ -147,6 +147,11 @@ class Users(unittest.TestCase):
         self.jms.do(self.connect("reader", password_of("owner"), "owner"), f"consume reader {queue}")
         self.repeat("owner", queue)
 
+    def test_a_user_with_a_reserved_name_works_in_its_home(self):
+        self.log_in_new_user("shop~till", "produce,consume")
+        self.jms.do("send shop~till receipts paid")
+        self.assertEqual(len(self.on.browse("shop/eu/receipts")), 1)
+
     def test_a_deleted_users_scheduled_messages_are_parked_for_an_administrator_and_not_for_a_namesake(self):
         self.start_reading("ticks")
         self.log_in_new_user("leaver")

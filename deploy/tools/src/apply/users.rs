@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Result, ensure};
-use magnetar_broker_metadata::access::users::{short_name, tenant_role};
+use anyhow::{Result, anyhow, ensure};
+use magnetar_broker_metadata::access::users::{check_not_reserved, short_name, tenant_role};
 use serde_json::Value;
 
 use super::cluster::Cluster;
@@ -13,6 +13,10 @@ use super::settings::{ADMINISTRATOR, ROLE};
 pub(super) fn check(file: &Objects, cluster: &Cluster, prunes: bool) -> Result<()> {
     let mut homes = BTreeMap::from_iter(cluster.users.iter().map(|(user, home)| (&**user, &**home)));
     for (name, wanted) in file.iter().filter(|(name, _)| name.kind == Kind::User) {
+        if !homes.contains_key(name.local()) {
+            check_not_reserved(name.local(), name.tenant())
+                .map_err(|reason| anyhow!("the {name} cannot be created: {reason}"))?;
+        }
         let home = *homes.entry(name.local()).or_insert(name.namespace());
         ensure!(
             home == name.namespace(),

@@ -56,7 +56,7 @@ class Cluster(Stage):
 class Users(unittest.TestCase):
     maxDiff = None
 
-    def publish_everywhere(self, on, user, password):
+    def publish_everywhere(self, on, user, password, topic="all"):
         logger = pulsar.FileLogger(pulsar.LoggerLevel.Warn, str(on.folder / "client.log"))
         client = pulsar.Client(on.service, pulsar.AuthenticationBasic(user, password), logger=logger)
         self.addCleanup(client.shutdown)
@@ -65,14 +65,14 @@ class Users(unittest.TestCase):
         channel.confirm_delivery()
         channel.queue_declare("all", durable=True)
         channel.basic_publish("", "all", "amqp")
-        client.create_producer("all").send(b"pulsar")
+        client.create_producer(topic).send(b"pulsar")
         for mechanism in ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"):
             login = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": mechanism, "sasl.username": user, "sasl.password": password}
             producer = rdkafka.Producer({"bootstrap.servers": on.process.told["kafka"]} | login)
             producer.produce("all", mechanism)
             self.assertEqual(producer.flush(SOON), 0)
         self.enterContext(RocketMq(on.process, AccessKey=user, SecurityToken=password)).send("all", "rocketmq")
-        self.assertEqual(on.payloads("all"), ["amqp", "pulsar", "PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "rocketmq"])
+        self.assertEqual(on.payloads(topic), ["amqp", "pulsar", "PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "rocketmq"])
 
     def test_one_flag_starts_a_secured_system_whose_first_user_works_with_every_protocol(self):
         on = self.enterContext(Stage()).broker(f"standalone --auth-admin-password new.txt {PORTS}")
@@ -118,6 +118,67 @@ class Users(unittest.TestCase):
         self.assertIn("is the home of users", on.attempt("admin namespaces delete shop/eu").stderr)
         on.admin("tenants delete shop --force")
         wait_for(lambda: on.call("clerk", "GET", "/admin/v2/clusters")[0] == 401)
+
+    def with_two_tills(self, flags=""):
+        """The administrators of `shop` and `bank` each create a user `till` under their tenant's name."""
+        on = self.enterContext(Stage()).with_users(flags)
+        on.admin("tenants create bank --allowed-clusters standalone")
+        on.admin("namespaces create bank/eu")
+        banker = on.add_user("banker", "--administrator", home="bank/eu")
+        on.add_user("shop~till", "--user owner --password-file owner.txt")
+        on.add_user("bank~till", banker, home="bank/eu")
+        return on
+
+    def test_two_tenants_each_have_a_user_till_that_works_with_every_protocol(self):
+        on = self.with_two_tills(PORTS)
+        for tenant, other in (("shop", "bank"), ("bank", "shop")):
+            user = f"{tenant}~till"
+            on.admin(f"namespaces grant-permission {tenant}/eu --role {user} --actions produce,consume")
+            on.admin(f"rules add {tenant}/eu --role {user} --operation all --resource topic --name all")
+            self.publish_everywhere(on, user, password_of(user), f"{tenant}/eu/all")
+            self.assertEqual(on.call(f"{other}~till", "GET", f"/admin/v2/persistent/{tenant}/eu/all/stats")[0], 403)
+            self.assertEqual(on.call(user, "GET", "/admin/v2/clusters", password=password_of(f"{other}~till"))[0], 401)
+
+        self.assertEqual(on.call("owner", "POST", "/admin/v2/users/shop~till", {"administrator": True})[0], 204)
+        self.assertEqual([on.call(user, "GET", "/admin/v2/namespaces/shop")[0] for user in ("shop~till", "bank~till")], [200, 403])
+        self.assertEqual(on.call("owner", "DELETE", "/admin/v2/users/shop~till")[0], 204)
+        self.assertEqual(on.call("owner", "GET", "/admin/v2/namespaces/shop/eu/permissions")[1], {})
+        self.assertEqual(on.call("bank~till", "GET", "/admin/v2/persistent/bank/eu/all/stats")[0], 200)
+
+    def test_a_tenant_can_neither_take_nor_probe_the_reserved_names_of_another(self):
+        on = self.with_two_tills("--amqp-port 0")
+        secret = {"secret": KEY_SECRET}
+        self.assertEqual(on.call("banker", "PUT", "/admin/v2/users/bank~till/access-keys/bank~till", secret)[0], 204)
+
+        def refusals(tenant, local):
+            name = f"{tenant}~{local}"
+            (on.folder / "users.toml").write_text(f'[users."shop/eu/{name}"]\n')
+            responses = [
+                on.call("owner", "PUT", f"/admin/v2/users/{name}", {"home": "shop/eu"}),
+                on.call("owner", "PUT", f"/admin/v2/users/shop~till/access-keys/{name}", secret),
+                on.call("owner", "PUT", f"/api/users/{name}", {"tags": ""}),
+                on.call("owner", "POST", "/api/definitions", {"users": [{"name": name, "tags": ""}]}),
+                on.attempt("apply -f users.toml --user owner --password-file owner.txt").stderr,
+            ]
+            return [str(response).replace(name, "NAME").replace(tenant, "TENANT") for response in responses]
+
+        existing = refusals("bank", "till")
+        for refusal in existing:
+            self.assertIn("reserved for the tenant TENANT", refusal)
+        self.assertEqual(refusals("bank", "absent"), existing)
+        self.assertEqual(refusals("future", "till"), existing)
+        self.assertIn("reserved for the tenant", on.attempt("admin users create bank~clerk --home shop/eu").stderr)
+        self.assertIn("shop~banker", on.call("owner", "PUT", "/admin/v2/users/banker", {"home": "shop/eu"})[1]["reason"])
+        self.assertEqual(on.call("owner", "PUT", "/admin/v2/users/ann@bank", {"home": "shop/eu"})[0], 204)
+
+    def test_a_stored_user_keeps_a_name_that_is_reserved_for_another_tenant(self):
+        on = self.enterContext(Stage()).with_users()
+        on.add_user("former")
+        export = on.run("backup export").replace("users/former", "users/bank%7Etill")
+        (on.folder / "old.json").write_text(export.replace("former", "bank~till"))
+        on.run("backup import old.json")
+        self.assertEqual(on.call("admin", "POST", "/admin/v2/users/bank~till", {"password": password_of("bank~till")})[0], 204)
+        self.assertEqual(on.call("bank~till", "GET", "/admin/v2/clusters")[0], 200)
 
     def test_a_grant_or_a_rule_for_all_reaches_no_user_of_another_tenant(self):
         on = self.enterContext(Stage()).with_users()

@@ -11,6 +11,7 @@ use magnetar_common::topic_name::NamespaceName;
 
 use super::directory::KnownUser;
 use super::record::{FIRST_USER_MS, PASSWORD_BYTES_MAX, Password, User, check_name, short_name, tenant_role};
+use super::reserved_names::{check_not_reserved, reserved_name};
 use crate::access::{Access, Caller, Denied, LOADING_TIMEOUT, Permission, user_of};
 use crate::cancellation::within;
 use crate::namespace::StoreError;
@@ -137,8 +138,13 @@ impl Access {
             (Ok(known), _) => (known.home.clone(), home == Some(&known.home)),
             (Err(StoreError::NotFound(_)), Some(home)) => {
                 self.check(caller, &Permission::Administer(home.tenant().into())).await?;
+                check_not_reserved(name, home.tenant()).map_err(StoreError::Invalid)?;
                 if self.users.get(name).is_some() {
-                    return Err(StoreError::Exists(format!("a user {name:?} in another tenant")).into());
+                    let own = reserved_name(home.tenant(), name);
+                    let taken = format!(
+                        "a user {name:?} in another tenant (names like {own:?} are reserved for yours)"
+                    );
+                    return Err(StoreError::Exists(taken).into());
                 }
                 (home.clone(), true)
             }
@@ -243,10 +249,15 @@ impl Access {
         let key = key_of::<User>(home, name);
         let mut is_new = false;
         let checked = |stored: &mut Option<User>| {
+            let keys_before =
+                stored.as_ref().map(|user| user.credentials.access_keys.clone()).unwrap_or_default();
             is_new = change(stored)?;
             let Some(user) = stored else { return Ok::<_, UserError>(()) };
             user.check().map_err(StoreError::Invalid)?;
             for access_key in user.credentials.access_keys.keys() {
+                if !keys_before.contains_key(access_key) {
+                    check_not_reserved(access_key, home.tenant()).map_err(StoreError::Invalid)?;
+                }
                 if self.users.owner_of_key(access_key).is_some_and(|owner| owner.user.name != name) {
                     return Err(StoreError::Exists(format!("the access key {access_key:?}")).into());
                 }

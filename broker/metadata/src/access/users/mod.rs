@@ -9,6 +9,7 @@ mod hashing;
 mod manage;
 mod record;
 mod removal;
+mod reserved_names;
 
 pub(super) use self::directory::Directory;
 pub use self::directory::KnownUser;
@@ -18,3 +19,4 @@ pub use self::record::{
 };
 pub use self::record::{CREDENTIALS, is_user_key};
 pub(super) use self::record::{PASSWORD_BYTES_MAX, is_tenant_role};
+pub use self::reserved_names::check_not_reserved;

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashSet};
 
+use magnetar_broker_metadata::access::users::check_not_reserved;
 use magnetar_broker_queue::topology::{PolicyKind, PolicyRecord, has_effect};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -98,13 +99,8 @@ impl Call {
                         user.name
                     )));
                 }
-                if self.role_of(&user.name).await?.is_none()
-                    && self.amqp.service.access.has_user(&user.name).await?
-                {
-                    return Err(invalid(format_args!(
-                        "another tenant has a user '{}'; rename it, or add ?skip-users=true",
-                        user.name
-                    )));
+                if self.role_of(&user.name).await?.is_none() {
+                    self.check_name_is_free(&user.name).await?;
                 }
                 plan.users.push(user);
             } else {
@@ -249,5 +245,17 @@ impl Call {
             self.audited(&format!("import permissions {host} {}", permission.user), put).await?;
         }
         Ok(plan.skipped)
+    }
+
+    /// Fails if the caller's tenant cannot give this name to a new user.
+    async fn check_name_is_free(&self, name: &str) -> Result<(), Exception> {
+        check_not_reserved(name, self.home.tenant())
+            .map_err(|reason| invalid(format_args!("user '{name}': {reason}")))?;
+        if self.amqp.service.access.has_user(name).await? {
+            return Err(invalid(format_args!(
+                "another tenant has a user '{name}'; rename it, or add ?skip-users=true"
+            )));
+        }
+        Ok(())
     }
 }
