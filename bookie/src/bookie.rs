@@ -31,7 +31,7 @@ use crate::engine::background::Background;
 use crate::engine::compaction::{self, Compactor};
 use crate::engine::gc;
 use crate::engine::scrub::Scrubber;
-use crate::engine::{Disk, Engine, Limits, Mode, ReadOnlyReason};
+use crate::engine::{Capacity, Disk, Engine, Limits, Mode, ReadOnlyReason};
 use crate::error::{FatalError, OpenError};
 use crate::identity::{Identity, IdentityError, Locks};
 use crate::journal::{Complete, DeviceOptions};
@@ -412,7 +412,8 @@ async fn open_shards(
     open_engine: OpenEngine,
 ) -> Result<Shards, StartError> {
     let limits = Limits {
-        write_cache_bytes: (config.write_cache_bytes / disks.len()).max(config.write_cache_bytes_min()),
+        write_cache_bytes: (config.fitted_write_cache_bytes() / disks.len())
+            .max(config.write_cache_bytes_min()),
         read_cache_bytes: config.read_cache_bytes / disks.len(),
         journal_bytes: config.journal_bytes,
         segment_bytes: config.segment_bytes,
@@ -423,14 +424,21 @@ async fn open_shards(
         free_bytes_min: config.free_bytes_min,
     };
     let metrics = Metrics::new(env.clock.clone());
-    let open = |disk: Disk| {
+    let capacity_bytes = config.capacity_bytes;
+    let capacity = capacity_bytes.map(|bytes| Capacity::new(bytes, disks.len()));
+    let open = |(shard, disk): (usize, Disk)| {
+        let capacity = capacity.clone();
         let metrics = metrics.clone();
         let switch = switch.clone();
         spawn_blocking(move || {
             let counting = metrics.clone();
             let durable: Complete<Durable> = Box::new(move |tokens| complete(tokens, &counting));
-            let limits = fit_to_journal_disk(limits, &disk);
+            let limits = fit_to_journal_disk(limits, &disk, capacity_bytes);
             let engine = open_engine(disk, limits, metrics, durable)?;
+            if let Some(capacity) = capacity {
+                engine.set_capacity(capacity, shard);
+                engine.check_space();
+            }
             switch.restore(&engine).inspect_err(|_| engine.abandon())?;
             engine.start_journal_task();
             Ok::<_, OpenError>(engine)
@@ -438,7 +446,7 @@ async fn open_shards(
     };
     let mut engines = Vec::new();
     let mut failure = None;
-    for opened in join_all(disks.into_iter().map(open)).await {
+    for opened in join_all(disks.into_iter().enumerate().map(open)).await {
         match opened {
             Ok(Ok(engine)) => engines.push(engine),
             Ok(Err(error)) => failure = failure.or(Some(error.into())),
@@ -513,7 +521,7 @@ fn start_background(
         let settings = compaction::Settings {
             live_ratio: config.compaction_live_ratio,
             bytes_per_second: config.compaction_bytes_per_second.div_ceil(count),
-            small_bytes: config.write_cache_bytes as u64 / count / compaction::SMALL_LOG_DIVISOR,
+            small_bytes: config.fitted_write_cache_bytes() as u64 / count / compaction::SMALL_LOG_DIVISOR,
         };
         let stop = background.stop();
         let compactor =
@@ -528,11 +536,13 @@ fn start_background(
     background
 }
 
-/// Reduces the segment size and the journal limit to fit a small journal disk. Blocks on disk I/O.
-fn fit_to_journal_disk(limits: Limits, disk: &Disk) -> Limits {
+/// Reduces the segment size and the journal limit to fit a small journal disk or a small capacity. The limit also bounds
+/// the size of an entry log. Blocks on disk I/O.
+fn fit_to_journal_disk(limits: Limits, disk: &Disk, capacity_bytes: Option<u64>) -> Limits {
     // A disk of unknown size is treated as large.
     let disk_bytes = disk.storage.space(&disk.journal_dir).map_or(u64::MAX, |space| space.total);
-    let at_most = |part: u64| (disk_bytes / part).max(SEGMENT_BYTES_MIN);
+    let usable_bytes = disk_bytes.min(capacity_bytes.unwrap_or(u64::MAX));
+    let at_most = |part: u64| (usable_bytes / part).max(SEGMENT_BYTES_MIN);
     Limits {
         segment_bytes: limits.segment_bytes.min(at_most(SEGMENT_DISK_DIVISOR)),
         journal_bytes: limits.journal_bytes.min(at_most(JOURNAL_DISK_DIVISOR)),

@@ -21,6 +21,12 @@ const FRAME_MEMORY_DIVISOR: u64 = 4;
 /// Maximum size of the write cache.
 const WRITE_CACHE_BYTES_MAX: usize = 1 << 30;
 
+/// The write cache is at most the capacity divided by this number, unless that is below its minimum size.
+const WRITE_CACHE_CAPACITY_DIVISOR: u64 = 8;
+
+/// Minimum capacity. A smaller value is probably a size without its unit.
+const CAPACITY_BYTES_MIN: u64 = 1 << 20;
+
 /// Minimum size of a journal segment.
 const SEGMENT_BYTES_MIN: u64 = 1 << 16;
 
@@ -100,6 +106,10 @@ pub struct Config {
     /// Host names that the HTTP port accepts without `auth`, beside IP addresses, `localhost` and `advertise`. Default
     /// none.
     pub allowed_hosts: AllowedHosts,
+    /// Maximum size of the entry logs and the write cache together, for a bookie that shares its ledger disks. The bookie
+    /// reports this as the size of its disks, and treats it like that size for its reserve, its journal segments and its
+    /// checkpoints. A small capacity also reduces the write cache. At least 1 MiB. Default `None` (the whole disks).
+    pub capacity_bytes: Option<u64>,
     /// Free disk space below which the bookie becomes read-only. The remaining space is reserved for flushing
     /// accepted entries, for compaction and for checkpoints. The bookie becomes writable again when free
     /// space is 25 % above this threshold. Default 512 MiB; capped at a tenth of the disk size.
@@ -168,6 +178,7 @@ impl Config {
             tls_required: false,
             auth: None,
             allowed_hosts: AllowedHosts::default(),
+            capacity_bytes: None,
             free_bytes_min: 512 << 20,
             space_interval: Duration::from_millis(500),
             gc_interval: Duration::from_secs(15 * 60),
@@ -184,6 +195,13 @@ impl Config {
     /// One half of a write cache must hold a batch (up to 1 MiB plus one frame) while the other half is being flushed.
     pub(crate) fn write_cache_bytes_min(&self) -> usize {
         4 * self.frame_bytes_max.clamp(1 << 20, ORDINARY_FRAME_BYTES_MAX)
+    }
+
+    /// Returns the size of the write cache, reduced to fit a small capacity.
+    pub(crate) fn fitted_write_cache_bytes(&self) -> usize {
+        let Some(capacity) = self.capacity_bytes else { return self.write_cache_bytes };
+        let bytes_max = usize::try_from(capacity / WRITE_CACHE_CAPACITY_DIVISOR).unwrap_or(usize::MAX);
+        self.write_cache_bytes.min(bytes_max).max(self.write_cache_bytes_min())
     }
 
     /// Returns the size of the largest frame that the bookie accepts.
@@ -220,6 +238,9 @@ impl Config {
         if self.segment_bytes < SEGMENT_BYTES_MIN {
             return Err(InvalidConfig::SegmentSize);
         }
+        if self.capacity_bytes.is_some_and(|bytes| bytes < CAPACITY_BYTES_MIN) {
+            return Err(InvalidConfig::Capacity);
+        }
         Ok(())
     }
 }
@@ -243,4 +264,6 @@ pub(crate) enum InvalidConfig {
     CompactionRatio,
     #[error("segment_bytes must be at least {SEGMENT_BYTES_MIN}; see --journal-segment")]
     SegmentSize,
+    #[error("capacity_bytes must be at least {CAPACITY_BYTES_MIN}; see --capacity")]
+    Capacity,
 }

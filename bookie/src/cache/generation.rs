@@ -11,6 +11,8 @@ pub(crate) struct Generation {
     ledgers: HashMap<LedgerId, Vec<(EntryId, Bytes)>>,
     /// Total number of entries in `ledgers`.
     entries: u64,
+    /// Total length of the bodies in `ledgers`.
+    body_bytes: u64,
     /// The write cache capacity reserved for these entries. The capacity is released when the generation is
     /// dropped.
     permit: Option<OwnedSemaphorePermit>,
@@ -21,9 +23,11 @@ impl Generation {
     pub(crate) fn insert(&mut self, ledger: LedgerId, entry: EntryId, body: Bytes) {
         let entries = self.ledgers.entry(ledger).or_default();
         self.entries += 1;
+        self.body_bytes += body.len() as u64;
         match entries.last() {
             Some((last, _)) if *last >= entry => match entries.binary_search_by_key(&entry, |(id, _)| *id) {
                 Ok(at) => {
+                    self.body_bytes -= entries[at].1.len() as u64;
                     entries[at].1 = body;
                     self.entries -= 1;
                 }
@@ -60,6 +64,10 @@ impl Generation {
         self.entries
     }
 
+    pub(crate) fn body_bytes(&self) -> u64 {
+        self.body_bytes
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.ledgers.is_empty()
     }
@@ -72,7 +80,9 @@ impl Generation {
     /// Removes a ledger's entries. Their write cache capacity is released only when the generation is
     /// dropped.
     pub(crate) fn remove(&mut self, ledger: LedgerId) {
-        self.entries -= self.ledgers.remove(&ledger).map_or(0, |entries| entries.len() as u64);
+        let removed = self.ledgers.remove(&ledger).unwrap_or_default();
+        self.entries -= removed.len() as u64;
+        self.body_bytes -= removed.iter().map(|(_, body)| body.len() as u64).sum::<u64>();
     }
 
     /// Returns all entries, sorted by ledger id and then by entry id.
@@ -125,6 +135,7 @@ mod tests {
         assert_eq!(generation.get(LedgerId(1), EntryId(1)), Some(&body(9)));
         assert_eq!(generation.get(LedgerId(1), EntryId(3)), None);
         assert_eq!((generation.sorted().count(), generation.entries()), (2, 2));
+        assert_eq!(generation.body_bytes(), 2);
         generation.remove(LedgerId(1));
         assert_eq!(generation.entries(), 0);
     }

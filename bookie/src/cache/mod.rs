@@ -42,6 +42,11 @@ impl WriteCache {
         generations.fold((0, 0), |sum, g| (sum.0 + g.bytes() as u64, sum.1 + g.entries()))
     }
 
+    /// Returns the total length of the entries in both generations.
+    pub(crate) fn body_bytes(&self) -> u64 {
+        self.active.body_bytes() + self.flushing.as_deref().map_or(0, Generation::body_bytes)
+    }
+
     /// Turns the active generation into the flushing generation and returns it. The previous flushing
     /// generation must have been released.
     pub(crate) fn swap(&mut self) -> Arc<Generation> {

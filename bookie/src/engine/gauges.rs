@@ -21,10 +21,16 @@ impl<T: Send + 'static> Engine<T> {
 
     /// Returns the current gauge values. Blocks while querying the file system for free space.
     pub(crate) fn gauges(&self, status: ServerStatus) -> Gauges {
+        // Each directory reports an equal part of the capacity, so that the parts add up to the whole.
+        let parts = self.disk.ledger_dirs.len() as u64;
+        let reported = |disk| {
+            let space = self.reported_space(disk, parts);
+            (space.free, space.total)
+        };
         let dirs = self.disk.ledger_dirs.iter().enumerate().map(|(at, path)| DirGauges {
             path: path.clone(),
             writable: self.dirs.has_space(at),
-            space: self.disk.storage.space(path).ok().map(|space| (space.free, space.total)),
+            space: self.disk.storage.space(path).ok().map(reported),
         });
         let dirs = dirs.collect();
         let failed_dirs = (self.disk.ledger_dirs.len() - self.dirs.usable().len()) as u64;

@@ -5,6 +5,7 @@
 
 mod adoption;
 pub(crate) mod background;
+mod capacity;
 #[cfg(test)]
 mod checkpoint_tests;
 mod checkpointer;
@@ -47,11 +48,13 @@ mod waiters;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
+pub(crate) use self::capacity::Capacity;
+use self::capacity::ShardCapacity;
 use self::damage::DamageTracker;
 use self::dirs::Dirs;
 pub(crate) use self::disk::Disk;
@@ -124,6 +127,8 @@ pub(crate) struct Engine<T> {
     dirs: Dirs,
     presence: DirMonitor,
     limits: Limits,
+    /// Empty if the bookie may use its whole ledger disks.
+    capacity: OnceLock<ShardCapacity>,
     state: Mutex<State>,
     journal: Journal<T>,
     /// The journal sequence number that was last written to the mark in a ledger directory.

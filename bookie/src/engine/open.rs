@@ -105,6 +105,7 @@ impl<T: Send + 'static> Engine<T> {
             dirs,
             presence,
             limits,
+            capacity: Default::default(),
             state: Mutex::new(state),
             journal,
             marked_sequence: Default::default(),

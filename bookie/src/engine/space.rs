@@ -1,5 +1,5 @@
 //! Monitors free disk space. The bookie becomes read-only before a disk is full, and becomes writable again
-//! automatically when space is freed.
+//! automatically when space is freed. A [capacity](super::capacity) counts as the size of the ledger disks.
 
 use std::io;
 use std::path::Path;
@@ -58,13 +58,15 @@ impl<T: Send + 'static> Engine<T> {
     /// Works like [`check_space`](Self::check_space) for one of `engines` that write to the same disks.
     pub(crate) fn check_shared_space(&self, engines: u64) {
         let was_low = self.mode.borrow().reasons().any(|reason| reason == ReadOnlyReason::LowSpace);
+        self.count_stored_bytes();
         let mut dirs: Vec<DiskSpace> = Vec::new();
         for dir in self.dirs.usable() {
-            let Some(disk_space) = self.disk_space(self.dirs.path(dir)) else { continue };
+            let Some(space) = self.read_space(self.dirs.path(dir)) else { continue };
+            let disk_space = self.with_reserve(self.space_for_logs(space));
             self.dirs.set_free(dir, disk_space.free, disk_space.reserve);
             dirs.push(disk_space);
         }
-        let journal = self.disk_space(&self.disk.journal_dir);
+        let journal = self.read_space(&self.disk.journal_dir).map(|space| self.with_reserve(space));
         if let Some(disk_space) = journal {
             self.reserve_journal_space(disk_space);
         }
@@ -117,12 +119,13 @@ impl<T: Send + 'static> Engine<T> {
         }
     }
 
-    fn disk_space(&self, path: &Path) -> Option<DiskSpace> {
+    fn with_reserve(&self, Space { free, total }: Space) -> DiskSpace {
+        DiskSpace { free, reserve: self.limits.free_bytes_min.min(total / RESERVE_DISK_DIVISOR) }
+    }
+
+    fn read_space(&self, path: &Path) -> Option<Space> {
         match self.disk.storage.space(path) {
-            Ok(Space { free, total }) => {
-                let reserve = self.limits.free_bytes_min.min(total / RESERVE_DISK_DIVISOR);
-                Some(DiskSpace { free, reserve })
-            }
+            Ok(space) => Some(space),
             Err(error) => {
                 tracing::warn!(
                     dir = %path.display(),
@@ -159,18 +162,19 @@ impl<T: Send + 'static> Engine<T> {
         self.change_mode(&mut state, mode);
     }
 
-    /// Returns the free bytes and the total bytes, summed over the file systems of the usable ledger directories. Blocks on
-    /// disk I/O.
+    /// Returns the free bytes and the total bytes, summed over the file systems of the usable ledger directories and
+    /// limited to the capacity. Blocks on disk I/O.
     pub(crate) fn space(&self) -> io::Result<(u64, u64)> {
-        let mut sum = (0, 0);
+        let mut sum = Space { free: 0, total: 0 };
         let mut devices = std::collections::BTreeSet::new();
         for dir in self.dirs.usable() {
             let path = self.dirs.path(dir);
             if devices.insert(self.disk.storage.identity(path)?.device) {
                 let space = self.disk.storage.space(path)?;
-                sum = (sum.0 + space.free, sum.1 + space.total);
+                sum = Space { free: sum.free + space.free, total: sum.total + space.total };
             }
         }
-        Ok(sum)
+        let Space { free, total } = self.reported_space(sum, 1);
+        Ok((free, total))
     }
 }

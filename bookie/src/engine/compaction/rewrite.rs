@@ -176,6 +176,7 @@ impl<T: Send + 'static> Engine<T> {
     }
 
     /// Returns the smallest amount of free space among the directories that a new log may be written to.
+    /// The bookie's capacity does not apply, because a bookie that exceeds it could then never free space.
     /// Blocks on disk I/O.
     pub(crate) fn compaction_free_bytes(&self) -> io::Result<u64> {
         let candidates = self.dirs.candidates(0);

@@ -37,6 +37,10 @@ pub(super) struct Args {
     /// [default: 64MiB with 2 GiB of memory, plus 1/64 of further memory]
     #[arg(long, value_parser = units::bytes, value_name = "SIZE")]
     read_cache: Option<u64>,
+    /// Maximum size of the stored ledgers, for a bookie that shares its ledger disk, in bytes or with a unit; the bookie
+    /// treats it as the size of that disk [default: the whole disk]
+    #[arg(long, value_parser = units::bytes, value_name = "SIZE")]
+    capacity: Option<u64>,
     /// Free disk space below which the bookie becomes read-only, in bytes or with a unit; capped at a tenth
     /// of the disk's size
     #[arg(long, default_value = "512MiB", value_parser = units::bytes, value_name = "SIZE")]
@@ -76,6 +80,7 @@ impl Args {
             journal_bytes: self.journal_limit,
             write_cache_bytes: self.write_cache.map_or(write_cache_bytes, size),
             read_cache_bytes: self.read_cache.map_or(cache_bytes, size),
+            capacity_bytes: self.capacity,
             free_bytes_min: self.free_space_min,
             gc_interval: self.gc_interval,
             gc_grace: self.gc_grace,
@@ -127,6 +132,7 @@ mod tests {
         assert_eq!((found.journal_device, found.journal_bytes), (JournalDevice::Buffered, 1 << 30));
         assert_eq!(found.gc_grace, Duration::from_secs(300));
         assert_eq!((found.compaction_bytes_per_second, found.scrub_bytes_per_second), (0, 8 << 20));
+        assert_eq!(config("x --capacity 64MiB").capacity_bytes, Some(64 << 20));
         assert!(Line::try_parse_from(["x", "--scrub-rate", "4x"]).is_err());
     }
 }
