@@ -1,5 +1,5 @@
 //! Runs the auditor: the one elected process in the cluster that marks the ledgers of lost bookies as
-//! under-replicated, and moves misplaced ledgers.
+//! under-replicated, moves misplaced ledgers, and gives new bookies their share of the stored data.
 //!
 //! It uses the same etcd election key as Apache's auditors, so a mixed cluster also has one auditor. Two
 //! concurrent auditors would be harmless, because marks are merged.
@@ -8,7 +8,7 @@ use super::audit::{Audit, AuditMachine, AuditResult, AuditSettings};
 use super::drain;
 use super::metrics::Metrics;
 use super::queue::Queue;
-use super::rebalance;
+use super::rebalance::{self, AutoRebalance};
 use super::session::Session;
 use crate::client::Client;
 use magnetar_common::layout;
@@ -38,6 +38,8 @@ pub(crate) struct Auditor {
     pub(crate) settings: AuditSettings,
     /// Maximum bytes per second that are copied to correct the placement of ledgers; 0 means no limit.
     pub(crate) move_bytes_per_second: u64,
+    /// The bytes that a bookie must lack to start a rebalance, or `None` if the auditor runs none.
+    pub(crate) rebalance_bytes_min: Option<u64>,
 }
 
 impl Auditor {
@@ -59,12 +61,14 @@ impl Auditor {
                     tokio::select! {
                         () = self.audit() => {}
                         () = placing => {}
+                        () = self.keep_balanced() => {}
                         () = session.lost() => {
                             tracing::warn!("the auditor's lease expired; stopping the audit and rejoining the election");
                         }
                     }
                     self.metrics.is_auditor.set(0);
                     self.metrics.under_replicated.set(0);
+                    self.metrics.rebalance_bytes_left.set(0);
                 }
                 Ok(false) => {
                     tokio::select! {
@@ -119,6 +123,19 @@ impl Auditor {
             };
         }
         Ok(false)
+    }
+
+    /// Runs the automatic rebalance, if it is enabled. Never returns.
+    async fn keep_balanced(&self) {
+        let Some(lack_bytes_min) = self.rebalance_bytes_min else { return std::future::pending().await };
+        let rebalance = AutoRebalance {
+            client: &self.client,
+            queue: &self.queue,
+            metrics: &self.metrics,
+            bytes_per_second: self.move_bytes_per_second,
+            lack_bytes_min,
+        };
+        Box::pin(rebalance.run()).await;
     }
 
     async fn audit(&self) {

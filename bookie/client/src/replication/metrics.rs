@@ -30,6 +30,8 @@ impl Count {
 pub struct Metrics {
     pub(crate) is_auditor: Count,
     pub(crate) under_replicated: Count,
+    pub(crate) rebalance_bytes_left: Count,
+    pub(crate) rebalance_bytes_moved: Count,
     pub(crate) audits: Count,
     pub(crate) audits_failed: Count,
     pub(crate) audits_delayed: Count,
@@ -67,12 +69,22 @@ impl Metrics {
                 &self.under_replicated,
             ),
             (
+                "auditor_rebalance_bytes_left",
+                "Bytes that the automatic rebalance may still move, or 0 while it moves none",
+                &self.rebalance_bytes_left,
+            ),
+            (
                 "replication_worker_ledgers_waiting",
                 "Under-replicated ledgers that this worker is waiting to retry",
                 &self.waiting,
             ),
         ];
         let counters = [
+            (
+                "auditor_rebalance_bytes_moved",
+                "Bytes that the automatic rebalance has moved",
+                &self.rebalance_bytes_moved,
+            ),
             ("auditor_NUM_BOOKIE_AUDITS", "Scans of all ledgers by this auditor", &self.audits),
             (
                 "auditor_NUM_BOOKIE_AUDITS_FAILED",

@@ -59,7 +59,7 @@ const COPY_BURST: Duration = Duration::from_millis(250);
 /// Maximum interval between checks for a request to drain this bookie, in case a watch event is missed.
 const DRAIN_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Misplaced ledgers move at the copy rate divided by this number, because they still have all their replicas.
+/// The auditor moves ledgers at the copy rate divided by this number, because they still have all their replicas.
 const MOVE_RATE_DIVISOR: u64 = 4;
 
 /// The settings for re-replication.
@@ -77,6 +77,11 @@ pub struct Settings {
     pub open_ledger_grace: Duration,
     /// Maximum bytes per second that this process copies. Default 64 MiB; 0 means no limit.
     pub copy_bytes_per_second: u64,
+    /// Whether this process, while it is the auditor, moves ledgers to bookies that are clearly below their share. Default
+    /// true.
+    pub auto_rebalance: bool,
+    /// A bookie that lacks fewer bytes than this starts no automatic rebalance. Default 1 MiB.
+    pub rebalance_bytes_min: u64,
     /// Interval between integrity checks, which compare this bookie's entries with the ledger metadata.
     /// Default 24 h; zero disables the check.
     pub integrity_interval: Duration,
@@ -92,6 +97,8 @@ impl Default for Settings {
             audit_interval: Duration::from_secs(3600),
             open_ledger_grace: Duration::from_secs(30),
             copy_bytes_per_second: 64 << 20,
+            auto_rebalance: true,
+            rebalance_bytes_min: 1 << 20,
             integrity_interval: Duration::from_secs(24 * 3600),
             lease_ttl: Duration::from_secs(30),
         }
@@ -137,6 +144,7 @@ impl AutoRecovery {
                 retry: RETRY_DELAY,
             },
             move_bytes_per_second: settings.copy_bytes_per_second.div_ceil(MOVE_RATE_DIVISOR),
+            rebalance_bytes_min: settings.auto_rebalance.then_some(settings.rebalance_bytes_min),
         };
         let mut worker = Worker::new(&client, queue.clone(), me.clone(), metrics.clone(), &settings);
         let stop = Signal::new();

@@ -101,6 +101,12 @@ impl Queue {
         Ok(self.marks().await?.into_keys().collect())
     }
 
+    /// Returns whether no ledger is marked as under-replicated. Reads one mark at most.
+    pub(crate) async fn is_empty(&self) -> Result<bool, MetadataError> {
+        let prefix = format!("{}/", layout::marks_path());
+        Ok(self.store.scan(&prefix, None, 1).await?.is_empty())
+    }
+
     /// Returns the marks of the ledgers that [`Self::all`] lists, each with its version.
     pub(crate) async fn marks(&self) -> Result<BTreeMap<LedgerId, (Mark, Version)>, MetadataError> {
         let prefix = format!("{}/", layout::marks_path());

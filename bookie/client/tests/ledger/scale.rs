@@ -117,6 +117,8 @@ impl World {
         let placement = PlacementPolicy { weigh_free_space: false, ..PlacementPolicy::default() };
         let config = ClientConfig { placement, ..ClientConfig::default() };
         let client = Client::new(self.metered.clone(), self.env.clone(), config).await.unwrap();
+        // The bookies exist only as registrations, so they cannot report their sizes.
+        let settings = Settings { auto_rebalance: false, ..settings };
         let start = |number| AutoRecovery::start(client.clone(), Bookies::id(number), settings.clone());
         futures::future::try_join_all(numbers.map(start)).await.unwrap()
     }

@@ -1,14 +1,16 @@
 //! Evens out the stored data within each pool of bookies, by moving replicas of closed ledgers from fuller to emptier ones.
 //!
-//! `magnetar bookie rebalance` runs this in its own process. The plan is derived from the ledgers' metadata, so an
-//! interrupted rebalance resumes when it is started again. It must never move a ledger that lacks a replica, because
-//! re-replication comes first.
+//! `magnetar bookie rebalance` runs this in its own process, and the auditor runs it by itself. The plan is derived from
+//! the ledgers' metadata, so an interrupted rebalance resumes when it is started again. It must never move a ledger that
+//! lacks a replica, because re-replication comes first.
 
+mod automatic;
 mod misplaced;
 mod mover;
 mod pools;
 mod usage;
 
+pub(super) use self::automatic::AutoRebalance;
 pub use self::misplaced::Misplaced;
 pub(super) use self::misplaced::keep_placed;
 pub use self::pools::{PoolMoveError, PoolMover, is_in_pool};
@@ -75,14 +77,7 @@ pub async fn run(
     settings: Settings,
     report: impl FnMut(&Progress),
 ) -> Result<Progress, MetadataError> {
-    let mut rebalance = Rebalance {
-        mover: Mover::new(client, settings.bytes_per_second),
-        session: Session::new(client.metadata_store().clone(), client.env().clock.clone(), LEASE_TTL),
-        client,
-        settings,
-        progress: Progress::default(),
-        report,
-    };
+    let mut rebalance = Rebalance::new(client, settings, report);
     let outcome = rebalance.run().await;
     rebalance.session.end().await;
     outcome.map(|()| Progress { slow_to_drop: rebalance.mover.slow_to_drop, ..rebalance.progress })
@@ -101,17 +96,31 @@ fn count(last: Option<EntryId>) -> u64 {
     last.map_or(0, |last| last.0 + 1)
 }
 
-impl<R: FnMut(&Progress)> Rebalance<'_, R> {
+impl<'a, R: FnMut(&Progress)> Rebalance<'a, R> {
+    fn new(client: &'a Client, settings: Settings, report: R) -> Self {
+        Rebalance {
+            mover: Mover::new(client, settings.bytes_per_second),
+            session: Session::new(client.metadata_store().clone(), client.env().clock.clone(), LEASE_TTL),
+            client,
+            settings,
+            progress: Progress::default(),
+            report,
+        }
+    }
+
     async fn run(&mut self) -> Result<(), MetadataError> {
         let mover = &mut self.mover;
         let session = &mut self.session;
         self.progress.misplaced =
             misplaced::move_all(self.client, mover, session, self.settings.is_dry_run).await?;
-        for pass in 0..PASSES_MAX {
-            self.measure().await?;
-            if pass == 0 {
-                (self.report)(&self.progress);
-            }
+        self.measure().await?;
+        (self.report)(&self.progress);
+        self.even_out().await
+    }
+
+    /// Moves ledgers until no further move helps. The usage must have been measured.
+    async fn even_out(&mut self) -> Result<(), MetadataError> {
+        for _ in 0..PASSES_MAX {
             let before = self.progress.moves;
             self.progress.failures = 0;
             let mut scan = self.scan();
@@ -125,9 +134,10 @@ impl<R: FnMut(&Progress)> Rebalance<'_, R> {
             if self.progress.moves == before || self.settings.is_dry_run {
                 return Ok(());
             }
+            // The result is measured, because the estimate misses what others have moved meanwhile.
+            self.measure().await?;
         }
-        // The result is measured, because the estimate misses what others have moved meanwhile.
-        self.measure().await
+        Ok(())
     }
 
     fn scan(&self) -> LedgerScan {

@@ -98,6 +98,14 @@ impl Usage {
             .fold(0.0, f64::max)
     }
 
+    /// Returns whether some bookie lacks more than `fraction` of its fair share, and at least `bytes_min`.
+    pub(super) fn has_bookie_below_share(&self, fraction: f64, bytes_min: u64) -> bool {
+        self.rows().any(|(_, stored, share)| {
+            let lack = share.saturating_sub(stored);
+            lack >= bytes_min && lack as f64 > fraction * share as f64
+        })
+    }
+
     /// Returns the bytes that would have to move for every bookie to store exactly its share.
     pub fn excess_bytes(&self) -> u64 {
         self.rows().map(|(_, stored, share)| stored.saturating_sub(share)).sum()
@@ -105,8 +113,8 @@ impl Usage {
 
     /// Returns the moves of one ledger's `replicas` that are worth making, as (from, to), with the best first.
     ///
-    /// A move goes from a bookie above its share to one below its share, and at least one of them is off by more than
-    /// `tolerance`. It clearly narrows the gap between the two, so no later move can undo it.
+    /// A move goes from a bookie above its share to one of the same pool below its share, and at least one of them is off
+    /// by more than `tolerance`. It clearly narrows the gap between the two, so no later move can undo it.
     pub(super) fn moves(
         &self,
         replicas: &BTreeMap<BookieId, u64>,
@@ -127,6 +135,7 @@ impl Usage {
                 if (*is_too_full || *is_too_empty)
                     && *bytes as f64 <= 0.9 * gap
                     && !replicas.contains_key(*to)
+                    && self.bookies[*from].pool == self.bookies[*to].pool
                 {
                     moves.push((gap, (*from).clone(), (*to).clone()));
                 }
@@ -188,6 +197,28 @@ mod tests {
             usage.add(&bookie(number), 100);
         }
         assert_eq!(Vec::from_iter(usage.rows().map(|(.., share)| share)), [100, 100, 0, 0]);
+    }
+
+    #[test]
+    fn a_replica_moves_only_within_its_pool() {
+        let mut usage = Usage::new((0..4).map(|n| (bookie(n), Some(1))).collect());
+        for number in 0..2 {
+            usage.set_pool(&bookie(number), &"gold".parse().unwrap());
+        }
+        usage.add(&bookie(0), 100);
+        usage.add(&bookie(2), 100);
+        assert_eq!(usage.moves(&BTreeMap::from([(bookie(0), 20)]), 0.05), [(bookie(0), bookie(1))]);
+    }
+
+    #[test]
+    fn a_bookie_is_below_its_share_only_if_it_lacks_both_the_fraction_and_the_bytes() {
+        let mut usage = Usage::new((0..2).map(|n| (bookie(n), Some(1))).collect());
+        assert!(!usage.has_bookie_below_share(0.2, 0));
+        usage.add(&bookie(0), 130);
+        usage.add(&bookie(1), 70);
+        assert!(usage.has_bookie_below_share(0.2, 30));
+        assert!(!usage.has_bookie_below_share(0.2, 31));
+        assert!(!usage.has_bookie_below_share(0.4, 0));
     }
 
     #[test]

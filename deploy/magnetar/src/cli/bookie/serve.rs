@@ -74,6 +74,10 @@ pub(super) struct Args {
     /// or run integrity checks on its own data
     #[arg(long)]
     no_auto_recovery: bool,
+    /// Do not move stored ledgers to new bookies automatically; the elected auditor's value applies, so use the same
+    /// value on all bookies
+    #[arg(long)]
+    no_auto_rebalance: bool,
     /// Time in seconds that a bookie may be unavailable before its ledgers are re-replicated; the elected
     /// auditor's value applies, so use the same value on all bookies
     #[arg(long, default_value_t = 300, value_parser = units::seconds, value_name = "SECONDS")]
@@ -137,6 +141,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
             lost_bookie_delay: Duration::from_secs(args.lost_bookie_delay),
             open_ledger_grace: Duration::from_secs(args.open_ledger_grace),
             copy_bytes_per_second: args.copy_rate,
+            auto_rebalance: !args.no_auto_rebalance,
             integrity_interval: Duration::from_secs(args.integrity_interval),
             lease_ttl: Duration::from_secs(args.session_timeout),
             ..Settings::default()

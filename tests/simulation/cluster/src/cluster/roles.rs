@@ -142,6 +142,8 @@ async fn run_bookie(
     let settings = Settings {
         lost_bookie_delay: plan.lost_bookie_delay,
         open_ledger_grace: Duration::from_secs(5),
+        // A run stores too little to reach the default.
+        rebalance_bytes_min: 0,
         lease_ttl: plan.lease,
         integrity_interval: server.state.lock().integrity_interval.unwrap_or(defaults.integrity_interval),
         ..defaults
