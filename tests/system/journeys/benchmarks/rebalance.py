@@ -38,7 +38,7 @@ def measure(on: Stage, layout: str, rate: int, flags: str) -> None:
         (memory.folder / name).mkdir()
         (on.folder / name / "ledgers").symlink_to(memory.folder / name)
     for number in range(3):
-        on.bookie(etcd, f"b{number}")
+        on.bookie(etcd, f"b{number}", "--no-auto-rebalance")
     on.broker(f"broker {etcd} --ledger-entries-max 100 --lease 20")
     on.admin("topics create-subscription old -s s")
     on.run(f"perf produce old --messages {MESSAGES} --size 1024")
@@ -46,7 +46,7 @@ def measure(on: Stage, layout: str, rate: int, flags: str) -> None:
     on.process.terminate()
     on.process.wait()
     for number in range(3, 6):
-        on.bookie(etcd, f"b{number}")
+        on.bookie(etcd, f"b{number}", "--no-auto-rebalance")
     on.broker(f"broker {etcd}")
     os.sync()
     publish_p99(on, "live", BASELINE_SECONDS // 2, rate)
