@@ -128,6 +128,7 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
         .merge(bookies::routes())
         .merge(members::routes())
         .merge(cluster::pools::routes())
+        .merge(cluster::sizing::routes())
         .merge(tenancy::pools::routes())
         .merge(replicas::routes())
         .merge(upgrade::routes())

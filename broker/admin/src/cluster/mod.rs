@@ -19,4 +19,5 @@ pub(crate) mod replicas;
 pub(crate) mod resource_quotas;
 pub(crate) mod secrets;
 pub mod setup;
+pub mod sizing;
 pub mod upgrade;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::Extension;
 use axum::extract::OriginalUri;
 use axum::http::StatusCode;
-use futures::future::{join, join3, join4, join5};
+use futures::future::{join, join3, join5};
 use futures::stream::StreamExt;
 use magnetar_broker_cluster::balance::BrokerRecord;
 use magnetar_broker_cluster::calls::{Answer, routes};
@@ -83,15 +83,17 @@ async fn overview(
     };
     let stores = object_stores::reports(&service, other_brokers(&service, &params));
     let summary = cluster_summary(service.clone(), uri, params);
-    let further = join4(
+    let further = join5(
         recent.get(&service),
         restore_mode::alert(&service),
         crate::cluster::fitness::alerts(&service),
         crate::topics::transactions::alerts(&service),
+        crate::cluster::sizing::alerts(&service),
     );
-    let (summary, storage, replicas, stores, (demands, restore, mut further, of_transactions)) =
+    let (summary, storage, replicas, stores, (demands, restore, mut further, of_transactions, of_sizing)) =
         join5(summary, storage, service.replicas.recent(), stores, further).await;
     further.extend(of_transactions);
+    further.extend(of_sizing);
     let Collected { is_partial, body: summary } = summary?;
     Ok(Collected {
         is_partial,

@@ -1,9 +1,10 @@
-//! Tests the choice of pools, and the refusal of a pool that cannot serve a tenant.
+//! Tests the choice of pools, the refusal of a pool that cannot serve a tenant, and the controller's report.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_metadata::namespace::topic_policies_key;
+use magnetar_broker_metadata::sizing::Report;
 use magnetar_common::bookies::{ServiceInfo, register};
 use magnetar_common::format_version;
 use magnetar_common::metadata::{Expect, MemoryStore, SharedMetadata};
@@ -51,4 +52,15 @@ async fn a_pool_is_accepted_only_with_enough_servers() {
     });
     assert_eq!(list["pools"][1]["bookies"], gold);
     assert_eq!(admin.call("DELETE", &bookies, "").await.status, 412, "the default pool has no bookie");
+}
+
+#[tokio::test]
+async fn the_controllers_report_is_served_with_its_staleness() {
+    let metadata: SharedMetadata = Arc::new(MemoryStore::new());
+    let admin = Admin::over(Arc::clone(&metadata)).await;
+    let path = "/admin/v2/pools/sizing";
+    assert_eq!(admin.get(path).await.json(), json!({ "report": null, "isReportStale": false }));
+    Report::default().write(&metadata).await.expect("a put");
+    let report = json!({ "updatedMs": 0, "groups": [], "decisions": [] });
+    assert_eq!(admin.get(path).await.json(), json!({ "report": report, "isReportStale": true }));
 }

@@ -9,7 +9,7 @@ use magnetar_common::text::{printable, size};
 
 use crate::output::aligned;
 
-fn time(unix_ms: u64) -> String {
+pub(super) fn time(unix_ms: u64) -> String {
     humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(unix_ms)).to_string()
 }
 

@@ -15,6 +15,7 @@ mod planning;
 mod pools;
 mod readers;
 pub mod replicas;
+mod sizing;
 mod summary;
 pub mod top;
 mod upgrade;

@@ -2,6 +2,7 @@
 
 use magnetar_broker_admin::cluster::members::{BookieList, BrokerList};
 use magnetar_broker_admin::cluster::pools::PoolList;
+use magnetar_broker_admin::cluster::sizing::SizingStatus;
 use magnetar_broker_admin::cluster::upgrade::UpgradeStatus;
 use magnetar_broker_admin::readers::{Listing, Reset};
 use magnetar_broker_admin::survey::Summary;
@@ -11,7 +12,7 @@ use magnetar_common::text::printable;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::{gathered, members, pools, readers, replicas, summary, upgrade};
+use super::{gathered, members, pools, readers, replicas, sizing, summary, upgrade};
 use crate::output::aligned;
 
 /// The output format of `magnetar admin`.
@@ -49,6 +50,8 @@ impl Output {
                     members::bookies(&found)
                 } else if let Ok(found) = PoolList::deserialize(&value) {
                     pools::table(&found)
+                } else if let Ok(found) = SizingStatus::deserialize(&value) {
+                    sizing::table(&found)
                 } else if let Ok(found) = UpgradeStatus::deserialize(&value) {
                     upgrade::table(&found)
                 } else if let Ok(found) = Gathered::deserialize(&value) {

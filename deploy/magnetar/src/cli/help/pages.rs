@@ -213,7 +213,7 @@ pub(super) const PAGES: &[Page] = &[
             group("Coordinators", "coordinators-list coordinator-stats"),
         ],
     ),
-    page("magnetar admin pools", &["list"], &[]),
+    page("magnetar admin pools", &["list", "sizing"], &[]),
     page("magnetar admin bundles", &["list"], &[]),
     page("magnetar admin resourcegroups", &["create cheap --byte-publish-rate 10M"], &[]),
     page("magnetar admin upgrade", &["status"], &[]),

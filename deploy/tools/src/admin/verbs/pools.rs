@@ -14,8 +14,10 @@ fn pool(values: &Values) -> Result<Option<Value>> {
     Ok(Some(name.as_str().into()))
 }
 
-pub(super) const VERBS: &[Verb] =
-    &[get("list", "/pools", &[], "Show each pool with its brokers, bookies, tenants and namespaces")];
+pub(super) const VERBS: &[Verb] = &[
+    get("list", "/pools", &[], "Show each pool with its brokers, bookies, tenants and namespaces"),
+    get("sizing", "/pools/sizing", &[], "Show the size of each pool and the controller's latest decisions"),
+];
 
 pub(super) const TENANT_VERBS: &[Verb] = &[
     get("get-pools", "/tenants/{tenant}/pools", &[TENANT], "Show the pools of a tenant"),
