@@ -24,6 +24,7 @@ mod run;
 mod scale;
 mod scenario;
 mod search;
+mod sizing;
 mod subscriptions;
 mod system_calls;
 mod two_sites;
@@ -123,6 +124,8 @@ enum Command {
     Hang(SeedOptions),
     /// Runs one seed in which a tenant changes its pool of bookies during faults, and checks what each pool stores.
     BookiePools(SeedOptions),
+    /// Runs one seed in which the controller adds and removes servers during faults, and checks each of its changes.
+    Sizing(SeedOptions),
     /// Runs one seed with users, and checks that a revocation holds during a fault of the metadata store.
     Access(SeedOptions),
     /// Runs one script with and without unloads and kills, and checks that all responses are the same.
@@ -185,6 +188,7 @@ fn main() -> ExitCode {
         Command::BookiePools(SeedOptions { seed, log }) => {
             run::run_routes(seed, RouteScenario::BookiePools, log)
         }
+        Command::Sizing(SeedOptions { seed, log }) => run::run_routes(seed, RouteScenario::Sizing, log),
         Command::Access(SeedOptions { seed, log }) => run::run_routes(seed, RouteScenario::Access, log),
         Command::Reload(SeedOptions { seed, log }) => run::run_routes(seed, RouteScenario::Reload, log),
         Command::Shrink { seed } => search::shrink(seed),

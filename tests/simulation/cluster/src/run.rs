@@ -135,6 +135,7 @@ pub(crate) enum RouteScenario {
     Retention,
     Queues,
     BookiePools,
+    Sizing,
     Access,
     Reload,
 }
@@ -151,6 +152,9 @@ pub(crate) fn run_routes(seed: u64, scenario: RouteScenario, log: Targets) -> Ex
     }
     if scenario == RouteScenario::BookiePools {
         crate::bookie_pools::adapt(&mut plan.cluster);
+    }
+    if scenario == RouteScenario::Sizing {
+        crate::sizing::adapt(&mut plan.cluster, seed);
     }
     if scenario == RouteScenario::Access {
         plan.cluster.has_users = true;
@@ -169,6 +173,7 @@ pub(crate) fn run_routes(seed: u64, scenario: RouteScenario, log: Targets) -> Ex
                 RouteScenario::Retention => crate::retention::run(&context, dice).await,
                 RouteScenario::Queues => queues::run(&context, dice).await,
                 RouteScenario::BookiePools => Box::pin(crate::bookie_pools::run(&context, dice)).await,
+                RouteScenario::Sizing => Box::pin(crate::sizing::run(&context, dice)).await,
                 RouteScenario::Access => access::run(&context, dice).await,
                 RouteScenario::Reload => reload::run(&context, dice).await,
             }

@@ -31,6 +31,7 @@ pub(crate) fn plan(brokers: usize, doubles: bool) -> Plan {
         is_alone: false,
         bookies: if doubles { BOOKIES_FOR_DOUBLING } else { brokers * BOOKIES_PER_BROKER },
         pooled_bookies: 0,
+        elastic: None,
         racks: RACKS,
         ledger_disks: 1,
         quorums: [3, 3, 2],

@@ -17,6 +17,7 @@ use crate::aimed::{self, Case};
 use crate::plan::{Action, Plan, Step, StepId};
 use crate::probes;
 use crate::run::{FAILED, PASSED};
+use crate::sizing::guards::BACKEND_STOPS_THE_NAMED_SERVER;
 
 /// The real time after which a run counts as hung. A run usually takes about a second, apart from its idle time.
 const HANG_TIMEOUT: Duration = Duration::from_secs(180);
@@ -38,6 +39,7 @@ pub(crate) enum Scenario {
     Failover,
     Hang,
     BookiePools,
+    Sizing,
     Access,
     Reload,
     Aim,
@@ -48,11 +50,33 @@ impl Scenario {
     /// those occurs.
     fn of_seed(seed: u64) -> Self {
         use Scenario::{
-            Access, Aim, Damage, Failover, Hang, Lifecycle, Progress, Queues, Reload, Retention, Run,
+            Access, Aim, BookiePools, Damage, Failover, Hang, Lifecycle, Progress, Queues, Reload, Retention,
+            Run, Sizing,
         };
         let turns = [
-            Run, Progress, Damage, Aim, Run, Lifecycle, Progress, Aim, Run, Access, Progress, Aim, Run,
-            Reload, Retention, Queues, Aim, Failover, Hang,
+            Run,
+            Progress,
+            Damage,
+            Aim,
+            Run,
+            Lifecycle,
+            Progress,
+            Aim,
+            Run,
+            Access,
+            Progress,
+            Aim,
+            Run,
+            Reload,
+            Retention,
+            Queues,
+            Aim,
+            Failover,
+            Hang,
+            Run,
+            BookiePools,
+            Progress,
+            Sizing,
         ];
         turns[(seed % turns.len() as u64) as usize]
     }
@@ -62,6 +86,7 @@ impl Scenario {
         match guard {
             SUCCESSOR_WAITS_FOR_HANDOVER => Scenario::Failover,
             HUNG_CONSUMER_IS_PASSED => Scenario::Hang,
+            BACKEND_STOPS_THE_NAMED_SERVER => Scenario::Sizing,
             _ => Scenario::Aim,
         }
     }

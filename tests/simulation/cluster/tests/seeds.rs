@@ -94,6 +94,11 @@ fn the_bookies_of_a_pool_end_up_with_only_the_data_of_its_tenants() {
     search("bookie-pools", 2, 100);
 }
 
+#[test]
+fn the_controller_follows_the_load_within_its_limits_and_removes_no_needed_bookie() {
+    search("sizing", 2, 100);
+}
+
 /// Requires that the first seed which fails without a guard violates this rule.
 fn expect_violation_without(guard: &str, rule: &str) {
     let report = simulate(&["remove-guards", guard]);

@@ -122,6 +122,7 @@ pub(crate) fn guards() -> Vec<Guard> {
         magnetar_broker_core::guards::ALL,
         magnetar_broker_queue::guards::ALL,
         magnetar_broker_backup::guards::ALL,
+        &[crate::sizing::guards::BACKEND_STOPS_THE_NAMED_SERVER],
     ]
     .concat()
 }

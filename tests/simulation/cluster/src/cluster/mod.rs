@@ -5,6 +5,7 @@ mod losses;
 mod objects;
 mod replicas;
 mod roles;
+mod switches;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Weak};
@@ -20,7 +21,7 @@ use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
 use magnetar_proto_bookkeeper::paths;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use self::objects::ObjectServer;
 use crate::plan::{Node, Plan};
@@ -65,6 +66,8 @@ struct Server {
     node: Node,
     cluster: &'static str,
     host: Arc<Host>,
+    /// Whether the server should run.
+    is_on: watch::Sender<bool>,
     /// Asks the running process to shut down cleanly.
     terminate: Notify,
     /// Asks a running bookie to verify its entry logs now.
@@ -75,6 +78,11 @@ struct Server {
 #[derive(Default)]
 struct ServerState {
     process: Option<Arc<Process>>,
+    is_running: bool,
+    /// Whether the running process has finished its start.
+    is_ready: bool,
+    /// Whether a bookie has run on the present disk.
+    has_data: bool,
     service: Weak<BrokerService>,
     /// The damage that a running bookie knows of.
     damage: Option<Weak<dyn LocalDamage>>,
@@ -84,6 +92,21 @@ struct ServerState {
     down_until: Duration,
     /// The interval of a bookie's integrity check from its next start on, if that is not the default.
     integrity_interval: Option<Duration>,
+}
+
+impl Server {
+    fn note_start(&self, process: Arc<Process>) {
+        let mut state = self.state.lock();
+        state.process = Some(process);
+        state.is_running = true;
+        state.has_data = matches!(self.node, Node::Bookie(_));
+    }
+
+    fn note_exit(&self) {
+        let mut state = self.state.lock();
+        state.is_running = false;
+        state.is_ready = false;
+    }
 }
 
 impl Cluster {
@@ -99,6 +122,7 @@ impl Cluster {
                 node,
                 cluster: site.name,
                 host,
+                is_on: watch::Sender::new(plan.cluster.starts(node)),
                 terminate: Notify::new(),
                 scrub: Notify::new(),
                 state: Mutex::default(),
@@ -249,9 +273,11 @@ impl Cluster {
         }
     }
 
-    /// Starts the server's process again whenever it ends.
+    /// Starts the server's process again whenever it ends, while the server is switched on.
     async fn supervise(self: Arc<Self>, server: Arc<Server>) {
+        let mut switch = server.is_on.subscribe();
         loop {
+            drop(switch.wait_for(|is_on| *is_on).await);
             let disk = server.state.lock().disk.clone();
             let (environment, metadata) = self.world.environment(&server.host, disk, &self.metadata);
             let main = roles::run(
@@ -262,8 +288,14 @@ impl Cluster {
                 self.objects.clone(),
             );
             let (process, exit) = self.world.spawn(&server.host, main);
-            server.state.lock().process = Some(process);
-            if let Ok(Err(error)) = exit.await {
+            server.note_start(process);
+            let exit = tokio::select! {
+                biased;
+                exit = exit => exit,
+                never = self.end_when_off(&server) => match never {},
+            };
+            server.note_exit();
+            if let Ok(Err(error)) = exit {
                 tracing::warn!(host = server.host.name, "the process exited: {error}");
             }
             sleep(self.world.dice.millis(10..=500)).await;

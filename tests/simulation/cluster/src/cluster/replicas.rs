@@ -1,7 +1,6 @@
 //! Counts the replicas that are readable on the simulated disks, and compares them with what the cluster reports.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -92,8 +91,7 @@ impl<'a> Inspector<'a> {
     }
 
     pub(super) fn id(&self, bookie: usize) -> BookieId {
-        let address = SocketAddr::new(self.cluster.bookies[bookie].host.address, roles::BOOKIE_PORT);
-        BookieId::new(&address.to_string()).expect("an address is a valid id")
+        self.cluster.bookie_id(bookie)
     }
 
     pub(super) async fn is_registered(&self, bookie: usize) -> bool {

@@ -56,6 +56,7 @@ pub(super) async fn run(
         let broker =
             Broker::start(config, protocols, Stores { metadata, ledgers, tier }, environment).await?;
         server.state.lock().service = Arc::downgrade(broker.service());
+        server.state.lock().is_ready = true;
         server.terminate.notified().await;
         broker.shutdown().await;
         Ok(())
@@ -118,6 +119,7 @@ pub(super) fn bookie_config(server: &Server, plan: &ClusterPlan) -> magnetar_boo
         // The second bookie uses direct I/O with asynchronous writes, and the others buffered writes.
         journal_device: if index == 1 { JournalDevice::Uring } else { JournalDevice::Auto },
         free_bytes_min: 1 << 20,
+        capacity_bytes: plan.elastic.map(|elastic| elastic.capacity_bytes),
         gc_interval: plan.gc_interval,
         gc_grace: Duration::from_secs(3),
         lease_ttl: plan.lease,
@@ -149,6 +151,7 @@ async fn run_bookie(
     let id = bookie.bookie().id().clone();
     let damage = bookie.bookie().damage();
     server.state.lock().damage = Some(Arc::downgrade(&damage));
+    server.state.lock().is_ready = true;
     let reporter = DamageReporter::new(ledgers.clone(), id.clone(), damage, settings.open_ledger_grace);
     let recovery = AutoRecovery::start(ledgers, id, settings);
     let scrub = async {

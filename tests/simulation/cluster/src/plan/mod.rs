@@ -43,6 +43,7 @@ pub(crate) struct ClusterPlan {
     pub(crate) bookies: usize,
     /// The number of those bookies, counted from the first, that are in a pool of their own.
     pub(crate) pooled_bookies: usize,
+    pub(crate) elastic: Option<ElasticPlan>,
     /// The number of racks, to which the brokers and the bookies are assigned in turn.
     pub(crate) racks: usize,
     /// The number of ledger directories of each bookie.
@@ -71,6 +72,15 @@ pub(crate) struct ClusterPlan {
     pub(crate) thresholds: Thresholds,
 }
 
+/// A cluster that the controller sizes. Only the minimum numbers of servers run at first.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ElasticPlan {
+    pub(crate) brokers_min: usize,
+    pub(crate) bookies_min: usize,
+    /// The space that each bookie may use.
+    pub(crate) capacity_bytes: u64,
+}
+
 /// Low thresholds, with which the few messages of a run reach the mechanisms for large data. `None` keeps the default.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Thresholds {
@@ -88,6 +98,15 @@ pub(crate) struct StorePlan {
 }
 
 impl ClusterPlan {
+    /// Returns whether a server runs from the start.
+    pub(crate) fn starts(&self, node: Node) -> bool {
+        match (self.elastic, node) {
+            (Some(elastic), Node::Broker(index)) => index < elastic.brokers_min,
+            (Some(elastic), Node::Bookie(index)) => index < elastic.bookies_min,
+            _ => true,
+        }
+    }
+
     /// Keeps every sync below a second, for a scenario whose rules assume healthy disks. The slowest sync of the slowest
     /// disks outlasts the timeout of a bookie.
     pub(crate) fn exclude_stalling_disks(&mut self) {

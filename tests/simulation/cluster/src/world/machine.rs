@@ -7,7 +7,7 @@ use std::time::Duration;
 use magnetar_common::runtime::{Job, Workers, install_workers};
 use magnetar_common::usage::{Meter, install_meter};
 
-use super::{World, sleep};
+use super::{World, running_host, sleep};
 
 /// The typical time that a job waits for a thread.
 const JOB_LATENCY: Duration = Duration::from_millis(1);
@@ -19,15 +19,15 @@ static IS_IN_JOB: AtomicBool = AtomicBool::new(false);
 /// Makes all processes independent of the real machine.
 pub(super) fn install(world: &Arc<World>) {
     install_workers(DelayedJobs(Arc::clone(world)));
-    install_meter(IdleMachine);
+    install_meter(SimulatedMachine);
     magnetar_common::memory::set_limit(MEMORY_BYTES);
 }
 
-struct IdleMachine;
+struct SimulatedMachine;
 
-impl Meter for IdleMachine {
+impl Meter for SimulatedMachine {
     fn cpu_time(&self) -> Option<Duration> {
-        Some(Duration::ZERO)
+        Some(running_host().map_or(Duration::ZERO, |host| *host.cpu_time.lock()))
     }
 
     fn resident_bytes(&self) -> Option<u64> {

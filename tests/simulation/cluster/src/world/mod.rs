@@ -46,6 +46,8 @@ pub(crate) struct Host {
     paused_until: Mutex<Duration>,
     /// Peers do not learn before this time that the host's connections have closed.
     powered_off_until: Mutex<Duration>,
+    /// The CPU time that the host's process measures. Only a scenario adds to it.
+    cpu_time: Mutex<Duration>,
 }
 
 impl Host {
@@ -57,6 +59,7 @@ impl Host {
             clock_skew_ms: AtomicI64::new(0),
             paused_until: Mutex::default(),
             powered_off_until: Mutex::default(),
+            cpu_time: Mutex::default(),
         })
     }
 
@@ -68,6 +71,10 @@ impl Host {
 
     pub(crate) fn set_clock_skew(&self, skew_ms: i64) {
         self.clock_skew_ms.store(skew_ms, Ordering::Relaxed);
+    }
+
+    pub(crate) fn spend_cpu(&self, time: Duration) {
+        *self.cpu_time.lock() += time;
     }
 
     /// Suspends the host's process, as SIGSTOP does. Its connections stay open.

@@ -22,6 +22,7 @@ impl PulsarRoute<'_> {
         connection: &mut Connection,
         sequence_id: u64,
         number: u64,
+        bytes_min: usize,
     ) -> Result<(), Retry> {
         let metadata = api::MessageMetadata {
             producer_name: "numbers".into(),
@@ -29,7 +30,9 @@ impl PulsarRoute<'_> {
             publish_time: self.context.cluster.clients.unix_ms(),
             ..Default::default()
         };
-        let entry = entry::build(&metadata, number.to_string().as_bytes());
+        let mut payload = number.to_string().into_bytes();
+        payload.resize(payload.len().max(bytes_min), b' ');
+        let entry = entry::build(&metadata, &payload);
         connection.send_entry(api::CommandSend { sequence_id, ..Default::default() }, &entry);
         match in_time(connection.receive()).await?.command {
             Command::SendReceipt(_) => Ok(()),
@@ -47,8 +50,40 @@ impl PulsarRoute<'_> {
             ..Default::default()
         };
         match connection.request(request).await? {
-            Command::ProducerSuccess(_) => self.send_number(&mut connection, 0, number).await,
+            Command::ProducerSuccess(_) => self.send_number(&mut connection, 0, number, 0).await,
             other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Sends a number in a payload that spaces fill up to `bytes_min`.
+    pub(crate) async fn send_padded(
+        &self,
+        Producer(connection): &mut Producer,
+        number: u64,
+        bytes_min: usize,
+    ) -> Result<(), Retry> {
+        self.send_number(connection, number, number, bytes_min).await
+    }
+
+    /// Passes each number to `note` in the order of its delivery, until the connection fails.
+    pub(crate) async fn consume_each(&self, note: impl Fn(u64)) -> Result<Infallible, Retry> {
+        let mut connection = Connection::to_owner(self.context, &self.topic).await?;
+        // If the subscription has been lost, a new one starts at the latest message, as it does by default.
+        let topic = self.topic.clone();
+        let subscribe =
+            api::CommandSubscribe { topic, subscription: SUBSCRIPTION.into(), ..Default::default() };
+        connection.subscribe(subscribe).await?;
+        connection.send(api::CommandFlow { consumer_id: 0, message_permits: 1_000_000 });
+        loop {
+            let frame = connection.receive().await?;
+            let Command::Message(command) = frame.command else { return Err(unexpected(&frame.command)) };
+            let payload = entry::split(&frame.payload.unwrap_or_default())?.payload;
+            note(String::from_utf8_lossy(&payload).trim_end().parse()?);
+            connection.send(api::CommandAck {
+                ack_type: AckType::Cumulative as i32,
+                message_id: vec![command.message_id],
+                ..Default::default()
+            });
         }
     }
 }
@@ -65,29 +100,11 @@ impl Route for PulsarRoute<'_> {
         }
     }
 
-    async fn send(&self, Producer(connection): &mut Producer, sequence_id: u64) -> Result<(), Retry> {
-        self.send_number(connection, sequence_id, sequence_id).await
+    async fn send(&self, producer: &mut Producer, number: u64) -> Result<(), Retry> {
+        self.send_padded(producer, number, 0).await
     }
 
     async fn consume(&self, received: &Received) -> Result<Infallible, Retry> {
-        let mut connection = Connection::to_owner(self.context, &self.topic).await?;
-        // If the subscription has been lost, a new one starts at the latest message, as it does by default.
-        let topic = self.topic.clone();
-        let subscribe =
-            api::CommandSubscribe { topic, subscription: SUBSCRIPTION.into(), ..Default::default() };
-        connection.subscribe(subscribe).await?;
-        connection.send(api::CommandFlow { consumer_id: 0, message_permits: 1_000_000 });
-        loop {
-            let frame = connection.receive().await?;
-            let Command::Message(command) = frame.command else { return Err(unexpected(&frame.command)) };
-            let payload = entry::split(&frame.payload.unwrap_or_default())?.payload;
-            let number = String::from_utf8_lossy(&payload).parse()?;
-            received.send_modify(|numbers| _ = numbers.insert(number));
-            connection.send(api::CommandAck {
-                ack_type: AckType::Cumulative as i32,
-                message_id: vec![command.message_id],
-                ..Default::default()
-            });
-        }
+        self.consume_each(|number| received.send_modify(|numbers| _ = numbers.insert(number))).await
     }
 }

@@ -114,6 +114,7 @@ fn cluster(dice: &Dice, thresholds: Thresholds) -> ClusterPlan {
         is_alone: brokers == 1 && dice.percent(50),
         bookies: quorums[0] as usize + dice.index(3),
         pooled_bookies: 0,
+        elastic: None,
         racks: 1,
         ledger_disks: 1,
         quorums,
