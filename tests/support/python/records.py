@@ -23,13 +23,14 @@ def produce(on, topic, values, partitions=(0,)):
         assert producer.flush(SOON) == 0 and not any(errors), errors
 
 
-def consumer(on, group="unused"):
-    return rdkafka.Consumer(settings(on) | {"group.id": group, "enable.auto.commit": False, "enable.partition.eof": True})
+def consumer(on, group="unused", config=None):
+    own = {"group.id": group, "enable.auto.commit": False, "enable.partition.eof": True}
+    return rdkafka.Consumer(settings(on) | own | (config or {}))
 
 
-def read(on, topic, partitions=(0,), seconds=SOON):
+def read(on, topic, partitions=(0,), seconds=SOON, config=None):
     """Returns the partition, the offset and the value of every committed record."""
-    reader, found, ended = consumer(on), [], set()
+    reader, found, ended = consumer(on, config=config), [], set()
     reader.assign([rdkafka.TopicPartition(topic, partition, rdkafka.OFFSET_BEGINNING) for partition in partitions])
 
     def has_ended():

@@ -165,6 +165,8 @@ impl Reading {
             StreamOffset::Last => self.rewind_to_last(end).await?,
             StreamOffset::First | StreamOffset::Next | StreamOffset::At(_) => {}
         }
+        // An entry that was delivered in part is read again, and must count once.
+        let mut metered_end = 0;
         loop {
             self.wait_for_credit().await?;
             let bounds = self.reader.bounds().ok_or_else(TopicError::closed)?;
@@ -186,6 +188,10 @@ impl Reading {
                     let bytes = entries.iter().map(|entry| size_of::<Entry>() + entry.bytes.len()).sum();
                     let held = self.account.charge(Purpose::Queues, bytes);
                     for entry in entries {
+                        if entry.end_index() > metered_end {
+                            metered_end = entry.end_index();
+                            self.reader.meter(std::slice::from_ref(&entry));
+                        }
                         if !self.deliver(entry, &held).await? {
                             break;
                         }

@@ -26,6 +26,14 @@ class Usage(unittest.TestCase):
     def rows(self, tenant):
         return self.on.admin(f"usage {tenant}")["rows"]
 
+    def test_a_batch_that_does_not_fit_into_a_fetch_response_counts_once(self):
+        on = self.on
+        records.create(on, "t")
+        records.produce(on, "t", VALUES * 2)
+        self.assertEqual(len(records.read(on, "t", config={"max.partition.fetch.bytes": BATCH_BYTES * 3 // 2})), 10)
+        metrics = scrape(on.process)
+        self.assertEqual([metric(metrics, f"magnetar_usage_out_{unit}_total") for unit in ("messages", "bytes")], [10, 10 * BATCH_BYTES])
+
     def test_usage_survives_a_move_a_deletion_and_a_restart(self):
         on = self.on
         records.create(on, "t")

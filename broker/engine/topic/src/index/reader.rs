@@ -216,7 +216,7 @@ impl IndexReader {
     }
 
     /// Reads entries for a consumer from index `from`, which must be within the bounds. They count as
-    /// delivered in the stats and against the dispatch rate. Cancel-safe.
+    /// delivered in the stats and against the dispatch rate. They count as usage only through [`Self::meter`]. Cancel-safe.
     pub async fn read(
         &mut self,
         from: u64,
@@ -227,6 +227,12 @@ impl IndexReader {
             Some(read) => Ok(read),
             None => self.read_as(from, bytes_max, isolation, true).await,
         }
+    }
+
+    /// Adds entries that a consumer gets to the namespace's usage. A read cannot do that, because its caller may drop
+    /// some entries and read them again.
+    pub fn meter(&self, sent: &[Entry]) {
+        self.tail.meter(sent);
     }
 
     fn read_tail(&mut self, from: u64, bytes_max: usize) -> Option<Read> {
@@ -501,11 +507,7 @@ impl Topic {
         for entry in entries {
             self.state.trace_delivery(entry, None);
         }
-        self.delivered(totals)?;
-        if let Some(traffic) = &self.state.traffic {
-            traffic.count_out(totals.0, totals.1 as u64);
-        }
-        Ok(())
+        self.delivered(totals)
     }
 
     fn delivered(&mut self, (messages, bytes): (u64, usize)) -> Result<(), TopicError> {

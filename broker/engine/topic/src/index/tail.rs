@@ -63,14 +63,23 @@ impl Tail {
         let (messages, bytes) = totals(&entries);
         recent.outgoing.add(messages, bytes);
         drop(recent);
-        if let Some(traffic) = &self.traffic {
-            traffic.count_out(messages, bytes as u64);
-        }
         if let Some(meters) = &self.meters {
             let latency = Duration::from_millis(self.clock.unix_ms().saturating_sub(stored_ms));
             meters.note_delivery(latency, messages);
         }
         Some(entries)
+    }
+
+    /// Adds the entries, without the markers among them, to the namespace's usage.
+    pub(super) fn meter(&self, sent: &[Entry]) {
+        let Some(traffic) = &self.traffic else { return };
+        let mut messages = 0;
+        let mut bytes = 0;
+        for entry in sent.iter().filter(|entry| entry.summary.marker_type.is_none()) {
+            messages += u64::from(entry.summary.num_messages);
+            bytes += entry.bytes.len() as u64;
+        }
+        traffic.count_out(messages, bytes);
     }
 }
 

@@ -154,7 +154,12 @@ impl PartitionFetch {
                     Box::pin(appender.add_commits(&entries, view, context)).await?;
                 }
                 Read::Entries(entries) => {
-                    if !appender.add_entries(&entries, &mut open.reader, context).await? {
+                    let outcome = appender.add_entries(&entries, &mut open.reader, context).await;
+                    // The batches that were added before an error are sent too.
+                    let next = appender.next.unsigned_abs();
+                    let added = entries.partition_point(|entry| entry.end_index() <= next);
+                    open.reader.meter(&entries[..added]);
+                    if !outcome? {
                         // Other partitions may have something that needs no conversion.
                         progress.is_behind |= progress.bytes > 0;
                         break;

@@ -219,6 +219,9 @@ impl Partition {
                 reader.decoded.push_back(found);
             }
             reader.covered.end = reader.covered.end.max(stored.end_index());
+            if reader.is_delivered {
+                reader.index.meter(std::slice::from_ref(stored));
+            }
         }
         reader.charge.set(bytes);
         Ok(())
