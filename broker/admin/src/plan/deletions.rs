@@ -10,6 +10,7 @@ use magnetar_broker_cluster::jobs::within;
 use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::access::Caller;
+use magnetar_broker_metadata::namespace::Target;
 use magnetar_broker_topic::{AMQP_SUBSCRIPTION, COMPACTION_CURSOR, StartPosition};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 use serde_json::Value;
@@ -51,6 +52,7 @@ pub(crate) async fn delete_namespace(
     params: Params,
 ) -> Planned {
     targets::policies(&service, &name).await?;
+    service.access.check_may_delete_pools(&caller.0, &Target::Namespace(name.clone())).await?;
     let what = format!("namespace {name}");
     delete_namespaces(&service, &caller, &what, &[name], &params).await
 }

@@ -72,7 +72,7 @@ async fn remove(
         service.access.check_has_no_users(&name).await?;
     }
     let target = Target::Namespace(name);
-    service.access.check_may_delete_homes(&caller, &target).await?;
+    service.access.check_may_delete(&caller, &target).await?;
     service.deletions.delete(&target, is_forced).await?;
     Ok(NoContent)
 }

@@ -61,7 +61,7 @@ async fn remove(
     params: Params,
 ) -> AdminResult<NoContent> {
     let target = Target::Tenant(name);
-    service.access.check_may_delete_homes(&caller, &target).await?;
+    service.access.check_may_delete(&caller, &target).await?;
     service.deletions.delete(&target, params.flag("force")).await?;
     Ok(NoContent)
 }

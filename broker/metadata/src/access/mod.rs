@@ -6,6 +6,7 @@
 pub mod audit;
 mod caller;
 mod decision;
+mod deletion;
 mod login;
 pub mod origins;
 mod permission;

@@ -362,6 +362,16 @@ class AsTenant(Applying):
         self.assertEqual(on.call("deputy", "POST", "/admin/v2/users/deputy", {"password": "a new one"})[0], 204)
         self.assertEqual(on.call("deputy", "GET", "/admin/v2/tenants/shop", password="a new one")[0], 200)
 
+    def test_only_a_superuser_deletes_a_namespace_that_names_a_pool(self):
+        on = self.on
+        for number, path in enumerate(("/admin/v2/namespaces/shop/pinned", "/api/vhosts/shop%2Fpinned")):
+            with self.subTest(path):
+                on.admin(f"namespaces create shop/pinned{number}")
+                on.admin(f"namespaces set-bookie-pool shop/pinned{number} --pool default")
+                self.assertIn("only a superuser may delete it", str(on.call("owner", "DELETE", f"{path}{number}")))
+                self.assertEqual(on.admin(f"namespaces get-pools shop/pinned{number}")["own"]["bookies"], "default")
+                self.assertEqual(on.call("admin", "DELETE", f"{path}{number}")[0], 204)
+
     def test_limits_and_metrics_are_those_of_the_own_tenant(self):
         on = self.on
         self.assertEqual(on.admin(f"tenants get-limits shop {self.owner}")["maxTopicsPerNamespace"], 50)

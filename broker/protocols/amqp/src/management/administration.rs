@@ -81,7 +81,9 @@ impl Call {
         let host = self.administered(name).await?;
         service.access.check_has_no_users(&host.namespace).await?;
         host.check_has_only_queues().await?;
-        match service.deletions.delete(&Target::Namespace(host.access.namespace), true).await {
+        let target = Target::Namespace(host.access.namespace);
+        service.access.check_may_delete(&self.caller, &target).await?;
+        match service.deletions.delete(&target, true).await {
             Ok(()) => Ok(Answer::Done { is_created: false }),
             Err(error) if error.is_not_found() => Err(missing("vhost", name)),
             Err(error) => Err(Code::InternalError.because(error)),
