@@ -1,4 +1,4 @@
-//! Limits interactive searches through messages and topics, so that they do not slow down message traffic.
+//! Limits a tenant's searches through messages, topics and metrics, so that they do not slow down message traffic.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};

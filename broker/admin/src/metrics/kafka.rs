@@ -65,6 +65,8 @@ fn whole_name(topic: &TopicName) -> &str {
 
 #[derive(Default)]
 struct Families {
+    /// The only tenant whose groups are recorded, or `None` for all tenants.
+    tenant: Option<String>,
     oldest: Family<PartitionLabels, Gauge>,
     current: Family<PartitionLabels, Gauge>,
     members: Family<GroupLabels, Gauge>,
@@ -74,6 +76,10 @@ struct Families {
 }
 
 impl Families {
+    fn includes(&self, namespace: &str) -> bool {
+        self.tenant.as_deref().is_none_or(|tenant| namespace.split('/').next() == Some(tenant))
+    }
+
     fn partition(&self, topic: &TopicName, (start, end): (u64, u64)) {
         let labels = PartitionLabels::new(topic);
         self.oldest.get_or_create(&labels).set(start.cast_signed());
@@ -82,7 +88,7 @@ impl Families {
 
     /// Records the `most` largest lags with the offsets of their partitions, and returns them.
     fn lags<'a>(&self, census: &'a Census, most: usize) -> Vec<&'a Lag> {
-        let mut lags = Vec::from_iter(&census.lags.known);
+        let mut lags = Vec::from_iter(census.lags.known.iter().filter(|lag| self.includes(&lag.group.namespace)));
         let key = |lag: &'a Lag| (Reverse(lag.messages), &census.topics[lag.at].0, &lag.group);
         Metric::keep_first(&mut lags, most, |one, other| key(one).cmp(&key(other)));
         for lag in &lags {
@@ -96,7 +102,7 @@ impl Families {
     /// Records the `most` largest sums of a group's lag in a topic, and returns the number of the others.
     fn lag_sums(&self, census: &Census, most: usize) -> usize {
         let mut sums = HashMap::<(&GroupName, &str), u64>::new();
-        for lag in &census.lags.known {
+        for lag in census.lags.known.iter().filter(|lag| self.includes(&lag.group.namespace)) {
             *sums.entry((&*lag.group, whole_name(&census.topics[lag.at].0))).or_default() += lag.messages;
         }
         let mut sums = Vec::from_iter(sums.into_iter().map(|(key, sum)| (Reverse(sum), key)));
@@ -143,14 +149,16 @@ impl Families {
     }
 }
 
-/// Registers the metrics of all topics and groups of this broker. Returns the count of the unknown lags.
+/// Registers the metrics of the `loaded` topics, and of this broker's groups of one tenant or of all. Returns the count of
+/// the unknown lags.
 pub(super) async fn register_all(
     registry: &mut Registry,
     service: &BrokerService,
     census: &Census,
     loaded: &[(TopicName, TopicStats)],
+    tenant: Option<&str>,
 ) -> Vec<Metric> {
-    let families = Families::default();
+    let families = Families { tenant: tenant.map(str::to_owned), ..Families::default() };
     families.lags(census, usize::MAX);
     families.lag_sums(census, usize::MAX);
     for (topic, stats) in loaded {
@@ -161,6 +169,9 @@ pub(super) async fn register_all(
     let groups = service.groups.of(crate::readers::kafka_groups::PROTOCOL);
     let groups = OptionFuture::from(groups.map(|groups| groups.in_memory(super::STATS_TIMEOUT)));
     for group in groups.await.unwrap_or_default() {
+        if !families.includes(group.namespace.as_str()) {
+            continue;
+        }
         let namespace = group.namespace.to_string();
         let consumergroup = group.name;
         for ((topic, partition), offset) in group.offsets {

@@ -132,8 +132,8 @@ fn record_topics(
         families.topic(cluster, topic, stats);
     }
     let loaded: HashSet<&TopicName> = topics.iter().map(|(topic, _)| topic).collect();
-    for (topic, figures) in service.inventory.unloaded.figures() {
-        if is_wanted(&topic) && !loaded.contains(&topic) && service.ownership.is_held(&topic) {
+    for (topic, figures) in service.inventory.unloaded.figures(is_wanted) {
+        if !loaded.contains(&topic) && service.ownership.is_held(&topic) {
             families.unloaded(cluster, &topic, &figures);
         }
     }
@@ -162,7 +162,7 @@ pub(crate) async fn exposition(service: &Arc<BrokerService>) -> Result<String, s
     let mut metrics = register_broker(&mut registry, service, &census, usize::MAX).await;
     metrics.push(Metric::omitted("topics", asked - topics.len() + census.unmeasured.len()));
     if service.serves(crate::readers::kafka_groups::PROTOCOL) {
-        metrics.extend(kafka::register_all(&mut registry, service, &census, &topics).await);
+        metrics.extend(kafka::register_all(&mut registry, service, &census, &topics, None).await);
     }
     protocols::register(&mut registry, metrics);
     process::register(&mut registry);

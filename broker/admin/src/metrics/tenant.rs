@@ -1,13 +1,16 @@
 //! Serves the metrics of one tenant. One response covers all brokers, because a tenant may not learn which brokers exist.
 //!
 //! A series is shown only if its labels name the tenant and no other. A new metric without such a label stays hidden.
+//! The series of other tenants are dropped before they are encoded, because that is most of the cost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
 use std::sync::Arc;
 
+use axum::http::StatusCode;
 use magnetar_broker_cluster::calls::{Endpoint, Route};
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::service::protocol::Metric;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
@@ -33,6 +36,10 @@ pub(crate) struct Family {
 }
 
 pub(crate) async fn scrape(service: Service, Tenant(tenant): Tenant) -> AdminResult<MetricsText> {
+    let _permit = service.searches.admit(&tenant, "metrics").map_err(|_| {
+        let reason = "too many scrapes of this tenant's metrics are in progress on this broker; retry later";
+        AdminError::new(StatusCode::TOO_MANY_REQUESTS, reason)
+    })?;
     service.store.tenant(&tenant).await?.ok_or_else(|| AdminError::not_found(format!("tenant {tenant}")))?;
     let call = OWN_PART.call(&tenant);
     let own = own_part(Arc::clone(&service.0), tenant).await?;
@@ -41,6 +48,8 @@ pub(crate) async fn scrape(service: Service, Tenant(tenant): Tenant) -> AdminRes
 }
 
 pub(crate) async fn own_part(service: Arc<BrokerService>, tenant: String) -> AdminResult<Vec<Family>> {
+    // Every broker may ask at once, each for as many scrapes as it admits.
+    let _turn = service.searches.wait_for_turn(&tenant, "part of metrics").await;
     let is_own = |topic: &TopicName| topic.namespace().tenant() == tenant;
     let mut handles = service.topics.loaded();
     handles.retain(|handle| handle.name().parse::<TopicName>().is_ok_and(|topic| is_own(&topic)));
@@ -51,8 +60,9 @@ pub(crate) async fn own_part(service: Arc<BrokerService>, tenant: String) -> Adm
     record_topics(&Families::register(&mut registry), &service, &census, &topics, &is_own);
     let mut metrics = protocols::metrics(&service, &census, usize::MAX).await;
     metrics.extend(accounts::storage_metrics(&service));
+    keep_own(&mut metrics, &tenant);
     if service.serves(crate::readers::kafka_groups::PROTOCOL) {
-        kafka::register_all(&mut registry, &service, &census, &topics).await;
+        kafka::register_all(&mut registry, &service, &census, &topics, Some(tenant.as_str())).await;
     }
     protocols::register(&mut registry, metrics);
     let mut text = String::new();
@@ -60,7 +70,17 @@ pub(crate) async fn own_part(service: Arc<BrokerService>, tenant: String) -> Adm
     Ok(select(&text, &tenant))
 }
 
-/// Returns the series of an exposition that belong to the tenant.
+/// Drops the values that do not belong to the tenant.
+fn keep_own(metrics: &mut [Metric], tenant: &str) {
+    for metric in metrics {
+        let name = metric.name;
+        metric.values.retain(|(labels, _)| {
+            belongs_to(tenant, name, labels.iter().map(|(label, value)| (*label, value.as_str())))
+        });
+    }
+}
+
+/// Returns the series of an exposition that belong to the tenant. A group's series may name another tenant's topic.
 fn select(exposition: &str, tenant: &str) -> Vec<Family> {
     let mut families = Vec::<Family>::new();
     for line in exposition.lines() {
@@ -71,7 +91,7 @@ fn select(exposition: &str, tenant: &str) -> Vec<Family> {
         if line.starts_with("# HELP ") || line.starts_with("# TYPE ") {
             family.header.extend([line, "\n"]);
         } else if let Some((name, labels, value)) = parse_line(line)
-            && tenants_of(&name, &labels) == BTreeSet::from([tenant.to_owned()])
+            && belongs_to(tenant, &name, labels.iter().map(|(label, value)| (label.as_str(), value.as_str())))
             && let Some((series, _)) = line.rsplit_once(' ')
         {
             family.series.insert(series.to_owned(), value);
@@ -81,12 +101,12 @@ fn select(exposition: &str, tenant: &str) -> Vec<Family> {
     families
 }
 
-/// Returns the tenants that the labels of a series name.
-fn tenants_of(metric: &str, labels: &BTreeMap<String, String>) -> BTreeSet<String> {
+/// Returns whether the labels of a series name the tenant and no other.
+fn belongs_to<'a>(tenant: &str, metric: &str, labels: impl Iterator<Item = (&'a str, &'a str)>) -> bool {
     let first_part = |name: &str| name.split('/').next().unwrap_or_default().to_owned();
     let mut tenants = BTreeSet::new();
     for (label, value) in labels {
-        let tenant = match label.as_str() {
+        let named = match label {
             "namespace" => first_part(value),
             "name" if metric.starts_with("magnetar_storage_quota_") => first_part(value),
             "topic" => match value.split_once("://") {
@@ -100,9 +120,9 @@ fn tenants_of(metric: &str, labels: &BTreeMap<String, String>) -> BTreeSet<Strin
             "vhost" => first_part(value),
             _ => continue,
         };
-        tenants.insert(tenant);
+        tenants.insert(named);
     }
-    tenants
+    tenants.len() == 1 && tenants.contains(tenant)
 }
 
 /// Adds up the parts of all brokers, because a series such as a namespace's count of topics has a part on each.
@@ -148,6 +168,15 @@ lag{vhost="shop/eu",queue="q"} 7
 lag{name="shop"} 8
 # EOF
 "#;
+
+    #[test]
+    fn the_values_of_other_tenants_are_dropped_before_they_are_encoded() {
+        let value = |label: &'static str, name: &str, number: u64| (vec![(label, name.to_owned())], number);
+        let values = vec![value("vhost", "rival/eu", 1), value("vhost", "shop/eu", 2), value("kind", "shop", 3)];
+        let mut metrics = [Metric { name: "depth", help: "Depth", values }];
+        keep_own(&mut metrics, "shop");
+        assert_eq!(metrics[0].values, [value("vhost", "shop/eu", 2)]);
+    }
 
     #[test]
     fn a_tenant_gets_the_sums_of_the_series_that_name_only_it() {

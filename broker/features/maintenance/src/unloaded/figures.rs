@@ -179,11 +179,10 @@ impl Unloaded {
     }
 
     /// Returns the statistics of every unloaded topic that has any, in no particular order.
-    pub fn figures(&self) -> Vec<(TopicName, Figures)> {
+    pub fn figures(&self, is_wanted: impl Fn(&TopicName) -> bool) -> Vec<(TopicName, Figures)> {
         let known = self.known();
-        let all =
-            known.topics.iter().filter_map(|(name, topic)| Some((name.clone(), topic.figures.clone()?)));
-        all.collect()
+        let wanted = known.topics.iter().filter(|(name, _)| is_wanted(name));
+        wanted.filter_map(|(name, topic)| Some((name.clone(), topic.figures.clone()?))).collect()
     }
 
     /// Calls `visit` for every tracked topic, with its statistics if they are known.
