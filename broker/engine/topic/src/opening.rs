@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::future::{OptionFuture, join, join4};
 use magnetar_broker_log::cursor::{CursorStore, TakenOver};
-use magnetar_broker_log::managed_ledger::{Conditions, ManagedLedger, MlConfig, MlEnv, SharedIsolation};
+use magnetar_broker_log::managed_ledger::{Conditions, ManagedLedger, MlConfig, MlEnv, SharedSetting};
 use magnetar_broker_log::offload::Tier;
 use magnetar_common::Environment;
 use magnetar_common::crash_points::{self, CrashPoint};
@@ -184,11 +184,11 @@ pub async fn open_if(
             }
         }
         crash_points::reached(CrashPoint::TopicRead).await;
-        // Cursor ledgers use the same pool and bookie groups as the topic's ledgers.
-        env.config.isolation = SharedIsolation::new(policies.isolation.clone());
-        let quorums = env.config.quorums;
-        let mut config = env.config.clone();
-        config.quorums = policies.quorums.unwrap_or(quorums);
+        // Cursor ledgers use the same pool, bookie groups and quorums as the topic's ledgers.
+        let quorums = policies.quorums.unwrap_or(env.config.quorums);
+        env.config.isolation = SharedSetting::new(policies.isolation.clone());
+        env.config.cursor_quorums = SharedSetting::new(Some(quorums));
+        let config = MlConfig { quorums, ..env.config.clone() };
         let taking = take_over_cursors(&env.managed_ledgers, &config, &ml_name, cursors, &conditions);
         let opening =
             ManagedLedger::open_if(env.managed_ledgers.clone(), &ml_name, config.clone(), found, &conditions);

@@ -30,8 +30,8 @@ impl Topic {
             ml.set_isolation(policies.isolation.clone());
             ml.set_quorums(quorums);
         }
-        // The quorums apply to cursors created from now on. Existing cursors keep theirs until the topic is reloaded.
         state.env.config.quorums = quorums;
+        state.env.config.cursor_quorums.set(Some(quorums));
         state.env.config.isolation.set(policies.isolation.clone());
         let other_dead_letters = state.policies.dead_letters != policies.dead_letters;
         state.policies = policies;

@@ -19,14 +19,16 @@ const MAX_LEDGER_BYTES: u64 = 64 << 20;
 /// The open ledger of a cursor.
 pub(super) struct RecordWriter {
     writer: Writer,
+    /// The ensemble size with which the ledger was created.
+    ensemble: u32,
     /// The chain with which the ledger ends. Each write takes it and only a confirmed one leaves another, so a whole
     /// record follows a write that has failed or was cancelled.
     chain: Option<Chain>,
 }
 
 impl RecordWriter {
-    pub(super) fn new(writer: Writer) -> Self {
-        RecordWriter { writer, chain: None }
+    pub(super) fn new(writer: Writer, ensemble: u32) -> Self {
+        RecordWriter { writer, ensemble, chain: None }
     }
 
     pub(super) fn id(&self) -> LedgerId {
@@ -43,9 +45,9 @@ impl RecordWriter {
         self.chain.take_if(|_| codec::encode(snapshot).len() <= PART_BYTES);
     }
 
-    /// Returns false if the ledger must be rolled over instead.
-    pub(super) fn accepts(&self, record: &Record) -> bool {
-        self.writer.last_add_pushed().is_none_or(|last| last.0 + 1 < MAX_RECORDS)
+    /// Returns false if the ledger must be rolled over instead, because it is full or has more than `ensemble_max` bookies.
+    pub(super) fn accepts(&self, record: &Record, ensemble_max: u32) -> bool {
+        self.ensemble <= ensemble_max && self.writer.last_add_pushed().is_none_or(|last| last.0 + 1 < MAX_RECORDS)
             && (!record.is_whole || self.writer.length() < MAX_LEDGER_BYTES)
     }
 

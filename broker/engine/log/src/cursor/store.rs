@@ -282,7 +282,8 @@ impl CursorStore {
         } else {
             BookieTimeout::never()
         };
-        if let Some(writer) = self.writer.get_mut().as_mut().filter(|writer| writer.accepts(&record)) {
+        let ensemble = self.config.quorums_of_cursors().ensemble;
+        if let Some(writer) = self.writer.get_mut().as_mut().filter(|writer| writer.accepts(&record, ensemble)) {
             assert_eq!(
                 Some(writer.id()),
                 self.ledger,
@@ -640,8 +641,9 @@ impl CursorStore {
         wait_for_bookies: bool,
         mut timeout: BookieTimeout,
     ) -> Result<bool, CursorError> {
+        let ensemble = self.config.quorums_of_cursors().ensemble;
         let Some(draft) = timeout.limit(self.draft_ledger(wait_for_bookies)).await else { return Ok(false) };
-        let mut writer = RecordWriter::new(self.create_next_ledger(draft?, &snapshot).await?);
+        let mut writer = RecordWriter::new(self.create_next_ledger(draft?, &snapshot).await?, ensemble);
         let Some(appended) = timeout.limit(writer.append(record)).await else { return Ok(false) };
         appended?;
         crash_points::reached(CrashPoint::CursorLedgerWritten).await;

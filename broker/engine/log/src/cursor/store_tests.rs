@@ -7,7 +7,7 @@ use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
 use super::*;
 use crate::managed_ledger::test_cluster::{Cluster, NAME, append, small_ledgers};
-use crate::managed_ledger::{LedgerInfo, LedgerList, LedgerState, MlConfig, Quorums};
+use crate::managed_ledger::{LedgerInfo, LedgerList, LedgerState, MlConfig, Quorums, SharedSetting};
 
 fn properties() -> BTreeMap<String, String> {
     BTreeMap::from([("key".to_owned(), "value".to_owned())])
@@ -193,6 +193,28 @@ async fn a_clean_close_folds_a_small_state_into_the_head_and_keeps_a_large_one_i
     for _ in 0..2 {
         assert_eq!(recover(&cluster, &list).await.1, cursor);
     }
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn an_open_cursor_leaves_a_ledger_whose_ensemble_has_become_too_large() {
+    let cluster = Cluster::start().await;
+    let (list, _) = topic(&cluster).await;
+    let cursor = Cursor::new(list.earliest());
+    let mut config = MlConfig { cursor_quorums: SharedSetting::new(None), ..MlConfig::default() };
+    let created = CursorStore::create(&cluster.env, &config, NAME, "sub/1", cursor.snapshot(), properties());
+    let mut store = created.await.unwrap();
+    store.persist(cursor.snapshot()).await.unwrap();
+    let wide = ledger_of(&cluster).await.expect("a ledger");
+
+    config.cursor_quorums.set(Some(Quorums { ensemble: 2, write: 2, ack: 2 }));
+    assert_eq!(config.ledger_options(NAME, Some("sub/1")).ensemble, 2);
+    store.persist(cursor.snapshot()).await.unwrap();
+    let narrow = ledger_of(&cluster).await.expect("a ledger");
+    assert!(!cluster.ledger_exists(wide).await);
+    store.persist(cursor.snapshot()).await.unwrap();
+    assert_eq!(ledger_of(&cluster).await, Some(narrow));
+    assert_eq!(recover(&cluster, &list).await.1, cursor);
     cluster.stop().await;
 }
 

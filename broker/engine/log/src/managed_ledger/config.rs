@@ -55,26 +55,26 @@ pub struct Quorums {
     pub ack: u32,
 }
 
-/// The bookies of one topic. Clones share later changes, so a topic's cursors follow its log. Only the default value is
+/// A setting of one topic. Clones share later changes, so a topic's cursors follow its log. Only the default value is
 /// shared with nobody, because all topics start from it.
 #[derive(Clone, Debug, Default)]
-pub struct SharedIsolation(Option<Arc<Mutex<Isolation>>>);
+pub struct SharedSetting<T>(Option<Arc<Mutex<T>>>);
 
-impl SharedIsolation {
+impl<T: Default> SharedSetting<T> {
     /// Creates a value that only its own clones share.
-    pub fn new(isolation: Isolation) -> Self {
-        SharedIsolation(Some(Arc::new(Mutex::new(isolation))))
+    pub fn new(value: T) -> Self {
+        SharedSetting(Some(Arc::new(Mutex::new(value))))
     }
 
-    /// Sets the bookies for the new ledgers of everyone who shares this value.
-    pub fn set(&mut self, isolation: Isolation) {
-        *self.0.get_or_insert_default().lock() = isolation;
+    /// Changes the setting for everyone who shares it.
+    pub fn set(&mut self, value: T) {
+        *self.0.get_or_insert_default().lock() = value;
     }
 
-    pub(super) fn read<T>(&self, read: impl FnOnce(&Isolation) -> T) -> T {
+    pub(super) fn read<R>(&self, read: impl FnOnce(&T) -> R) -> R {
         match &self.0 {
             Some(shared) => read(&shared.lock()),
-            None => read(&Isolation::default()),
+            None => read(&T::default()),
         }
     }
 }
@@ -85,6 +85,8 @@ pub struct MlConfig {
     /// Replication settings for new ledgers. The default is an ensemble of 3, a write quorum of 3 and an ack
     /// quorum of 2.
     pub quorums: Quorums,
+    /// Replication settings for the ledgers of cursors. The default, `None`, selects `quorums`.
+    pub cursor_quorums: SharedSetting<Option<Quorums>>,
     /// Number of entries at which a ledger is rolled over. The default is 50,000.
     pub max_entries_per_ledger: u64,
     /// Size in bytes at which a ledger is rolled over. The default is 2 GiB.
@@ -96,7 +98,7 @@ pub struct MlConfig {
     /// The password of the ledgers. The default is empty, as in Pulsar.
     pub password: Bytes,
     /// The bookies on which new ledgers may be placed. The default allows all bookies of the default pool.
-    pub isolation: SharedIsolation,
+    pub isolation: SharedSetting<Isolation>,
     /// The thresholds from which cursors write only their changes.
     pub cursor_chains: ChainLimits,
 }
@@ -105,18 +107,24 @@ impl Default for MlConfig {
     fn default() -> Self {
         Self {
             quorums: Quorums { ensemble: 3, write: 3, ack: 2 },
+            cursor_quorums: SharedSetting::default(),
             max_entries_per_ledger: 50_000,
             max_bytes_per_ledger: 2 << 30,
             max_ledger_age: Duration::from_secs(4 * 60 * 60),
             retention: Retention::NONE,
             password: Bytes::new(),
-            isolation: SharedIsolation::default(),
+            isolation: SharedSetting::default(),
             cursor_chains: ChainLimits::default(),
         }
     }
 }
 
 impl MlConfig {
+    /// Returns the replication settings for a new ledger of a cursor.
+    pub(crate) fn quorums_of_cursors(&self) -> Quorums {
+        self.cursor_quorums.read(|quorums| quorums.unwrap_or(self.quorums))
+    }
+
     /// Returns the options for a new ledger of `managed_ledger`, or of its cursor named `cursor`.
     pub fn ledger_options(&self, managed_ledger: &str, cursor: Option<&str>) -> LedgerOptions {
         let mut custom = BTreeMap::from([
@@ -128,10 +136,11 @@ impl MlConfig {
             custom.insert("pulsar/cursor".to_owned(), Bytes::from(cursor.to_owned()));
         }
         self.isolation.read(|isolation| isolation.write_to(&mut custom));
+        let quorums = if cursor.is_some() { self.quorums_of_cursors() } else { self.quorums };
         LedgerOptions {
-            ensemble: self.quorums.ensemble,
-            write_quorum: self.quorums.write,
-            ack_quorum: self.quorums.ack,
+            ensemble: quorums.ensemble,
+            write_quorum: quorums.write,
+            ack_quorum: quorums.ack,
             password: self.password.clone(),
             custom,
         }

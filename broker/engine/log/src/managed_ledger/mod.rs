@@ -55,7 +55,7 @@ mod tests;
 pub use capture::Capture;
 pub use changes::LogChanges;
 pub(crate) use checked_put::CheckedPut;
-pub use config::{MlConfig, MlEnv, Quorums, Retention, SharedIsolation};
+pub use config::{MlConfig, MlEnv, Quorums, Retention, SharedSetting};
 pub(crate) use deleting::transact_deleting;
 pub use empty::empty_log_writes;
 pub use error::{AppendErrorKind, AppendRefused, MlError};
