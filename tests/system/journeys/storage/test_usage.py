@@ -7,6 +7,7 @@ import unittest
 import records
 from stage import SOON, Stage, metric, receive, scrape, wait_for
 
+STANDALONE = "standalone --kafka-port 0 --object-store store"
 VALUES = [b"x" * 100] * 5
 # A Kafka batch has a header of 61 bytes, and this record has 9 bytes around its value.
 BATCH_BYTES = 61 + 9 + 100
@@ -16,12 +17,12 @@ TRAFFIC = ("messagesIn", "bytesIn", "messagesOut", "bytesOut")
 class Usage(unittest.TestCase):
     def setUp(self):
         self.on = self.enterContext(Stage())
-        self.on.broker("standalone --kafka-port 0")
+        self.on.broker(STANDALONE)
 
     def restart(self, stop):
         stop()
         self.on.process.wait(SOON)
-        self.on.broker("standalone --kafka-port 0")
+        self.on.broker(STANDALONE)
 
     def rows(self, tenant):
         return self.on.admin(f"usage {tenant}")["rows"]
@@ -33,6 +34,19 @@ class Usage(unittest.TestCase):
         self.assertEqual(len(records.read(on, "t", config={"max.partition.fetch.bytes": BATCH_BYTES * 3 // 2})), 10)
         metrics = scrape(on.process)
         self.assertEqual([metric(metrics, f"magnetar_usage_out_{unit}_total") for unit in ("messages", "bytes")], [10, 10 * BATCH_BYTES])
+
+    def test_offloaded_ledgers_count_as_stored(self):
+        on = self.on
+        on.admin("namespaces set-offload-policies public/default --size 0 --lag 0")
+        on.admin("topics create-subscription t -s s")
+        on.send("t", VALUES)
+        on.admin("topics unload t")
+        wait_for(lambda: on.admin("topics stats-internal t")["ledgers"][0]["offloaded"])
+        size = on.admin("topics stats-internal t")["ledgers"][0]["size"]
+        ledger = on.admin("topics stats-internal t")["ledgers"][0]["ledgerId"]
+        wait_for(lambda: ledger)
+        self.restart(on.process.terminate)
+        self.assertEqual(wait_for(lambda: self.rows("public")[0]["storedBytes"]), size)
 
     def test_usage_survives_a_move_a_deletion_and_a_restart(self):
         on = self.on

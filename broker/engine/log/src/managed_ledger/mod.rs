@@ -70,7 +70,7 @@ pub use open::{Conditions, Found, exists};
 pub use own_copies::{BorrowedLedger, EmptyCopy, OwnCopy};
 pub use ownership::Owner;
 pub use pages::PAGES;
-pub use quota::{LogQuota, closed_bytes_on_bookies, retained_bytes_on_bookies};
+pub use quota::{LogQuota, closed_bytes_on_bookies, offloaded_bytes, retained_bytes_on_bookies};
 pub use reader::MlReader;
 pub use restore::{COMPACTED_TOPIC, ImageSource, RESTORED_END_PROPERTY, RETENTION_PAUSE_PROPERTY, Restored};
 pub use shell::{ManagedLedger, MlEvent};

@@ -62,6 +62,17 @@ pub fn closed_bytes_on_bookies(list: &LedgerList, copies: u64) -> u64 {
     bytes_after_first(list, 0, copies)
 }
 
+/// Returns the bytes of the ledgers that are complete in an object store. Objects that belong to a backup are left out.
+pub fn offloaded_bytes(list: &LedgerList) -> u64 {
+    let mut bytes = 0;
+    for (_, info) in list.iter() {
+        if info.is_offloaded() && !info.offload.as_ref().is_some_and(crate::offload::is_borrowed) {
+            bytes += info.closed_size();
+        }
+    }
+    bytes
+}
+
 /// Returns the part of [`closed_bytes_on_bookies`] that the retention would keep now even if every entry were consumed.
 pub fn retained_bytes_on_bookies(list: &LedgerList, copies: u64, retention: Retention, now_ms: u64) -> u64 {
     let released = trimmable(list, None, retention, LastLedger::MayDelete, now_ms).len();

@@ -111,11 +111,11 @@ async fn measure(storage: &Storage, account: &str, term: u64) -> Result<(), Stor
     let mut read = Vec::new();
     for namespace in &namespaces {
         let mut sizes = Vec::new();
-        let retained_bytes = stored_bytes(&storage.node, namespace, |topic, bytes, is_exact| {
+        let sums = stored_bytes(&storage.node, namespace, |topic, bytes, is_exact| {
             sizes.push(StoredSize { topic, bytes, is_exact })
         })
         .await?;
-        read.push((namespace, sizes, retained_bytes));
+        read.push((namespace, sizes, sums.retained_bytes));
     }
     storage.with_book(|book| {
         if book.term() == term {

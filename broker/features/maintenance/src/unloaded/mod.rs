@@ -177,14 +177,23 @@ async fn inspect_namespace(upkeep: &Upkeep, namespace: &NamespaceName) -> Result
     Ok(())
 }
 
+/// The sums over the stored topics of a namespace.
+#[derive(Default)]
+pub(crate) struct StoredSums {
+    /// The bytes on the bookies that the topics' retention keeps whether or not they are consumed.
+    pub(crate) retained_bytes: u64,
+    /// The bytes of the ledgers in object stores, each counted once.
+    pub(crate) offloaded_bytes: u64,
+}
+
 /// Passes each stored topic of a namespace to `visit`, with the bytes that its record shows on the bookies, and whether
-/// those are all of its bytes. Returns the bytes of all topics that their retention keeps whether or not they are consumed.
+/// those are all of its bytes.
 pub(crate) async fn stored_bytes(
     node: &Node,
     namespace: &NamespaceName,
     mut visit: impl FnMut(TopicName, u64, bool),
-) -> Result<u64, StoreError> {
-    let mut retained_bytes = 0;
+) -> Result<StoredSums, StoreError> {
+    let mut sums = StoredSums::default();
     let default_copies = node.config.managed_ledgers().quorums.write;
     for scheme in layout::STORED_SCHEMES {
         let mut pages = Pages::new(Arc::clone(&node.metadata), namespace.clone(), scheme);
@@ -202,9 +211,10 @@ pub(crate) async fn stored_bytes(
                     match StoredTopic::read(&node.metadata, &name, record, &records.cursors).await {
                         Ok(stored) => {
                             if let Some(retention) = retention {
-                                retained_bytes +=
+                                sums.retained_bytes +=
                                     stored.retained_bytes(copies.into(), retention, node.clock.unix_ms());
                             }
+                            sums.offloaded_bytes += stored.offloaded_bytes();
                             stored.bytes_on_bookies(copies.into())
                         }
                         Err(error @ RecordError::Ledgers(MlError::Metadata(_))) => {
@@ -216,7 +226,7 @@ pub(crate) async fn stored_bytes(
             }
         }
     }
-    Ok(retained_bytes)
+    Ok(sums)
 }
 
 /// Returns whether this broker owns the topic and has not loaded it.

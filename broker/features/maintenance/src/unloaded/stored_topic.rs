@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use magnetar_broker_log::cursor::{Cursor, CursorError, CursorHoles, StoredCursor};
 use magnetar_broker_log::managed_ledger::{MarkDelete, MlError, Retention, StoredLedgers};
-use magnetar_broker_log::managed_ledger::{closed_bytes_on_bookies, retained_bytes_on_bookies};
+use magnetar_broker_log::managed_ledger::{closed_bytes_on_bookies, offloaded_bytes, retained_bytes_on_bookies};
 use magnetar_broker_topic::policies::{QuotaAction, TopicPolicies};
 use magnetar_broker_topic::replication;
 use magnetar_broker_topic::retention::{Decision, Facts, Reader, ReaderKind, TopicRecord, decide};
@@ -215,6 +215,11 @@ impl StoredTopic {
         let log = closed_bytes_on_bookies(self.ledgers.list(), copies);
         let compacted = self.compaction().and_then(|(_, summary)| summary.bytes).unwrap_or(0);
         (log + compacted * copies, self.has_complete_records())
+    }
+
+    /// Returns the bytes of the topic's ledgers in object stores.
+    pub(super) fn offloaded_bytes(&self) -> u64 {
+        offloaded_bytes(self.ledgers.list())
     }
 
     /// Returns the bytes on the bookies that the retention keeps whether or not they are consumed.

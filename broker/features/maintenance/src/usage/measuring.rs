@@ -101,7 +101,8 @@ pub(super) async fn note_lost(metadata: &SharedMetadata, key: &str, now: Month) 
     }
 }
 
-/// Returns the size of each namespace. A topic's record lacks its open ledger, so its owner supplies that size.
+/// Returns the size of each namespace on the bookies and in object stores. A topic's record lacks its open ledger, so its
+/// owner supplies that size.
 async fn measure(node: &Node, storage: &Storage) -> Result<Vec<(NamespaceName, Measured)>, StoreError> {
     let gathered = node.calls.gather(storage.quotas.loaded_sizes(), LOADED_SIZES.call(&())).await;
     let loaded = BTreeMap::from_iter(gathered.items);
@@ -119,7 +120,7 @@ async fn measure(node: &Node, storage: &Storage) -> Result<Vec<(NamespaceName, M
         })
         .await;
         match outcome {
-            Ok(_) => {}
+            Ok(sums) => total.bytes = total.bytes.saturating_add(sums.offloaded_bytes),
             Err(error @ StoreError::Metadata(_)) => return Err(error),
             Err(_) => total.is_exact = false,
         }

@@ -32,7 +32,7 @@ pub struct UsageRow {
     pub bytes_in: u64,
     pub messages_out: u64,
     pub bytes_out: u64,
-    /// The bytes of all copies on the bookies, at the month's last measurement.
+    /// The bytes of all copies on the bookies and of the offloaded ledgers, at the month's last measurement.
     pub stored_bytes: u64,
     /// The stored bytes, multiplied by the hours for which they were stored.
     pub stored_byte_hours: u64,
