@@ -31,6 +31,13 @@ groups:
         annotations:
           summary: "Broker {{ $labels.instance }} lacks the {{ $labels.lack }}"
           description: "Its topics move if another broker has what it lacks. Check its network and its flags."
+      - alert: MagnetarNamespacesUnserved
+        expr: max by (pool) (magnetar_unserved_namespaces) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "No running broker may serve some namespaces of the pool {{ $labels.pool }}"
+          description: "Their topics are unavailable. Start a broker of that pool. To see the namespaces and the reason, run: magnetar doctor"
       - alert: MagnetarSlowPublishing
         expr: histogram_quantile(0.99, rate(magnetar_publish_latency_seconds_bucket[5m])) > 0.5
         for: 5m

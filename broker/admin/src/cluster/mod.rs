@@ -3,7 +3,7 @@
 pub(crate) mod backups;
 mod bookie_pools;
 pub(crate) mod bookies;
-mod broker_pools;
+pub(crate) mod broker_pools;
 pub(crate) mod broker_stats;
 pub(crate) mod brokers;
 pub(crate) mod clusters;

@@ -37,6 +37,7 @@ use magnetar_common::topic_name::TopicName;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 
+use crate::cluster::broker_pools;
 use crate::http::error::{AdminError, AdminResult};
 use crate::http::responses::MetricsText;
 use crate::survey::Usage;
@@ -68,15 +69,17 @@ async fn register_broker(
     census: &Arc<Census>,
     objects_max: usize,
 ) -> Vec<Metric> {
-    let (probe, mut metrics, storage, backups, ()) = tokio::join!(
+    let (probe, mut metrics, storage, backups, unserved, ()) = tokio::join!(
         health::probe(service),
         protocols::metrics(service, census, objects_max),
         storage::metrics(service),
         object_stores::backup_metrics(service),
+        broker_pools::metric(service),
         transactions::register(registry, service)
     );
     metrics.extend(storage);
     metrics.extend(backups);
+    metrics.extend(unserved);
     metrics.extend(traffic::metrics(&service.meters, objects_max));
     metrics.extend(jobs::metrics(service));
     metrics.extend(accounts::metrics(&service.accounts));

@@ -358,6 +358,17 @@ class Cluster(Scenarios, unittest.TestCase):
         self.bookies[2].kill()
         self.expect("ProcessDown", instance=self.bookies[2].told["http"].removeprefix("http://"))
 
+    @causes("NamespacesUnserved")
+    def the_only_broker_of_a_pool_stops(self):
+        on = self.on
+        gold = on.serve(f"broker {self.etcd} --pool gold --bind 127.0.0.1 --broker-port 0 --http-port 0")
+        on.admin("namespaces create public/gold")
+        wait_for(lambda: on.attempt("admin namespaces set-broker-pool public/gold --pool gold --yes").returncode == 0)
+        gold.terminate()
+        gold.wait()
+        self.expect("NamespacesUnserved", pool="gold")
+        on.admin("namespaces remove-broker-pool public/gold")
+
     @causes("LedgersLackCopies", "RestoreMode")
     def a_bookie_stays_away(self):
         bookie = self.bookies[2]
@@ -376,6 +387,7 @@ class Cluster(Scenarios, unittest.TestCase):
         self.expect("BrokerUnfit", lack="metadata")
 
     SCENARIOS = (
+        the_only_broker_of_a_pool_stops,
         Scenarios.clients_misbehave,
         Scenarios.copying_stalls,
         disks_are_slow,
@@ -396,8 +408,8 @@ class Cluster(Scenarios, unittest.TestCase):
 @unittest.skipUnless(IS_FULL, "only `tests/run full` runs it")
 class Standalone(Scenarios, unittest.TestCase):
     # A standalone exports no metrics of its bookies, and its metadata store is a part of its process. Its bookies
-    # all run, so a restore mode ends at once, and no other broker is fitter.
-    IMPOSSIBLE = frozenset({"BookieReadOnly", "DiskFilling", "DiskFailed", "DamagedEntries", "SlowJournal", "MetadataStoreDown", "ReplicasUnknown", "RestoreMode", "BrokerUnfit"})
+    # all run, so a restore mode ends at once, and no other broker is fitter or in another pool.
+    IMPOSSIBLE = frozenset({"BookieReadOnly", "DiskFilling", "DiskFailed", "DamagedEntries", "SlowJournal", "MetadataStoreDown", "ReplicasUnknown", "RestoreMode", "BrokerUnfit", "NamespacesUnserved"})
 
     def setUp(self):
         self.on = self.enterContext(Stage())
