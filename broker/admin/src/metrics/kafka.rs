@@ -88,7 +88,8 @@ impl Families {
 
     /// Records the `most` largest lags with the offsets of their partitions, and returns them.
     fn lags<'a>(&self, census: &'a Census, most: usize) -> Vec<&'a Lag> {
-        let mut lags = Vec::from_iter(census.lags.known.iter().filter(|lag| self.includes(&lag.group.namespace)));
+        let mut lags =
+            Vec::from_iter(census.lags.known.iter().filter(|lag| self.includes(&lag.group.namespace)));
         let key = |lag: &'a Lag| (Reverse(lag.messages), &census.topics[lag.at].0, &lag.group);
         Metric::keep_first(&mut lags, most, |one, other| key(one).cmp(&key(other)));
         for lag in &lags {

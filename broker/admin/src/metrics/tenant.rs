@@ -172,7 +172,8 @@ lag{name="shop"} 8
     #[test]
     fn the_values_of_other_tenants_are_dropped_before_they_are_encoded() {
         let value = |label: &'static str, name: &str, number: u64| (vec![(label, name.to_owned())], number);
-        let values = vec![value("vhost", "rival/eu", 1), value("vhost", "shop/eu", 2), value("kind", "shop", 3)];
+        let values =
+            vec![value("vhost", "rival/eu", 1), value("vhost", "shop/eu", 2), value("kind", "shop", 3)];
         let mut metrics = [Metric { name: "depth", help: "Depth", values }];
         keep_own(&mut metrics, "shop");
         assert_eq!(metrics[0].values, [value("vhost", "shop/eu", 2)]);

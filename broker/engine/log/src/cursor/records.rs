@@ -47,7 +47,8 @@ impl RecordWriter {
 
     /// Returns false if the ledger must be rolled over instead, because it is full or has more than `ensemble_max` bookies.
     pub(super) fn accepts(&self, record: &Record, ensemble_max: u32) -> bool {
-        self.ensemble <= ensemble_max && self.writer.last_add_pushed().is_none_or(|last| last.0 + 1 < MAX_RECORDS)
+        self.ensemble <= ensemble_max
+            && self.writer.last_add_pushed().is_none_or(|last| last.0 + 1 < MAX_RECORDS)
             && (!record.is_whole || self.writer.length() < MAX_LEDGER_BYTES)
     }
 

@@ -283,7 +283,9 @@ impl CursorStore {
             BookieTimeout::never()
         };
         let ensemble = self.config.quorums_of_cursors().ensemble;
-        if let Some(writer) = self.writer.get_mut().as_mut().filter(|writer| writer.accepts(&record, ensemble)) {
+        if let Some(writer) =
+            self.writer.get_mut().as_mut().filter(|writer| writer.accepts(&record, ensemble))
+        {
             assert_eq!(
                 Some(writer.id()),
                 self.ledger,

@@ -178,7 +178,7 @@ impl Unloaded {
         due.map(|(name, _)| name.clone()).take(most).collect()
     }
 
-    /// Returns the statistics of every unloaded topic that has any, in no particular order.
+    /// Returns the statistics of every wanted unloaded topic that has any, in no particular order.
     pub fn figures(&self, is_wanted: impl Fn(&TopicName) -> bool) -> Vec<(TopicName, Figures)> {
         let known = self.known();
         let wanted = known.topics.iter().filter(|(name, _)| is_wanted(name));

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use magnetar_broker_log::cursor::{Cursor, CursorError, CursorHoles, StoredCursor};
 use magnetar_broker_log::managed_ledger::{MarkDelete, MlError, Retention, StoredLedgers};
-use magnetar_broker_log::managed_ledger::{closed_bytes_on_bookies, offloaded_bytes, retained_bytes_on_bookies};
+use magnetar_broker_log::managed_ledger::{
+    closed_bytes_on_bookies, offloaded_bytes, retained_bytes_on_bookies,
+};
 use magnetar_broker_topic::policies::{QuotaAction, TopicPolicies};
 use magnetar_broker_topic::replication;
 use magnetar_broker_topic::retention::{Decision, Facts, Reader, ReaderKind, TopicRecord, decide};

@@ -33,7 +33,11 @@ impl Access {
     }
 
     /// Fails if a deletion would take a user with it that the caller may not delete, or that is a superuser.
-    pub(crate) async fn check_may_delete_homes(&self, caller: &Caller, target: &Target) -> Result<(), UserError> {
+    pub(crate) async fn check_may_delete_homes(
+        &self,
+        caller: &Caller,
+        target: &Target,
+    ) -> Result<(), UserError> {
         self.wait_for_copies().await?;
         let (tenant, namespace) = match target {
             Target::Tenant(tenant) => (tenant.as_str(), None),
