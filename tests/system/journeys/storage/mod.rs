@@ -55,3 +55,13 @@ fn a_storage_quota_holds_only_its_own_producers() -> Result<()> {
 fn usage_survives_a_move_and_a_restart() -> Result<()> {
     run("storage/usage", Ok(()))
 }
+
+#[test]
+fn usage_in_a_cluster_equals_the_count_of_the_clients() -> Result<()> {
+    run("storage/usage_in_cluster", etcd::program().map(drop))
+}
+
+#[test]
+fn a_cap_on_replicas_reaches_open_subscriptions() -> Result<()> {
+    run("storage/replica_cap", Ok(()))
+}

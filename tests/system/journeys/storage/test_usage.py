@@ -41,12 +41,14 @@ class Usage(unittest.TestCase):
         on.admin("topics create-subscription t -s s")
         on.send("t", VALUES)
         on.admin("topics unload t")
-        wait_for(lambda: on.admin("topics stats-internal t")["ledgers"][0]["offloaded"])
-        size = on.admin("topics stats-internal t")["ledgers"][0]["size"]
-        ledger = on.admin("topics stats-internal t")["ledgers"][0]["ledgerId"]
-        wait_for(lambda: ledger)
+
+        def ledger():
+            return on.admin("topics stats-internal t")["ledgers"][0]
+
+        wait_for(lambda: ledger().get("bookkeeperDeleted"), ledger)
+        size = ledger()["size"]
         self.restart(on.process.terminate)
-        self.assertEqual(wait_for(lambda: self.rows("public")[0]["storedBytes"]), size)
+        wait_for(lambda: self.rows("public")[0]["storedBytes"] == size, lambda: self.rows("public"))
 
     def test_usage_survives_a_move_a_deletion_and_a_restart(self):
         on = self.on
