@@ -1,8 +1,11 @@
-"""A tenant's topics run on the brokers of its pool, and on no other."""
+"""A tenant's topics run on the brokers of its pool, and on no other. Its load does not stop another tenant."""
 
+import concurrent.futures
+import json
+import signal
 import unittest
 
-from stage import Stage, wait_for
+from stage import SOON, Stage, full_run_only, wait_for
 
 TOPIC = "persistent://shop/eu/orders"
 
@@ -43,3 +46,52 @@ class BrokerPools(unittest.TestCase):
         restarted = on.serve(gold_line)
         wait_for(lambda: is_served_by(restarted))
         self.assertEqual(on.payloads(TOPIC), ["a"])
+
+
+class TwoPools(unittest.TestCase):
+    def setUp(self):
+        self.on = on = self.enterContext(Stage())
+        self.etcd = on.etcd()
+        on.bookie(self.etcd, "b0")
+        line = f"broker {self.etcd} --lease 30 --ensemble 1 --write-quorum 1 --ack-quorum 1"
+        on.broker(line)
+        self.gold = on.serve(f"{line} --pool gold --bind 127.0.0.1 --broker-port 0 --http-port 0")
+        wait_for(lambda: len(on.admin("brokers list standalone")) == 2)
+        on.admin("tenants create shop")
+
+    def test_a_tenants_scrapes_beyond_the_limit_are_refused(self):
+        on = self.on
+        # The scrapes stay in progress while they wait for this broker's part.
+        self.gold.send_signal(signal.SIGSTOP)
+        with concurrent.futures.ThreadPoolExecutor(17) as threads:
+            scrapes = [threads.submit(on.open, "/admin/v2/tenants/shop/metrics") for _ in range(17)]
+            next(concurrent.futures.as_completed(scrapes))
+            of_other_tenant = threads.submit(on.open, "/admin/v2/tenants/public/metrics")
+            self.gold.send_signal(signal.SIGCONT)
+        self.assertEqual(sorted(scrape.result().status for scrape in scrapes), [200] * 16 + [429])
+        self.assertEqual(of_other_tenant.result().status, 200)
+
+    @full_run_only
+    def test_no_publish_fails_beside_a_tenant_that_floods_its_own_pool(self):
+        on = self.on
+        on.bookie(self.etcd, "own", "--pool gold")
+        for layer in ("broker", "bookie"):
+            on.admin(f"tenants set-{layer}-pool shop --pool gold")
+        on.admin("namespaces create shop/eu")
+        on.admin("topics create-subscription quiet -s s")
+        producer = on.client.create_producer("quiet")
+        flood = on.spawn(f"perf produce {TOPIC} --topics 4 --producers 4 --duration 8 --json --service-url {self.gold.told['broker']}")
+        sent = []
+
+        def has_flood_ended():
+            # A publish that fails or times out raises an exception.
+            for _ in range(10):
+                sent.append(str(len(sent)))
+                producer.send(sent[-1].encode())
+            return flood.poll() is not None
+
+        wait_for(has_flood_ended)
+        summary, errors = flood.communicate(timeout=SOON)
+        self.assertEqual(flood.returncode, 0, errors)
+        self.assertGreater(json.loads(summary)["messages"], len(sent))
+        self.assertEqual(on.payloads("quiet"), sent)
