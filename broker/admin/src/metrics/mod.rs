@@ -37,6 +37,7 @@ use magnetar_common::topic_name::TopicName;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 
+use crate::cluster::broker_pools;
 use crate::http::error::{AdminError, AdminResult};
 use crate::http::responses::MetricsText;
 use crate::survey::Usage;
@@ -68,15 +69,17 @@ async fn register_broker(
     census: &Arc<Census>,
     objects_max: usize,
 ) -> Vec<Metric> {
-    let (probe, mut metrics, storage, backups, ()) = tokio::join!(
+    let (probe, mut metrics, storage, backups, unserved, ()) = tokio::join!(
         health::probe(service),
         protocols::metrics(service, census, objects_max),
         storage::metrics(service),
         object_stores::backup_metrics(service),
+        broker_pools::metric(service),
         transactions::register(registry, service)
     );
     metrics.extend(storage);
     metrics.extend(backups);
+    metrics.extend(unserved);
     metrics.extend(traffic::metrics(&service.meters, objects_max));
     metrics.extend(jobs::metrics(service));
     metrics.extend(accounts::metrics(&service.accounts));
@@ -132,8 +135,8 @@ fn record_topics(
         families.topic(cluster, topic, stats);
     }
     let loaded: HashSet<&TopicName> = topics.iter().map(|(topic, _)| topic).collect();
-    for (topic, figures) in service.inventory.unloaded.figures() {
-        if is_wanted(&topic) && !loaded.contains(&topic) && service.ownership.is_held(&topic) {
+    for (topic, figures) in service.inventory.unloaded.figures(is_wanted) {
+        if !loaded.contains(&topic) && service.ownership.is_held(&topic) {
             families.unloaded(cluster, &topic, &figures);
         }
     }
@@ -162,7 +165,7 @@ pub(crate) async fn exposition(service: &Arc<BrokerService>) -> Result<String, s
     let mut metrics = register_broker(&mut registry, service, &census, usize::MAX).await;
     metrics.push(Metric::omitted("topics", asked - topics.len() + census.unmeasured.len()));
     if service.serves(crate::readers::kafka_groups::PROTOCOL) {
-        metrics.extend(kafka::register_all(&mut registry, service, &census, &topics).await);
+        metrics.extend(kafka::register_all(&mut registry, service, &census, &topics, None).await);
     }
     protocols::register(&mut registry, metrics);
     process::register(&mut registry);
