@@ -14,6 +14,7 @@ mod bundle;
 mod client;
 mod consume;
 mod context;
+mod controller;
 mod credentials;
 mod doctor;
 mod help;
@@ -76,6 +77,11 @@ pub(crate) enum Command {
     Broker(broker::Args),
     /// Run a bookie (a storage server for ledger entries), or a bookie maintenance tool
     Bookie(bookie::Args),
+    /// Size the pools of a cluster on Kubernetes, and restart its outdated pods whenever that is safe
+    ///
+    /// The Helm chart runs this command in a pod of its own. It restarts etcd, then the bookies, and then the brokers, whose
+    /// StatefulSets must have the update strategy OnDelete. It drains a bookie before it removes it, and grows volumes.
+    Controller(controller::Args),
     /// Administer a cluster, with the same command names as pulsar-admin
     Admin(admin::Args),
     /// Make a cluster match a file of tenants, topics, queues, policies and rules, or export such a file
@@ -275,6 +281,7 @@ pub(crate) async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Standalone(args) => standalone::run(args).await,
         Command::Local(args) => return local::run(args).await,
         Command::Broker(args) => broker::run(args).await,
+        Command::Controller(args) => controller::run(args).await,
         Command::Admin(args) => return admin::run(args).await,
         Command::Apply(args) => apply::run(args).await,
         Command::Backup(args) => return backup::run(args).await,

@@ -2,5 +2,4 @@
 
 pub mod drain_plan;
 pub mod drain_progress;
-pub mod rollout;
 pub mod safe_to_stop;

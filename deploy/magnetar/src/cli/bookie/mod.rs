@@ -9,6 +9,8 @@ mod tuning;
 
 use std::process::ExitCode;
 
+pub(super) use cluster::Connection;
+
 /// Arguments of `magnetar bookie`: either the server's flags, or a tool's name and flags.
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_value_name = "TOOL")]
@@ -72,11 +74,6 @@ enum Tool {
     /// A stop is safe if every ledger has all its replicas, and no other bookie is needed to accept writes. Exits with 0
     /// if it is safe, and with 1 if it is not or the check could not be completed.
     SafeToStop(cluster::safe_to_stop::Args),
-    /// Restart the outdated pods of a cluster on Kubernetes one at a time, whenever that is safe
-    ///
-    /// The Helm chart runs this command in a pod of its own. It restarts etcd, then the bookies, and then the brokers.
-    /// Their StatefulSets must have the update strategy OnDelete.
-    Rollout(cluster::rollout::Args),
 }
 
 /// Runs the chosen tool or, without one, serves as a bookie until a stop signal or a fatal error.
@@ -92,7 +89,6 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<ExitCode> {
         Some(Tool::UnderReplicated(args)) => cluster::under_replicated::run(args).await,
         Some(Tool::RestoreMode(args)) => cluster::restore_mode::run(args).await,
         Some(Tool::SafeToStop(args)) => cluster::safe_to_stop::run(args).await,
-        Some(Tool::Rollout(args)) => cluster::rollout::run(args).await,
         None => serve::run(args.serve).await.map(|()| ExitCode::SUCCESS),
     }
 }

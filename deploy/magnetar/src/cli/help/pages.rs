@@ -39,7 +39,7 @@ pub(super) const PAGES: &[Page] = &[
         &["standalone", "client produce orders -m hello", "admin topics stats orders"],
         &[
             group("Everyday", "standalone client admin apply doctor"),
-            group("Run a cluster", "local broker bookie credentials"),
+            group("Run a cluster", "local broker bookie controller credentials"),
             group("Protect and move data", "backup migrate"),
             group("Measure and report", "perf bundle"),
             group("Set up the command line", "context token completions"),
@@ -224,7 +224,7 @@ pub(super) const PAGES: &[Page] = &[
             "drain b3 --metadata etcd://etcd:2379",
         ],
         &[
-            group("Restart, add and remove bookies", "safe-to-stop drain forget rebalance rollout"),
+            group("Restart, add and remove bookies", "safe-to-stop drain forget rebalance"),
             group("Recover", "under-replicated readmit restore-mode"),
             group("Check a bookie's files", "inspect verify repair"),
         ],

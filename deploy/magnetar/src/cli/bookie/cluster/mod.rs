@@ -8,7 +8,6 @@ pub(super) mod forget;
 pub(super) mod readmit;
 pub(super) mod rebalance;
 pub(super) mod restore_mode;
-pub(super) mod rollout;
 pub(super) mod safe_to_stop;
 pub(super) mod under_replicated;
 
@@ -70,6 +69,21 @@ impl BookieTls {
         let (store, env) = connect(metadata).await?;
         let client = Client::new(store, env, ClientConfig { tls, ..ClientConfig::default() });
         client.await.context("cannot start the ledger client")
+    }
+}
+
+/// The flags of a command that connects to the metadata store and to the bookies.
+#[derive(Clone, Debug, clap::Args)]
+pub(in crate::cli) struct Connection {
+    #[command(flatten)]
+    metadata: Store,
+    #[command(flatten)]
+    tls: BookieTls,
+}
+
+impl Connection {
+    pub(in crate::cli) async fn connect(self) -> anyhow::Result<Client> {
+        self.tls.connect(self.metadata).await
     }
 }
 

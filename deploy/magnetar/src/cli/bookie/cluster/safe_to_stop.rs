@@ -2,30 +2,21 @@
 
 use std::process::ExitCode;
 
-use magnetar_tools::bookies::safe_to_stop;
+use magnetar_controller::safe_to_stop;
 
-use super::{BookieTls, print_line};
+use super::{Connection, print_line};
 
 /// Flags of `magnetar bookie safe-to-stop`.
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Debug, clap::Args)]
 #[group(id = "safe-to-stop")]
 pub(in crate::cli::bookie) struct Args {
     #[command(flatten)]
-    metadata: super::Store,
-    #[command(flatten)]
-    tls: BookieTls,
-}
-
-impl Args {
-    /// Connects to the cluster, and returns the reason why no bookie should be stopped now, if there is one.
-    pub(super) async fn obstacle(self) -> anyhow::Result<Option<String>> {
-        let client = self.tls.connect(self.metadata).await?;
-        Ok(safe_to_stop::obstacle(&client).await?)
-    }
+    connection: Connection,
 }
 
 pub(in crate::cli::bookie) async fn run(args: Args) -> anyhow::Result<ExitCode> {
-    if let Some(reason) = args.obstacle().await? {
+    let client = args.connection.connect().await?;
+    if let Some(reason) = safe_to_stop::obstacle(&client).await? {
         print_line(&format!("it is not safe to stop a bookie: {reason}"));
         return Ok(ExitCode::FAILURE);
     }

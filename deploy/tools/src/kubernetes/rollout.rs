@@ -1,21 +1,10 @@
-//! Chooses the next step of a rollout from the state of the pods, without any IO.
+//! Chooses the next step of a rollout, without any IO. Outdated pods restart one at a time, while the cluster is whole.
+//!
+//! A StatefulSet cannot do this by itself. With the policy `Parallel` it stops a pod although another one is down. With
+//! `OrderedReady` a new etcd never gets its quorum, and a broken pod is never replaced. Neither knows about replicas.
 
-use super::api::{Pod, StatefulSet};
-
-/// The role of the pods of a StatefulSet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Component {
-    Etcd,
-    Bookies,
-    Brokers,
-}
-
-/// A StatefulSet with its pods.
-pub(super) struct Group {
-    pub(super) component: Component,
-    pub(super) set: StatefulSet,
-    pub(super) pods: Vec<Pod>,
-}
+use super::objects::Pod;
+use super::sets::{Role, Set};
 
 /// The next step of a rollout.
 pub(super) enum Step<'a> {
@@ -26,50 +15,53 @@ pub(super) enum Step<'a> {
     /// This outdated pod is not ready, so stopping it takes nothing from the cluster.
     Replace(&'a Pod),
     /// Every pod is ready, and this outdated one is next.
-    Restart(Component, &'a Pod),
+    Restart(Role, &'a Pod),
 }
 
-pub(super) fn next_step(groups: &[Group]) -> Step<'_> {
-    for group in groups {
-        if !group.set.is_observed() {
-            return Step::Wait(format!("Kubernetes has not yet processed StatefulSet {}", group.set.name()));
-        }
+pub(super) fn next_step(sets: &[Set]) -> Step<'_> {
+    if let Some(reason) = sets.iter().find_map(Set::why_not_observed) {
+        return Step::Wait(reason);
     }
-    for group in groups {
-        if let Some(pod) = group.broken_pod() {
+    for set in sets {
+        if let Some(pod) = set.broken_pod() {
             return Step::Replace(pod);
         }
     }
-    for group in groups {
-        if let Some(reason) = group.why_not_whole() {
+    for set in sets {
+        if let Some(reason) = set.why_not_whole() {
             return Step::Wait(reason);
         }
     }
-    for group in groups {
-        if let Some(pod) = group.outdated_pods().next() {
-            return Step::Restart(group.component, pod);
+    for set in sets {
+        if let Some(pod) = set.outdated_pods().next() {
+            return Step::Restart(set.role, pod);
         }
     }
     Step::Done
 }
 
-impl Group {
+impl Set {
+    pub(super) fn why_not_observed(&self) -> Option<String> {
+        let name = self.object.name();
+        (!self.object.is_observed()).then(|| format!("Kubernetes has not yet processed StatefulSet {name}"))
+    }
+
     fn is_outdated(&self, pod: &Pod) -> bool {
-        pod.revision() != Some(self.set.status.update_revision.as_str())
+        pod.revision() != Some(self.object.status.update_revision.as_str())
     }
 
     /// Returns the outdated pods, with the highest ordinal first.
-    fn outdated_pods(&self) -> impl Iterator<Item = &Pod> {
+    pub(super) fn outdated_pods(&self) -> impl Iterator<Item = &Pod> {
         self.pods.iter().rev().filter(|pod| self.is_outdated(pod))
     }
 
     /// Returns an outdated pod that is not ready, unless the new revision may be worse than the old one.
     fn broken_pod(&self) -> Option<&Pod> {
-        if self.pods.len() != self.set.spec.replicas || self.pods.iter().any(Pod::is_terminating) {
+        if self.pods.len() != self.object.spec.replicas || self.pods.iter().any(Pod::is_terminating) {
             return None;
         }
         // A new etcd member that runs without being ready does not count, because it needs the others for that.
-        let awaits_others = |pod: &Pod| self.component == Component::Etcd && pod.runs_without_restarts();
+        let awaits_others = |pod: &Pod| self.role == Role::Etcd && pod.runs_without_restarts();
         let is_failing = |pod: &Pod| !pod.is_ready() && !awaits_others(pod);
         if self.pods.iter().any(|pod| !self.is_outdated(pod) && is_failing(pod)) {
             return None;
@@ -77,9 +69,9 @@ impl Group {
         self.outdated_pods().find(|pod| !pod.is_ready())
     }
 
-    fn why_not_whole(&self) -> Option<String> {
-        let name = self.set.name();
-        let replicas = self.set.spec.replicas;
+    pub(super) fn why_not_whole(&self) -> Option<String> {
+        let name = self.object.name();
+        let replicas = self.object.spec.replicas;
         for pod in &self.pods {
             if pod.is_terminating() {
                 return Some(format!("pod {} is stopping", pod.name()));
@@ -91,7 +83,7 @@ impl Group {
         if self.pods.len() != replicas {
             return Some(format!("StatefulSet {name} has {} pods instead of {replicas}", self.pods.len()));
         }
-        if self.set.status.available_replicas < replicas {
+        if self.object.status.available_replicas < replicas {
             return Some(format!("a pod of StatefulSet {name} has not been ready for its minReadySeconds"));
         }
         None

@@ -1,6 +1,6 @@
 //! Sends requests to the Kubernetes API with the service account of a pod.
 //!
-//! The rollout and `magnetar credentials` use this module. It knows no kind of object.
+//! The controller and `magnetar credentials` use this module. It knows no kind of object.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use ureq::http::{Method, Request, StatusCode};
 pub const API_SERVER: &str = "https://kubernetes.default.svc";
 /// The directory in which Kubernetes gives a pod its service account.
 pub const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-pub const JSON: &str = "application/json";
+pub(super) const JSON: &str = "application/json";
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of a response. Fits the list of several thousand pods.
