@@ -2,4 +2,3 @@
 
 pub mod drain_plan;
 pub mod drain_progress;
-pub mod rollout;
