@@ -67,7 +67,9 @@ impl<T: Send + 'static> Engine<T> {
         let Some(ShardCapacity { capacity, .. }) = self.capacity.get() else { return disk };
         let used_bytes: u64 = capacity.shards.lock().iter().map(used).sum();
         let left = capacity.bytes.saturating_sub(used_bytes);
-        Space { total: capacity.bytes / parts, free: disk.free.min(left / parts) }
+        // The part of the capacity that the disk cannot offer must not look like stored data.
+        let total = (capacity.bytes / parts).min((used_bytes / parts).saturating_add(disk.free));
+        Space { total, free: disk.free.min(left / parts) }
     }
 }
 

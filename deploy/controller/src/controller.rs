@@ -8,7 +8,7 @@ use magnetar_ledger::Client;
 use magnetar_ledger::replication::drain;
 use magnetar_proto_bookkeeper::BookieId;
 
-use crate::backend::{Backend, Group, Server, State};
+use crate::backend::{Backend, Group, Server};
 use crate::decide::{Action, Outcome, Planner, Verdict};
 use crate::drain_facts::Facts;
 use crate::figures::{AUTHOR, Figures};
@@ -25,7 +25,6 @@ pub struct Controller {
     planner: Planner,
     reporter: Reporter,
     rests_until: Duration,
-    unfinished: Option<String>,
 }
 
 impl Controller {
@@ -35,7 +34,6 @@ impl Controller {
             clock,
             planner: Planner::default(),
             rests_until: Duration::ZERO,
-            unfinished: Some("the servers have not been surveyed".to_owned()),
         }
     }
 
@@ -48,9 +46,7 @@ impl Controller {
         let fleet = match backend.survey().await {
             Ok(fleet) => fleet,
             Err(error) => {
-                let failure = format!("could not survey the servers: {error:#}");
-                self.reporter.note_failure(&failure);
-                self.unfinished = Some(failure);
+                self.reporter.note_failure(&format!("could not survey the servers: {error:#}"));
                 self.planner = Planner::default();
                 return;
             }
@@ -66,24 +62,11 @@ impl Controller {
         }
         let verdicts = self.planner.decide(now, &fleet, figures.as_ref().map_err(String::as_str));
         let client = cluster.ok();
-        let mut outcomes = Vec::new();
         for (group, verdict) in fleet.groups.iter().zip(verdicts) {
             let verdict = self.carry_out(backend, client, group, verdict).await;
             self.reporter.note(group, &verdict);
-            outcomes.push((group, verdict));
         }
-        self.unfinished = outcomes.iter().find_map(|(group, verdict)| {
-            let is_finished = group.is_within_limits() && !matches!(verdict.outcome, Outcome::Act(_));
-            (!is_finished).then(|| {
-                format!("{} of the pool {}: {}", group.layer_name(), group.pool, verdict.explain(group))
-            })
-        });
         self.reporter.end_round(client.filter(|_| figures.is_ok()).map(Client::metadata_store)).await;
-    }
-
-    /// Returns why the last round found a group outside its limits or in the middle of a change, if it did.
-    pub fn unfinished(&self) -> Option<&str> {
-        self.unfinished.as_deref()
     }
 
     /// Makes the change that a verdict calls for, and returns the verdict that describes what has happened.
@@ -107,15 +90,6 @@ impl Controller {
             Ok(()) => verdict,
             Err(error) => Verdict::wait(format!("a change has failed, and is retried: {error:#}")),
         }
-    }
-}
-
-impl Group {
-    /// Returns whether the group has an allowed size, and no server that has not left completely.
-    pub fn is_within_limits(&self) -> bool {
-        let has_leftovers =
-            self.servers.iter().any(|server| matches!(server.state, State::Stopping | State::Stopped));
-        !has_leftovers && (self.limits.min..=self.limits.max).contains(&self.servers.len())
     }
 }
 

@@ -7,10 +7,10 @@ use anyhow::{Context, Result};
 use futures::stream::{self, StreamExt};
 use magnetar_broker_cluster::balance::{BUNDLE_LOAD, BrokerRecord, Condition};
 use magnetar_common::bookies::Bookies;
-use magnetar_common::layout;
 use magnetar_common::metadata::SharedMetadata;
 use magnetar_common::pools::{Layer, PoolName};
 use magnetar_common::text::{count, printable};
+use magnetar_common::{layout, restore_mode};
 use magnetar_ledger::replication::{self, drain};
 use magnetar_ledger::{Client, DiskSpace};
 use magnetar_proto_bookkeeper::BookieId;
@@ -30,12 +30,16 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct Figures {
     /// The load of each registered broker, by pool.
     pub(crate) broker_loads: BTreeMap<PoolName, Vec<f64>>,
+    /// The pools whose brokers own some bundle.
+    pub(crate) pools_with_bundles: BTreeSet<PoolName>,
     /// The registered bookies.
     pub(crate) bookies: BTreeMap<BookieId, Bookie>,
-    /// The bookies that have an identity in the cluster, whether they run or not.
+    /// The bookies that have an identity in the cluster or that the restore mode waits for, whether they run or not.
     pub(crate) known: BTreeSet<BookieId>,
+    /// The stopped bookies that this metadata store has once known, and knows no longer.
+    pub(crate) forgotten: BTreeSet<BookieId>,
     pub(crate) drains: BTreeMap<BookieId, Drain>,
-    /// Number of ledgers that may need a bookie. Only stopped bookies and those that the controller drains are counted.
+    /// Number of ledgers that may need a bookie. Only the bookies that are being removed are counted.
     pub(crate) ledgers: BTreeMap<BookieId, u64>,
     pub(crate) is_in_restore_mode: bool,
     /// A reason for which the cluster is unhealthy although its servers may run.
@@ -64,13 +68,27 @@ impl Figures {
         let mut figures = Figures::default();
         figures.read_brokers(store).await?;
         figures.read_repairs(store).await?;
-        figures.is_in_restore_mode = store.get(layout::RESTORE_MODE).await?.is_some();
         figures.bookies = read_bookies(client, fleet).await?;
-        let cookies = store.children(layout::COOKIES).await?;
-        figures.known = cookies.iter().filter_map(|name| BookieId::new(name).ok()).collect();
+        let mut known = store.children(layout::COOKIES).await?;
+        if let Some(mode) = restore_mode::read(store, &client.env().clock).await? {
+            figures.is_in_restore_mode = true;
+            known.extend(mode.bookies(store).await?);
+        }
+        figures.known = known.iter().filter_map(|name| BookieId::new(name).ok()).collect();
         for server in fleet.groups.iter().flat_map(|group| &group.servers) {
             let Some(id) = &server.bookie else { continue };
-            if server.state == State::Stopped || figures.drains.get(id) == Some(&Drain::ByController) {
+            let is_stopped = server.state == State::Stopped;
+            // A bookie's restore counter outlives its identity. An empty or foreign store has neither.
+            if is_stopped
+                && !figures.known.contains(id)
+                && store.get(&layout::restore_counter(id)).await?.is_some()
+            {
+                figures.forgotten.insert(id.clone());
+            }
+            let drain = figures.drains.get(id);
+            if figures.forgotten.contains(id)
+                || drain.is_some_and(|drain| is_stopped || *drain == Drain::ByController)
+            {
                 let progress = drain::progress(store, &client.env().clock, id).await?;
                 figures.ledgers.insert(id.clone(), progress.left());
             }
@@ -85,6 +103,9 @@ impl Figures {
             // Each bundle has a nominal load so that unused ones are spread too, but that load needs no broker.
             let load = record.load() - record.num_bundles as f64 * BUNDLE_LOAD;
             self.broker_loads.entry(record.pool()).or_default().push(load.max(0.0));
+            if record.num_bundles > 0 {
+                self.pools_with_bundles.insert(record.pool());
+            }
             if Condition::of(&record).is_some_and(|condition| !condition.is_connected()) {
                 self.fault =
                     Some(format!("broker {} cannot reach other servers", printable(&record.broker_id)));

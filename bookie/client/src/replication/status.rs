@@ -30,12 +30,7 @@ pub async fn status(store: &SharedMetadata) -> Result<Status, MetadataError> {
     let queue = Queue::new(store.clone());
     let auditor = store.get(&leader_path()).await?;
     let auditor = auditor.map(|value| String::from_utf8_lossy(&value.bytes).trim_matches('"').to_owned());
-    let mut marked = Vec::new();
-    for ledger in queue.all().await? {
-        // A ledger without a mark was repaired after the list was read.
-        let Some((mark, _)) = queue.get(ledger).await? else { continue };
-        marked.push((ledger, mark));
-    }
+    let marked = queue.marks().await?.into_iter().map(|(ledger, (mark, _))| (ledger, mark)).collect();
     Ok(Status {
         auditor,
         disabled: queue.is_disabled().await?,

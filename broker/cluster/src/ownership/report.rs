@@ -36,10 +36,13 @@ impl RegisteredLoad {
         (Duration::from_secs(30), 0.2, BUNDLE_LOAD),
         (Duration::from_secs(60), 0.05, BUNDLE_LOAD / 2.0),
     ];
+    /// Every broker reads each update, so the ages grow with the cluster beyond this number of brokers.
+    const BROKERS_AT_FULL_RATE: usize = 100;
 
     /// The loads are also compared without the bundles' nominal load, which would hide a change of the traffic.
-    fn is_due(&self, now: Duration, load: f64, bundles: u64) -> bool {
-        let age = self.at.map_or(Duration::MAX, |at| now.saturating_sub(at));
+    fn is_due(&self, now: Duration, load: f64, bundles: u64, brokers: usize) -> bool {
+        let slowdown = brokers.div_ceil(Self::BROKERS_AT_FULL_RATE).max(1) as u32;
+        let age = self.at.map_or(Duration::MAX, |at| now.saturating_sub(at) / slowdown);
         let work = |load: f64, bundles: u64| load - bundles as f64 * BUNDLE_LOAD;
         let has_changed = |before: f64, after: f64| {
             Self::UPDATES.iter().any(|(age_min, fraction, change_min)| {
@@ -74,7 +77,7 @@ impl Cluster {
             if self.draining.is_triggered() {
                 return;
             }
-            if registered.is_due(now, load, bundles) {
+            if registered.is_due(now, load, bundles, self.directory.now().len()) {
                 match self.announce(lease).await {
                     Ok(()) => registered = RegisteredLoad { load, bundles, at: Some(now) },
                     Err(error) => {
@@ -140,8 +143,8 @@ mod tests {
     fn only_a_load_that_has_changed_noticeably_is_registered_and_not_often() {
         let second = Duration::from_secs;
         let new = RegisteredLoad { load: 0.0, bundles: 0, at: None };
-        assert!(!new.is_due(second(5), 0.0, 0));
-        assert!(new.is_due(second(5), 4.0, 4), "the first bundles");
+        assert!(!new.is_due(second(5), 0.0, 0, 2));
+        assert!(new.is_due(second(5), 4.0, 4, 2), "the first bundles");
         let registered = RegisteredLoad { load: 200.0, bundles: 100, at: Some(second(0)) };
         for (at, load, due) in [
             (1_000, 204.0, false),
@@ -152,7 +155,8 @@ mod tests {
             (30, 190.0, false),
             (60, 190.0, true),
         ] {
-            assert_eq!(registered.is_due(second(at), load, 100), due, "{load} after {at} s");
+            assert_eq!(registered.is_due(second(at), load, 100, 2), due, "{load} after {at} s");
         }
+        assert!(!registered.is_due(second(60), 190.0, 100, 500));
     }
 }

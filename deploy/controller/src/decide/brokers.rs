@@ -2,7 +2,6 @@
 
 use super::trend::{SHRINK_FRACTION, Trend};
 use super::{Action, Situation, Verdict, raise_to_minimum};
-use crate::backend::State;
 
 /// A broker with less than this fraction of the target is idle. Another one would not help: either the balancer is still at
 /// work, or the load is that of a few topics and cannot be divided.
@@ -14,17 +13,15 @@ pub(super) fn decide(situation: &Situation<'_>, trend: &mut Trend) -> Verdict {
     if let Some(verdict) = raise_to_minimum(group) {
         return verdict;
     }
-    if let Some(server) = situation.surplus_that_is_down()
-        && (limits.max == 0 || group.servers.iter().any(|other| other.state == State::Ready))
-    {
-        return Verdict::act(Action::RemoveBroker(server.clone()), situation.excess_reason());
-    }
     if let Some(trouble) = situation.trouble {
         return Verdict::wait(trouble.to_owned());
     }
     let Some(last) = group.running().next_back() else {
         return Verdict::keep("the pool is retired".to_owned());
     };
+    if limits.max == 0 && situation.figures.pools_with_bundles.contains(&group.pool) {
+        return Verdict::wait("the pool is to be retired, but namespaces still use it".to_owned());
+    }
     if situation.is_above_maximum() {
         return Verdict::act(Action::RemoveBroker(last.clone()), situation.excess_reason());
     }

@@ -3,7 +3,7 @@
 use magnetar_common::pools::Layer;
 use magnetar_common::text::printable;
 
-use crate::backend::{Fleet, Group, State};
+use crate::backend::{Fleet, Group, Server, State};
 use crate::figures::Figures;
 
 pub(super) fn of_cluster(fleet: &Fleet, figures: &Figures) -> Option<String> {
@@ -16,7 +16,8 @@ pub(super) fn of_group(group: &Group, figures: &Figures) -> Option<String> {
     if figures.is_in_restore_mode {
         return Some("the cluster is in restore mode".to_owned());
     }
-    for server in &group.servers {
+    let written_off = Vec::from_iter(written_off(group, figures));
+    for server in group.servers.iter().filter(|server| !written_off.contains(server)) {
         let name = &server.name;
         match server.state {
             State::NotReady => return Some(format!("{name} is not ready")),
@@ -32,7 +33,7 @@ pub(super) fn of_group(group: &Group, figures: &Figures) -> Option<String> {
     match group.layer {
         Layer::Brokers => {
             let registered = figures.broker_loads.get(&group.pool).map_or(0, Vec::len);
-            let running = group.running().count();
+            let running = group.running().count() - written_off.len();
             (registered < running).then(|| {
                 format!("only {registered} of {running} brokers are registered in the pool {}", group.pool)
             })
@@ -45,7 +46,10 @@ pub(super) fn of_group(group: &Group, figures: &Figures) -> Option<String> {
     }
 }
 
-pub(super) fn knows_the_fleet(fleet: &Fleet, figures: &Figures) -> bool {
-    let mut ids = fleet.groups.iter().flat_map(Group::running).filter_map(|server| server.bookie.as_ref());
-    ids.any(|id| figures.bookies.contains_key(id))
+/// Iterates over the servers above the group's maximum that are not ready and have no data. They may never start, as when
+/// no node has room for them, and must not keep the group from shrinking.
+pub(super) fn written_off<'a>(group: &'a Group, figures: &'a Figures) -> impl Iterator<Item = &'a Server> {
+    group.running().skip(group.limits.max).filter(|server| {
+        server.state == State::NotReady && server.bookie.as_ref().is_none_or(|id| !figures.known.contains(id))
+    })
 }

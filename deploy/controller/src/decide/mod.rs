@@ -64,8 +64,6 @@ struct Situation<'a> {
     figures: &'a Figures,
     /// The reason for which the cluster is unhealthy, if it is.
     trouble: Option<&'a str>,
-    /// Whether some bookie of the back end is registered under the id that the back end expects.
-    knows_the_fleet: bool,
 }
 
 #[derive(Default)]
@@ -82,7 +80,6 @@ impl Planner {
         figures: Result<&Figures, &str>,
     ) -> Vec<Verdict> {
         let mut trouble = figures.ok().and_then(|figures| health::of_cluster(fleet, figures));
-        let knows_the_fleet = figures.is_ok_and(|figures| health::knows_the_fleet(fleet, figures));
         let mut earlier = std::mem::take(&mut self.trends);
         let mut verdicts = Vec::new();
         for group in &fleet.groups {
@@ -94,7 +91,7 @@ impl Planner {
                 (Ok(()), Err(reason)) => without_figures(group, reason),
                 (Ok(()), Ok(figures)) => {
                     let trouble = trouble.as_deref();
-                    Situation { now, group, size, figures, trouble, knows_the_fleet }.decide(&mut trend)
+                    Situation { now, group, size, figures, trouble }.decide(&mut trend)
                 }
             };
             // The later groups see what the next survey will show, so no two servers stop at once.
@@ -133,12 +130,6 @@ impl Situation<'_> {
 
     fn excess_reason(&self) -> String {
         format!("the pool has {}, and its maximum is {}", self.size, self.group.limits.max)
-    }
-
-    /// Returns the last running server if it is not ready and the group has too many. It may never start.
-    fn surplus_that_is_down(&self) -> Option<&Server> {
-        let last = self.group.running().next_back()?;
-        (self.is_above_maximum() && last.state == State::NotReady).then_some(last)
     }
 
     /// Adds servers towards `wanted`, but at most doubles the group, because the figures of an overload are unreliable.

@@ -121,6 +121,7 @@ impl Model {
             Action::Forget(server) => {
                 figures.known.remove(&id(server));
                 figures.drains.remove(&id(server));
+                figures.forgotten.insert(id(server));
             }
             Action::GrowVolumes(bytes) => self.group.volumes.as_mut().unwrap().bytes = *bytes,
         }
@@ -256,8 +257,52 @@ fn a_drain_is_cancelled_when_the_pool_needs_the_bookie_again() {
     for change in changes {
         let mut model = Model::draining();
         change(&mut model);
-        assert_eq!(model.run(ROUND), [Action::CancelDrain(model.last())]);
+        let drained = model.last();
+        assert_eq!(model.run(MINUTE + ROUND)[0], Action::CancelDrain(drained));
     }
+}
+
+#[test]
+fn a_short_fault_does_not_cancel_a_drain() {
+    let mut model = Model::draining();
+    for state in [State::NotReady, State::Ready].repeat(10) {
+        model.group.servers[0].state = state;
+        assert_eq!(model.run(MINUTE / 2), []);
+    }
+}
+
+#[test]
+fn a_lower_maximum_also_removes_servers_behind_one_that_never_starts() {
+    for layer in [Layer::Brokers, Layer::Bookies] {
+        let mut model = Model::new(layer, 6, 6);
+        model.group.servers[4].state = State::NotReady;
+        model.figures.known.retain(|known| Some(known) != model.group.servers[4].bookie.as_ref());
+        assert_eq!(model.run(60 * MINUTE), []);
+        model.group.limits = Limits::between(4, 4);
+        for _ in 0..3 {
+            model.run(MINUTE);
+            model.finish_drains();
+        }
+        assert_eq!(model.size(), 4);
+    }
+}
+
+#[test]
+fn writes_that_are_slow_at_any_size_add_only_one_bookie() {
+    let mut model = Model::new(Layer::Bookies, 4, 8);
+    model.latency = Duration::from_millis(120);
+    assert_eq!(model.run(120 * MINUTE), [Action::Add(1)]);
+    model.latency = Duration::from_millis(400);
+    assert_eq!(model.run(120 * MINUTE), [Action::Add(1)]);
+}
+
+#[test]
+fn a_pool_that_cannot_shrink_to_its_maximum_still_grows_its_volumes() {
+    let mut model = Model::new(Layer::Bookies, 5, 5);
+    model.group.volumes = Some(Volumes { bytes: DISK, bytes_max: DISK * 11 / 10, are_growing: false });
+    model.group.limits = Limits::between(4, 4);
+    model.demand = 4.5;
+    assert_eq!(model.run(60 * MINUTE), [Action::GrowVolumes(DISK * 11 / 10)]);
 }
 
 #[test]
@@ -289,11 +334,14 @@ fn a_lower_maximum_takes_no_bookie_whose_data_does_not_fit_on_the_others() {
 }
 
 #[test]
-fn a_metadata_store_that_knows_no_bookie_deletes_no_data() {
+fn the_data_of_a_bookie_that_the_metadata_store_has_never_known_is_kept() {
     let mut model = Model::new(Layer::Bookies, 4, 4);
-    model.group.servers[3].state = State::Stopped;
-    model.figures = Figures { ledgers: BTreeMap::from([(id(&model.last()), 0)]), ..Figures::default() };
-    assert_eq!(model.decide(), None);
+    model.apply(&Action::Add(1));
+    model.group.servers[4].state = State::Stopped;
+    let unknown = id(&model.last());
+    model.figures.known.remove(&unknown);
+    model.figures.ledgers.insert(unknown, 0);
+    assert_eq!(model.run(60 * MINUTE), []);
 }
 
 #[test]

@@ -12,8 +12,11 @@ use crate::backend::Limits;
 pub(super) const SHRINK_FRACTION: f64 = 0.7;
 /// Each removal that had to be undone doubles the wait before the next one, this many times at most.
 const DOUBLINGS_MAX: u32 = 3;
-/// Time after a refused removal before the ledgers are scanned for the next attempt.
-const REFUSAL_RETRY: Duration = Duration::from_secs(30);
+/// The bounds of the time after a refused removal before the next attempt, which scans all ledgers.
+const REFUSAL_RETRY_MIN: Duration = Duration::from_secs(15);
+const REFUSAL_RETRY_MAX: Duration = Duration::from_secs(600);
+/// If a bookie that was added for slow writes has left them slow, they must get this many times as slow for the next one.
+const LATENCY_RISE: f64 = 1.5;
 /// Number of rounds whose median counts as the write latency. One slow write therefore changes nothing.
 const LATENCY_ROUNDS: usize = 5;
 /// Number of samples that span the window in which growth is measured.
@@ -48,13 +51,17 @@ pub(super) struct Trend {
     wanted: usize,
     slowness: Streak,
     surplus: Streak,
+    trouble: Streak,
     /// The used bytes of each bookie at earlier times, with the oldest first.
     disk_use: VecDeque<(Duration, BTreeMap<BookieId, u64>)>,
     latencies: VecDeque<Duration>,
+    /// The latency for which the last bookie was added, while writes have stayed slow.
+    pub(super) slow_at: Option<Duration>,
     last_removal: Option<Duration>,
     doublings: u32,
     /// The time and the reason of the last refused removal.
     refusal: Option<(Duration, String)>,
+    refusal_retry: Duration,
 }
 
 impl Trend {
@@ -65,10 +72,11 @@ impl Trend {
                 size,
                 last_removal: self.last_removal,
                 doublings: self.doublings,
+                slow_at: self.slow_at,
                 ..Trend::default()
             };
         }
-        for streak in [&mut self.shortage, &mut self.slowness, &mut self.surplus] {
+        for streak in [&mut self.shortage, &mut self.slowness, &mut self.surplus, &mut self.trouble] {
             streak.begin_round();
         }
     }
@@ -93,7 +101,18 @@ impl Trend {
         is_due
     }
 
-    fn note_growth(&mut self, now: Duration, limits: &Limits) {
+    /// Returns whether another bookie may speed up writes. It does not if the disks or the network are slow at any load.
+    pub(super) fn may_speed_up(&self, latency: Duration) -> bool {
+        self.slow_at.is_none_or(|before| latency > before.mul_f64(LATENCY_RISE))
+    }
+
+    /// Returns whether a fault during a drain has lasted long enough to cancel the drain.
+    pub(super) fn note_trouble(&mut self, now: Duration, limits: &Limits) -> bool {
+        self.trouble.note(now) >= limits.grow_after()
+    }
+
+    /// Records that the group gets a server, or gets one back.
+    pub(super) fn note_growth(&mut self, now: Duration, limits: &Limits) {
         let Some(removal) = self.last_removal.take() else { return };
         let was_needless = now.saturating_sub(removal) < self.shrink_after(limits).saturating_mul(2);
         self.doublings = if was_needless { (self.doublings + 1).min(DOUBLINGS_MAX) } else { 0 };
@@ -116,11 +135,12 @@ impl Trend {
     pub(super) fn refuse_removal(&mut self, now: Duration, reason: String) {
         self.last_removal = None;
         self.refusal = Some((now, reason));
+        self.refusal_retry = (2 * self.refusal_retry).clamp(REFUSAL_RETRY_MIN, REFUSAL_RETRY_MAX);
     }
 
     pub(super) fn refusal(&self, now: Duration) -> Option<&str> {
         let (at, reason) = self.refusal.as_ref()?;
-        (now < *at + REFUSAL_RETRY).then_some(reason)
+        (now < *at + self.refusal_retry).then_some(reason)
     }
 
     /// Returns the median of the latest write latencies.

@@ -5,7 +5,7 @@ mod removal;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use magnetar_common::text::{age, size};
+use magnetar_common::text::age;
 use magnetar_proto_bookkeeper::BookieId;
 
 use super::trend::{SHRINK_FRACTION, Trend, median};
@@ -69,9 +69,9 @@ impl Disks {
 pub(super) fn decide(situation: &Situation<'_>, trend: &mut Trend) -> Verdict {
     let group = situation.group;
     let disks = Disks::of(situation);
-    if let Some(verdict) = removal::resume(situation, &disks) {
+    if let Some(verdict) = removal::resume(situation, trend, &disks) {
         trend.forget_disk_use();
-        return verdict;
+        return unless_volumes_must_grow(situation, trend, &disks, verdict);
     }
     if let Some(verdict) = raise_to_minimum(group) {
         return verdict;
@@ -84,8 +84,15 @@ pub(super) fn decide(situation: &Situation<'_>, trend: &mut Trend) -> Verdict {
         return Verdict::keep("the pool is retired".to_owned());
     };
     if situation.is_above_maximum() {
-        return remove_excess(situation, trend, &disks, last);
+        let verdict = remove_excess(situation, trend, &disks, last);
+        return unless_volumes_must_grow(situation, trend, &disks, verdict);
     }
+    follow_figures(situation, trend, &disks, last)
+}
+
+/// Sizes a group that is within its limits, and whose bookies all respond.
+fn follow_figures(situation: &Situation<'_>, trend: &mut Trend, disks: &Disks, last: &Server) -> Verdict {
+    let group = situation.group;
     let limits = &group.limits;
     let use_now =
         format!("the disks of {} bookies are {:.0} % full", disks.used_by.len(), disks.percent(disks.used));
@@ -107,7 +114,7 @@ pub(super) fn decide(situation: &Situation<'_>, trend: &mut Trend) -> Verdict {
     if projected > target * disks.capacity {
         let missing = ((projected / target - disks.capacity) / disks.mean_capacity()).ceil() as usize;
         return match trend.note_shortage(situation.now, situation.size.saturating_add(missing), limits) {
-            Some(wanted) => add_space(situation, &disks, wanted, reason),
+            Some(wanted) => add_space(situation, disks, wanted, reason),
             None => Verdict::keep(format!("{reason}, and that has not lasted long enough")),
         };
     }
@@ -118,11 +125,9 @@ pub(super) fn decide(situation: &Situation<'_>, trend: &mut Trend) -> Verdict {
     let slowness =
         format!("a write takes {} ms, with a target of {} ms", latency.as_millis(), limits.latency_ms);
     if latency > latency_max {
-        if trend.note_slowness(situation.now, limits) {
-            return situation.add_towards(situation.size + 1, slowness);
-        }
-        return Verdict::keep(format!("{slowness}, and that has not lasted long enough"));
+        return speed_up(situation, trend, latency, slowness);
     }
+    trend.slow_at = None;
     let has_room = projected < SHRINK_FRACTION * target * disks.capacity_without(situation, last);
     if situation.size <= limits.min || !has_room {
         return Verdict::keep(reason);
@@ -153,19 +158,59 @@ fn remove_excess(situation: &Situation<'_>, trend: &mut Trend, disks: &Disks, la
     situation.remove(trend, Action::Drain(last.clone()), reason)
 }
 
+fn speed_up(situation: &Situation<'_>, trend: &mut Trend, latency: Duration, reason: String) -> Verdict {
+    if !trend.note_slowness(situation.now, &situation.group.limits) {
+        return Verdict::keep(format!("{reason}, and that has not lasted long enough"));
+    }
+    if !trend.may_speed_up(latency) {
+        return Verdict {
+            outcome: Outcome::Short,
+            reason: format!("{reason}, and the last new bookie has not helped"),
+        };
+    }
+    let verdict = situation.add_towards(situation.size + 1, reason);
+    if verdict.outcome != Outcome::Short {
+        trend.slow_at = Some(latency);
+    }
+    verdict
+}
+
 /// Adds bookies, or grows the volumes of a pool that has its maximum number of them.
 fn add_space(situation: &Situation<'_>, disks: &Disks, wanted: usize, reason: String) -> Verdict {
     let verdict = situation.add_towards(wanted, reason.clone());
-    let Some(volumes) = situation.group.volumes.filter(|_| verdict.outcome == Outcome::Short) else {
-        return verdict;
-    };
-    if volumes.are_growing || disks.mean_capacity() < FILE_SYSTEM_FRACTION * volumes.bytes as f64 {
-        let reason = format!("{reason}, and the volumes have yet to reach {}", size(volumes.bytes));
-        return Verdict { outcome: Outcome::Short, reason };
+    match larger_volumes(situation, disks) {
+        Some(bytes) if verdict.outcome == Outcome::Short => Verdict::act(Action::GrowVolumes(bytes), reason),
+        _ => verdict,
     }
-    if volumes.bytes >= volumes.bytes_max {
-        return verdict;
+}
+
+/// Keeps a removal that only waits from letting the disks fill up.
+fn unless_volumes_must_grow(
+    situation: &Situation<'_>,
+    trend: &mut Trend,
+    disks: &Disks,
+    verdict: Verdict,
+) -> Verdict {
+    let limits = &situation.group.limits;
+    let percent = disks.percent(disks.used);
+    if !matches!(verdict.outcome, Outcome::Act(_))
+        && percent > f64::from(limits.disk_percent)
+        && let Some(bytes) = larger_volumes(situation, disks)
+        && trend.note_shortage(situation.now, situation.size, limits).is_some()
+    {
+        let reason = format!("the disks are {percent:.0} % full, and {}", verdict.reason);
+        return Verdict::act(Action::GrowVolumes(bytes), reason);
     }
+    verdict
+}
+
+/// Returns the next size of the volumes, if they may grow and the bookies can use all of their present size.
+fn larger_volumes(situation: &Situation<'_>, disks: &Disks) -> Option<u64> {
+    let volumes = situation
+        .group
+        .volumes
+        .filter(|volumes| volumes.bytes < volumes.bytes_max && !volumes.are_growing)?;
     let bytes = ((volumes.bytes as f64 * VOLUME_GROWTH) as u64 / MIB + 1).saturating_mul(MIB);
-    Verdict::act(Action::GrowVolumes(bytes.min(volumes.bytes_max)), reason)
+    (disks.mean_capacity() >= FILE_SYSTEM_FRACTION * volumes.bytes as f64)
+        .then(|| bytes.min(volumes.bytes_max))
 }
