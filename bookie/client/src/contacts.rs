@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use magnetar_common::bookie_check::{self, CheckReply};
 use magnetar_common::net::Stream;
+use magnetar_common::pools::PoolName;
 use magnetar_proto_bookkeeper::BookieId;
 
 use crate::client::Client;
@@ -21,6 +22,8 @@ const PENDING_DELAY: Duration = Duration::from_millis(100);
 /// Idle connections to a few writable bookies. A bookie that does not respond is replaced by another one in the next round.
 pub struct Contacts {
     client: Client,
+    /// The pool whose bookies are contacted, or `None` for all pools.
+    pool: Option<PoolName>,
     size: usize,
     open: BTreeMap<BookieId, Stream>,
 }
@@ -39,12 +42,22 @@ pub struct Reach {
 impl Contacts {
     /// Creates contacts to enough bookies to find `needed` that respond.
     pub fn new(client: Client, needed: usize) -> Self {
-        Contacts { client, size: SAMPLE_SIZE.max(2 * needed), open: BTreeMap::new() }
+        Contacts { client, pool: None, size: SAMPLE_SIZE.max(2 * needed), open: BTreeMap::new() }
+    }
+
+    /// Works like [`Self::new`] for the bookies of one pool.
+    pub fn in_pool(client: Client, needed: usize, pool: PoolName) -> Self {
+        Contacts { pool: Some(pool), ..Contacts::new(client, needed) }
+    }
+
+    /// Returns the number of bookies that a round asks.
+    pub fn sample_size(&self) -> usize {
+        self.size.min(self.count_writable())
     }
 
     /// Finds out which of the bookies respond.
     pub async fn check(&mut self) -> Reach {
-        let writable = self.client.directory().now().writable().count();
+        let writable = self.count_writable();
         let answers = self.ask(None).await;
         Reach { writable, asked: answers.len(), responded: answers.iter().flatten().count() }
     }
@@ -77,11 +90,23 @@ impl Contacts {
         answers
     }
 
+    fn includes(&self, pool: &PoolName) -> bool {
+        self.pool.as_ref().is_none_or(|own| own == pool)
+    }
+
+    fn count_writable(&self) -> usize {
+        let bookies = self.client.directory().now();
+        bookies.writable().filter(|(_, info)| self.includes(&info.pool)).count()
+    }
+
     /// Returns the writable bookies that responded last time, and random others.
     fn sample(&self) -> Vec<BookieId> {
         let bookies = self.client.directory().now();
-        let (mut sample, mut others): (Vec<&BookieId>, Vec<&BookieId>) =
-            bookies.writable().map(|(bookie, _)| bookie).partition(|bookie| self.open.contains_key(bookie));
+        let (mut sample, mut others): (Vec<&BookieId>, Vec<&BookieId>) = bookies
+            .writable()
+            .filter(|(_, info)| self.includes(&info.pool))
+            .map(|(bookie, _)| bookie)
+            .partition(|bookie| self.open.contains_key(bookie));
         while sample.len() < self.size && !others.is_empty() {
             let index = self.client.env().random.next_u64() % others.len() as u64;
             sample.push(others.swap_remove(index as usize));

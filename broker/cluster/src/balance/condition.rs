@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use magnetar_common::pools::PoolName;
 use serde::{Deserialize, Serialize};
 
 use crate::balance::BrokerRecord;
@@ -13,7 +14,10 @@ use crate::balance::BrokerRecord;
 pub struct Condition {
     /// Whether the broker has no lease, or its watches cannot prove that they are current.
     pub lacks_metadata: bool,
+    /// Whether the broker reaches too few bookies in one of its `bookie_pools`.
     pub lacks_bookies: bool,
+    /// The pools of bookies that the broker checks. A broker that names none checks all bookies.
+    pub bookie_pools: BTreeSet<PoolName>,
     /// Whether the broker reaches none of two or more other brokers.
     pub lacks_brokers: bool,
     /// Whether the broker lacked the bookies or the other brokers a short time ago.
@@ -34,6 +38,10 @@ impl Condition {
 
     pub fn is_connected(&self) -> bool {
         !(self.lacks_metadata || self.lacks_bookies || self.lacks_brokers)
+    }
+
+    fn checks(&self, pools: &BTreeSet<PoolName>) -> bool {
+        self.bookie_pools.is_empty() || self.bookie_pools.is_superset(pools)
     }
 }
 
@@ -126,12 +134,20 @@ impl Ranking {
         }
     }
 
-    /// Returns the greatest rank of any broker that announces its condition. Another broker is no evidence of anything.
-    pub fn best(&self) -> Rank {
-        self.best_of(&Vec::from_iter(self.brokers()))
+    /// Returns the rank with which a broker compares its own. After a fault of its bookies, only the brokers that check the
+    /// same pools can show that the fault is its own.
+    pub fn best_for(&self, broker: &str) -> Rank {
+        let mut brokers = Vec::from_iter(self.brokers());
+        if let Some(own) = self.condition(broker)
+            && (own.lacks_bookies || own.is_recovering)
+            && !own.lacks_brokers
+        {
+            brokers.retain(|id| self.condition(id).is_some_and(|other| other.checks(&own.bookie_pools)));
+        }
+        self.best_of(&brokers)
     }
 
-    /// Works like [`Self::best`] for some of the brokers.
+    /// Returns the greatest rank of those brokers that announce their condition. Another broker is no evidence of anything.
     pub fn best_of(&self, brokers: &[&str]) -> Rank {
         let known = brokers.iter().filter(|broker| self.condition(broker).is_some());
         known.map(|broker| self.rank(broker)).max().unwrap_or(self.fit_rank())

@@ -68,7 +68,7 @@ impl Judge {
         }
     }
 
-    /// Returns the broker's condition, without its services.
+    /// Returns the broker's condition, without its services and its pools of bookies.
     pub(super) fn condition(&mut self, now: Duration, seen: &Observations) -> Condition {
         if !seen.has_lease {
             self.without_lease_at = now;
@@ -96,7 +96,7 @@ impl Judge {
         }
     }
 
-    /// `own` is the rank that follows from `condition`, and `best` is the greatest rank in the cluster.
+    /// `own` is the rank that follows from `condition`, and `best` is the greatest rank of the comparable brokers.
     pub(super) fn stance(
         &mut self,
         now: Duration,

@@ -8,6 +8,7 @@ mod checks;
 mod confirmation;
 mod judge;
 mod monitor;
+mod needs;
 mod roster;
 mod status;
 #[cfg(test)]
@@ -20,6 +21,7 @@ use std::sync::Arc;
 
 pub use crate::balance::{Condition, Lack, Rank, Ranking, Stance};
 use magnetar_broker_topic::Validity;
+use magnetar_common::pools::PoolName;
 pub use monitor::start;
 use parking_lot::Mutex;
 pub use status::{Finding, Report};
@@ -32,6 +34,7 @@ pub struct Fitness {
     stance: watch::Sender<Stance>,
     /// The listeners that a client has used since the broker started.
     used_listeners: Mutex<BTreeSet<&'static str>>,
+    bookie_pools: Mutex<BTreeSet<PoolName>>,
 }
 
 impl Fitness {
@@ -41,11 +44,17 @@ impl Fitness {
             view: View::new(policies),
             stance: watch::Sender::default(),
             used_listeners: Mutex::default(),
+            bookie_pools: Mutex::new(BTreeSet::from([PoolName::default()])),
         }
     }
 
     pub fn stance(&self) -> Stance {
         *self.stance.borrow()
+    }
+
+    /// Returns the pools of bookies that this broker's work needs. There is at least one.
+    pub fn bookie_pools(&self) -> BTreeSet<PoolName> {
+        self.bookie_pools.lock().clone()
     }
 
     pub fn is_used(&self, protocol: &str) -> bool {

@@ -2,12 +2,14 @@
 //!
 //! Each part is a loop of its own, because any of them can wait for a server that the broker has lost.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::join_all;
+use magnetar_broker_metadata::namespace::PoolChoices;
+use magnetar_common::pools::PoolName;
 use magnetar_common::shutdown::Signal;
 use magnetar_ledger::{Client, Contacts};
 use parking_lot::Mutex;
@@ -15,9 +17,11 @@ use tokio::sync::{Notify, watch};
 
 use super::checks::{has_enough_bookies, reaches_brokers};
 use super::judge::{Failures, Judge, Observations};
+use super::needs::{self, Running};
 use super::view::SYNC_INTERVAL;
 use super::witnesses::{self, Verdict};
 use super::{Condition, Rank, Stance, roster};
+use crate::balance::BrokerRecord;
 use crate::connections::Connections;
 use crate::jobs::{self, within};
 use crate::node::Node;
@@ -32,6 +36,11 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 const WITNESS_AGE: Duration = SYNC_INTERVAL.saturating_add(Duration::from_millis(500));
 /// Time after which a registration is written again if the directory shows another condition.
 const REANNOUNCE_DELAY: Duration = Duration::from_secs(10);
+/// Time for which a starting broker waits for the pools of the namespaces.
+const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(2);
+/// The delay between two reads of the namespaces' pools is at least this many times the duration of the last one.
+const REST_FACTOR: u32 = 10;
+const REST_MAX: Duration = Duration::from_secs(60);
 
 struct Monitor {
     node: Arc<Node>,
@@ -41,8 +50,9 @@ struct Monitor {
     connections: Connections,
     started_at: Duration,
     seen: Mutex<Observations>,
-    /// The number of bookies in a sample, by the latest check.
-    bookies_asked: AtomicUsize,
+    ledgers: Client,
+    /// The pools of bookies to which the latest check in `seen` applies.
+    checked_pools: Mutex<BTreeSet<PoolName>>,
     /// Notified when a check has another result than before.
     changed: Notify,
     condition: watch::Sender<Condition>,
@@ -66,13 +76,13 @@ pub async fn start(
         connections,
         started_at: node.clock.now(),
         seen: Mutex::default(),
-        bookies_asked: AtomicUsize::new(0),
+        ledgers: ledgers.clone(),
+        checked_pools: Mutex::default(),
         changed: Notify::new(),
         condition: watch::Sender::default(),
     };
-    let ensemble = node.config.ensemble as usize;
-    let mut bookies = Contacts::new(ledgers.clone(), ensemble);
-    let ledgers = ledgers.clone();
+    within(&node.clock, FIRST_READ_TIMEOUT, monitor.find_bookie_pools()).await;
+    let mut bookies = BTreeMap::new();
     monitor.check_bookies(&mut bookies).await;
     let mut judge = Judge::new(node.clock.now(), cluster.lease_ttl());
     let before_registration = Observations { has_lease: true, ..*monitor.seen.lock() };
@@ -85,9 +95,10 @@ pub async fn start(
                 monitor.keep_deciding(judge).boxed(),
                 monitor.keep_announcing().boxed(),
                 monitor.keep_stepping_aside().boxed(),
+                monitor.keep_finding_bookie_pools().boxed(),
                 monitor.keep_checking_bookies(bookies).boxed(),
                 monitor.keep_checking_brokers().boxed(),
-                monitor.keep_asking_witnesses(&ledgers).boxed(),
+                monitor.keep_asking_witnesses(&monitor.ledgers).boxed(),
                 roster::stay_listed(node, cluster).boxed(),
             ];
             join_all(parts).await
@@ -105,7 +116,39 @@ impl Monitor {
         self.node.fitness.view.synced_at().unwrap_or(self.started_at)
     }
 
-    async fn keep_checking_bookies(&self, mut contacts: Contacts) {
+    async fn keep_finding_bookie_pools(&self) {
+        loop {
+            let began = self.now();
+            self.find_bookie_pools().await;
+            let rest = self.now().saturating_sub(began).saturating_mul(REST_FACTOR);
+            self.node.clock.sleep(rest.clamp(CHECK_INTERVAL, REST_MAX)).await;
+        }
+    }
+
+    /// Updates the pools of bookies that this broker needs. A cluster without pools reads nothing for that.
+    async fn find_bookie_pools(&self) {
+        let node = &self.node;
+        let own = &node.config.pool;
+        let bookies = self.ledgers.bookies().writable().map(|(_, info)| info.pool.clone()).collect();
+        let mut brokers = BTreeSet::from([own.clone()]);
+        brokers.extend(self.cluster.directory().now().values().map(BrokerRecord::pool));
+        let running = Running { brokers, bookies };
+        let mut choices = Arc::new(PoolChoices::default());
+        // A pool stays needed when all its bookies have left.
+        let needed = node.fitness.bookie_pools();
+        if !(own.is_default() && running.bookies.union(&needed).all(PoolName::is_default)) {
+            choices = match self.cluster.pool_choices(&node.store).await {
+                Ok(choices) => choices,
+                Err(error) => {
+                    tracing::debug!(%error, "could not read the pools of the namespaces; keeping the known ones");
+                    return;
+                }
+            };
+        }
+        *node.fitness.bookie_pools.lock() = needs::bookie_pools(own, &choices, &running);
+    }
+
+    async fn keep_checking_bookies(&self, mut contacts: BTreeMap<PoolName, Contacts>) {
         loop {
             let failures = self.seen.lock().bookies;
             self.pause_after(failures).await;
@@ -113,12 +156,21 @@ impl Monitor {
         }
     }
 
-    async fn check_bookies(&self, contacts: &mut Contacts) {
+    async fn check_bookies(&self, contacts: &mut BTreeMap<PoolName, Contacts>) {
         let began = self.now();
         let config = &self.node.config;
-        let reach = contacts.check().await;
-        self.bookies_asked.store(reach.asked, Ordering::Relaxed);
-        let has_passed = has_enough_bookies(reach, config.ensemble as usize, config.ack_quorum as usize);
+        let ensemble = config.ensemble as usize;
+        let pools = self.node.fitness.bookie_pools();
+        contacts.retain(|pool, _| pools.contains(pool));
+        for pool in &pools {
+            let new_contacts = || Contacts::in_pool(self.ledgers.clone(), ensemble, pool.clone());
+            contacts.entry(pool.clone()).or_insert_with(new_contacts);
+        }
+        let checks = Vec::from_iter(contacts.values_mut().map(Contacts::check));
+        let reaches = join_all(checks).await;
+        let has_passed =
+            reaches.into_iter().all(|reach| has_enough_bookies(reach, ensemble, config.ack_quorum as usize));
+        *self.checked_pools.lock() = pools;
         self.record(&mut self.seen.lock().bookies, began, has_passed);
     }
 
@@ -168,9 +220,9 @@ impl Monitor {
         let mut contacts = new_contacts();
         loop {
             let began = self.now();
+            let bookies_asked = contacts.sample_size();
             let (brokers, bookies) =
                 witnesses::ask(&self.node, &self.cluster, &mut contacts, synced_at).await;
-            let bookies_asked = self.bookies_asked.load(Ordering::Relaxed);
             match witnesses::verdict(&brokers, &bookies, bookies_asked, self.cluster.has_lease()) {
                 Verdict::Overtaken => _ = self.seen.lock().overtaken_since.get_or_insert(began),
                 Verdict::Undecided => self.seen.lock().overtaken_since = None,
@@ -200,7 +252,7 @@ impl Monitor {
             }
             let (own, best) = *ranks.get_or_insert_with(|| {
                 let ranking = self.cluster.ranking();
-                (ranking.rank(self.cluster.id()), ranking.best())
+                (ranking.rank(self.cluster.id()), ranking.best_for(self.cluster.id()))
             });
             let stance = judge.stance(self.now(), &seen, &self.condition.borrow(), own, best);
             self.take(stance);
@@ -211,6 +263,7 @@ impl Monitor {
     /// Returns whether the condition has changed.
     fn update_condition(&self, judge: &mut Judge, seen: &Observations) -> bool {
         let mut condition = judge.condition(self.now(), seen);
+        condition.bookie_pools.clone_from(&self.checked_pools.lock());
         for (name, is_used) in self.services() {
             condition.used_services.extend(is_used.then(|| name.clone()));
             condition.services.insert(name);

@@ -1,13 +1,16 @@
 //! Tests the decisions about fitness, without a network.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use magnetar_broker_metadata::namespace::{PoolChoice, PoolChoices};
 use magnetar_common::bookie_check::CheckReply;
+use magnetar_common::pools::PoolName;
 use magnetar_ledger::Reach;
 
 use super::checks::has_enough_bookies;
 use super::judge::{Failures, GRACE, Judge, METADATA_GRACE, Observations, PROBATION, VIEW_AGE_MAX};
+use super::needs::{Running, bookie_pools};
 use super::witnesses::{Statement, Verdict, verdict};
 use super::{Condition, Lack, Ranking, Stance};
 
@@ -20,18 +23,25 @@ struct Broker {
     judge: Judge,
     seen: Observations,
     now: Duration,
+    bookie_pools: BTreeSet<PoolName>,
 }
 
 impl Broker {
     fn new() -> Self {
         let seen = Observations { has_lease: true, synced_at: START, ..Observations::default() };
-        Broker { judge: Judge::new(Duration::ZERO, LEASE), seen, now: START }
+        Broker {
+            judge: Judge::new(Duration::ZERO, LEASE),
+            seen,
+            now: START,
+            bookie_pools: pools(&["default"]),
+        }
     }
 
     fn decide(&mut self, other: &Condition) -> Stance {
-        let own = self.judge.condition(self.now, &self.seen);
+        let mut own = self.judge.condition(self.now, &self.seen);
+        own.bookie_pools.clone_from(&self.bookie_pools);
         let ranking = ranking(&[Some(own.clone()), Some(other.clone())]);
-        self.judge.stance(self.now, &self.seen, &own, ranking.rank("0"), ranking.best())
+        self.judge.stance(self.now, &self.seen, &own, ranking.rank("0"), ranking.best_for("0"))
     }
 
     /// Returns the stance after each second.
@@ -52,6 +62,14 @@ fn ranking(conditions: &[Option<Condition>]) -> Ranking {
     Ranking::new(BTreeMap::from_iter(numbered))
 }
 
+fn pool(name: &str) -> PoolName {
+    name.parse().expect("a pool name")
+}
+
+fn pools(names: &[&str]) -> BTreeSet<PoolName> {
+    names.iter().copied().map(pool).collect()
+}
+
 fn only_serves(stances: &[Stance]) -> bool {
     stances.iter().all(|stance| *stance == Stance::Serving)
 }
@@ -69,6 +87,43 @@ fn a_broker_without_bookies_steps_aside_after_the_grace_period() {
     assert_eq!(broker.run(SECOND, false, fit), [Stance::Relaying]);
     assert!(only_serves(&broker.run(PROBATION, true, fit)));
     assert!(only_serves(&broker.run(GRACE, false, fit)));
+}
+
+#[test]
+fn a_broker_without_bookies_steps_aside_only_for_one_that_reaches_the_same_pools() {
+    let cases: [(&[&str], bool); 3] =
+        [(&["default"], false), (&["gold"], true), (&["default", "gold"], true)];
+    for (reached, steps_aside) in cases {
+        let other = &Condition { bookie_pools: pools(reached), ..Condition::default() };
+        let mut broker = Broker { bookie_pools: pools(&["gold"]), ..Broker::new() };
+        let mut stances = Vec::new();
+        for has_bookies in [false, true, false, true] {
+            stances.extend(broker.run(2 * GRACE, has_bookies, other));
+        }
+        assert_eq!(only_serves(&stances), !steps_aside, "{reached:?}: {stances:?}");
+    }
+}
+
+#[test]
+fn a_broker_needs_only_the_bookie_pools_of_the_namespaces_that_its_pool_serves() {
+    let mut choices = PoolChoices::default();
+    for (namespace, brokers, bookies) in [
+        ("pulsar/system", "default", "default"),
+        ("bank/ledger", "default", "vault"),
+        ("shop/orders", "gold", "gold"),
+    ] {
+        let choice = PoolChoice { brokers: Some(pool(brokers)), bookies: Some(pool(bookies)) };
+        choices.namespaces.insert(namespace.to_owned(), choice);
+    }
+    let needs = |own: &str, brokers: &[&str]| {
+        let running = Running { brokers: pools(brokers), bookies: pools(&["default", "gold", "idle"]) };
+        bookie_pools(&pool(own), &choices, &running)
+    };
+    assert_eq!(needs("default", &["default", "gold"]), pools(&["default", "vault"]));
+    assert_eq!(needs("gold", &["default", "gold"]), pools(&["gold"]));
+    assert_eq!(needs("gold", &["gold"]), pools(&["default", "gold"]));
+    assert_eq!(needs("idle", &["default", "idle"]), pools(&["idle"]));
+    assert_eq!(needs("new", &["default", "new"]), pools(&["default"]));
 }
 
 #[test]
@@ -100,7 +155,7 @@ fn a_broker_on_probation_does_not_step_aside_for_a_fault_of_all() {
 #[test]
 fn a_broker_of_an_earlier_release_is_no_reason_to_step_aside() {
     let ranking = ranking(&[Some(Condition { lacks_bookies: true, ..Condition::default() }), None]);
-    assert!(!ranking.best().can_do_more_than(ranking.rank("0")));
+    assert!(!ranking.best_for("0").can_do_more_than(ranking.rank("0")));
 }
 
 #[test]
