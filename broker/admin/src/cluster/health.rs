@@ -2,6 +2,9 @@
 //!
 //! Only one test message is in flight at a time, and all concurrent callers share its result. No further
 //! message is sent while it is pending, so frequent probes during an outage do not accumulate work.
+//!
+//! The topic is in the default pool of bookies. Other pools that the broker needs are judged by their registered bookies,
+//! and by whether the broker reaches them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,11 +15,12 @@ use axum::http::StatusCode;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
-use magnetar_broker_cluster::fitness::Stance;
+use magnetar_broker_cluster::fitness::{Lack, Stance};
 use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::client::{ClientError, Consumer, ConsumerOptions, Producer, ProducerEvent};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_message::Format;
+use magnetar_broker_metadata::cancellation::within;
 use magnetar_broker_metadata::namespace::heartbeat_of;
 use magnetar_broker_topic::{Handle, InitialPosition, SubscriptionType};
 use magnetar_common::bookies::Bookies;
@@ -29,7 +33,7 @@ use tokio::sync::mpsc;
 use crate::http::error::{AdminError, AdminResult};
 use crate::http::routes::Requirement::Metrics;
 use crate::http::routes::get;
-use crate::survey::too_few_bookies;
+use crate::survey::{RecentDemands, too_few_bookies};
 use crate::{Routes, Service};
 
 /// Time after which a pending test message counts as a failed check. Real producers would time out soon
@@ -41,7 +45,7 @@ const WAIT_MIN: Duration = Duration::from_secs(1);
 const RESULT_TTL: Duration = Duration::from_secs(1);
 /// Time after which a pending test message is abandoned, so that the next check sends a new one.
 const ABANDON_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for reading the bookie registry in order to explain a failed check.
+/// Timeout for reading the bookie registry, in order to check a pool or to explain a failed check.
 const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of attempts per check. A retry is needed if the test topic is being unloaded at that
 /// moment.
@@ -58,10 +62,15 @@ async fn health(
     Extension(check): Extension<Arc<HealthCheck>>,
 ) -> AdminResult<&'static str> {
     crate::cluster::fitness::fail_if_aside(&service, &[Stance::Relaying, Stance::Closed])?;
-    match check.check(&service).await {
-        Ok(()) => Ok("ok"),
-        Err(reason) => Err(AdminError::new(StatusCode::SERVICE_UNAVAILABLE, reason)),
+    let unavailable = |reason: String| AdminError::new(StatusCode::SERVICE_UNAVAILABLE, reason);
+    for pool in service.fitness.bookie_pools() {
+        if pool.is_default() {
+            check.check(&service).await.map_err(unavailable)?;
+        } else {
+            check.check_pool(&service, &pool).await.map_err(unavailable)?;
+        }
     }
+    Ok("ok")
 }
 
 /// The shared state of the health check: the test in progress, or the most recent one.
@@ -70,6 +79,7 @@ struct HealthCheck {
     test: Mutex<Option<Test>>,
     /// Whether the deletion of the health check topics of departed brokers has been started.
     cleaned: Arc<AtomicBool>,
+    demands: Arc<RecentDemands>,
 }
 
 #[derive(Clone)]
@@ -96,6 +106,26 @@ impl HealthCheck {
             }
         };
         Err(format!("no message can be stored: {}", explain(service, found).await))
+    }
+
+    /// Fails if the broker reaches too few bookies, or if the pool has too few for any of its namespaces.
+    async fn check_pool(&self, service: &Arc<BrokerService>, pool: &PoolName) -> Result<(), String> {
+        if service.fitness_report().lacks.contains(&Lack::Bookies) {
+            return Err(format!("this broker {}; run `magnetar doctor`", Lack::Bookies));
+        }
+        let bookies = within(&service.clock, EXPLAIN_TIMEOUT, Bookies::read(&service.metadata))
+            .await
+            .ok_or("the metadata store is not responding; check etcd")?
+            .map_err(|error| format!("the metadata store returned an error: {error}"))?;
+        let Some(reason) = too_few_bookies(&bookies, pool, service.config.ensemble) else { return Ok(()) };
+        // The pool's namespaces may have a smaller ensemble than the default one.
+        let demands = self.demands.get(service).await.known;
+        let in_pool = demands.iter().filter(|demand| demand.pool == *pool);
+        let smallest = in_pool.map(|demand| demand.quorums.ensemble).min();
+        match smallest.map_or(Some(reason), |ensemble| too_few_bookies(&bookies, pool, ensemble)) {
+            Some(reason) => Err(format!("no message can be stored: {reason}")),
+            None => Ok(()),
+        }
     }
 
     fn test(&self, service: &Arc<BrokerService>, now: Duration) -> Test {
@@ -213,7 +243,7 @@ async fn explain(node: &Node, found: String) -> String {
     too_few_bookies(&bookies, &PoolName::default(), node.config.ensemble).unwrap_or_else(|| {
         format!(
             "{found}; {} bookies are registered as writable, so check their logs",
-            bookies.writable().count()
+            bookies.writable_in(&PoolName::default()).count()
         )
     })
 }

@@ -4,6 +4,8 @@ import concurrent.futures
 import json
 import signal
 import unittest
+import urllib.error
+import urllib.request
 
 from stage import SOON, Stage, full_run_only, wait_for
 
@@ -70,6 +72,29 @@ class TwoPools(unittest.TestCase):
             self.gold.send_signal(signal.SIGCONT)
         self.assertEqual(sorted(scrape.result().status for scrape in scrapes), [200] * 16 + [429])
         self.assertEqual(of_other_tenant.result().status, 200)
+
+    def test_only_the_brokers_that_need_a_pools_bookies_fail_their_health_check_without_them(self):
+        on = self.on
+        own = on.bookie(self.etcd, "own", "--pool gold")
+        for layer in ("broker", "bookie"):
+            on.admin(f"tenants set-{layer}-pool shop --pool gold")
+        on.admin("namespaces create shop/eu")
+
+        def health_of_gold():
+            try:
+                with urllib.request.urlopen(f"{self.gold.told['http']}/admin/v2/brokers/health", timeout=SOON) as answer:
+                    return answer.status
+            except urllib.error.HTTPError as refusal:
+                with refusal:
+                    return refusal.code
+
+        wait_for(lambda: health_of_gold() == 200)
+        own.send_signal(signal.SIGSTOP)
+        try:
+            wait_for(lambda: health_of_gold() == 503)
+            self.assertEqual(on.open("/admin/v2/brokers/health").status, 200)
+        finally:
+            own.send_signal(signal.SIGCONT)
 
     @full_run_only
     def test_no_publish_fails_beside_a_tenant_that_floods_its_own_pool(self):
