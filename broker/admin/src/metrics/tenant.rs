@@ -8,6 +8,7 @@ use std::fmt::{self, Write};
 use std::sync::Arc;
 
 use axum::http::StatusCode;
+use futures::future::join;
 use magnetar_broker_cluster::calls::{Endpoint, Route};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::protocol::Metric;
@@ -17,7 +18,7 @@ use prometheus_client::registry::Registry;
 use serde::{Deserialize, Serialize};
 
 use super::families::Families;
-use super::{accounts, kafka, parse_line, protocols, record_topics, response, stats_of};
+use super::{accounts, kafka, parse_line, protocols, record_topics, response, stats_of, traffic};
 use crate::Service;
 use crate::http::error::{AdminError, AdminResult};
 use crate::http::extract::Tenant;
@@ -25,6 +26,9 @@ use crate::http::responses::MetricsText;
 
 /// The route at which a broker returns its own part of a tenant's metrics.
 pub(crate) const OWN_PART: Endpoint<String, Vec<Family>> = Endpoint::new(Route::TenantMetrics);
+
+/// The gauge that counts what a response lacks, by kind.
+const OMITTED: &str = "magnetar_metrics_omitted";
 
 /// The series of one metric.
 #[derive(Default, Serialize, Deserialize)]
@@ -35,6 +39,21 @@ pub(crate) struct Family {
     series: BTreeMap<String, f64>,
 }
 
+impl Family {
+    fn omitted(kind: &str, count: usize) -> Family {
+        let help = "Number of brokers or bundles whose series this response lacks.";
+        Family {
+            header: format!("# HELP {OMITTED} {help}\n# TYPE {OMITTED} gauge\n"),
+            series: BTreeMap::from([(format!("{OMITTED}{{kind=\"{kind}\"}}"), count as f64)]),
+        }
+    }
+
+    /// An unknown number of bundles counts as one, so that the response does not look complete.
+    fn omitted_bundles(count: Option<usize>) -> Family {
+        Family::omitted("bundles", count.unwrap_or(1))
+    }
+}
+
 pub(crate) async fn scrape(service: Service, Tenant(tenant): Tenant) -> AdminResult<MetricsText> {
     let _permit = service.searches.admit(&tenant, "metrics").map_err(|_| {
         let reason = "too many scrapes of this tenant's metrics are in progress on this broker; retry later";
@@ -42,14 +61,21 @@ pub(crate) async fn scrape(service: Service, Tenant(tenant): Tenant) -> AdminRes
     })?;
     service.store.tenant(&tenant).await?.ok_or_else(|| AdminError::not_found(format!("tenant {tenant}")))?;
     let call = OWN_PART.call(&tenant);
-    let own = own_part(Arc::clone(&service.0), tenant).await?;
-    let all = service.calls.gather(own, call).await;
-    Ok(MetricsText(response(render(all.items, all.unreachable.len()))))
+    let own = own_part(Arc::clone(&service.0), tenant.clone()).await?;
+    let unowned = service.inventory.unloaded.unowned_bundles(&service.node);
+    let (mut all, unowned) = join(service.calls.gather(own, call), unowned).await;
+    let unowned = unowned.map(|namespaces| namespaces.iter().filter(|name| name.tenant() == tenant).count());
+    all.items.push(Family::omitted_bundles(unowned));
+    all.items.push(Family::omitted("brokers", all.unreachable.len()));
+    Ok(MetricsText(response(render(all.items))))
 }
 
 pub(crate) async fn own_part(service: Arc<BrokerService>, tenant: String) -> AdminResult<Vec<Family>> {
     // Every broker may ask at once, each for as many scrapes as it admits.
     let _turn = service.searches.wait_for_turn(&tenant, "part of metrics").await;
+    // This comes before the census, which would lack the topics of an inspection that ends in between.
+    let is_selected = |name: &NamespaceName| name.tenant() == tenant;
+    let uninspected = service.inventory.unloaded.uninspected_bundles(&service.node, is_selected).await;
     let is_own = |topic: &TopicName| topic.namespace().tenant() == tenant;
     let mut handles = service.topics.loaded();
     handles.retain(|handle| handle.name().parse::<TopicName>().is_ok_and(|topic| is_own(&topic)));
@@ -60,6 +86,7 @@ pub(crate) async fn own_part(service: Arc<BrokerService>, tenant: String) -> Adm
     record_topics(&Families::register(&mut registry), &service, &census, &topics, &is_own);
     let mut metrics = protocols::metrics(&service, &census, usize::MAX).await;
     metrics.extend(accounts::storage_metrics(&service));
+    metrics.extend(traffic::metrics(&service.meters, usize::MAX));
     keep_own(&mut metrics, &tenant);
     if service.serves(crate::readers::kafka_groups::PROTOCOL) {
         kafka::register_all(&mut registry, &service, &census, &topics, Some(tenant.as_str())).await;
@@ -67,7 +94,9 @@ pub(crate) async fn own_part(service: Arc<BrokerService>, tenant: String) -> Adm
     protocols::register(&mut registry, metrics);
     let mut text = String::new();
     encode(&mut text, &registry).map_err(AdminError::internal)?;
-    Ok(select(&text, &tenant))
+    let mut families = select(&text, &tenant);
+    families.push(Family::omitted_bundles(uninspected));
+    Ok(families)
 }
 
 /// Drops the values that do not belong to the tenant.
@@ -126,7 +155,7 @@ fn belongs_to<'a>(tenant: &str, metric: &str, labels: impl Iterator<Item = (&'a 
 }
 
 /// Adds up the parts of all brokers, because a series such as a namespace's count of topics has a part on each.
-fn render(parts: Vec<Family>, silent_brokers: usize) -> Result<String, fmt::Error> {
+fn render(parts: Vec<Family>) -> Result<String, fmt::Error> {
     // Brokers of two releases can have different help texts, so the metric's name is the key.
     let mut families = BTreeMap::<String, Family>::new();
     for Family { header, series } in parts {
@@ -143,9 +172,6 @@ fn render(parts: Vec<Family>, silent_brokers: usize) -> Result<String, fmt::Erro
             writeln!(text, "{series} {value}")?;
         }
     }
-    writeln!(text, "# HELP magnetar_metrics_omitted Number of brokers whose series this response lacks.")?;
-    writeln!(text, "# TYPE magnetar_metrics_omitted gauge")?;
-    writeln!(text, "magnetar_metrics_omitted{{kind=\"brokers\"}} {silent_brokers}")?;
     writeln!(text, "# EOF")?;
     Ok(text)
 }
@@ -183,11 +209,14 @@ lag{name="shop"} 8
     fn a_tenant_gets_the_sums_of_the_series_that_name_only_it() {
         let mut parts = select(EXPOSITION, "shop");
         parts.extend(select(EXPOSITION, "shop"));
-        let text = render(parts, 1).unwrap();
+        parts.push(Family::omitted("brokers", 1));
+        parts.extend([Some(2), Some(0), None].map(Family::omitted_bundles));
+        let text = render(parts).unwrap();
         let expected = [
             r#"lag{namespace="shop/eu",topic="persistent://shop/eu/a b"} 4"#,
             r#"lag{vhost="shop/eu",queue="q"} 14"#,
             r#"magnetar_metrics_omitted{kind="brokers"} 1"#,
+            r#"magnetar_metrics_omitted{kind="bundles"} 3"#,
         ];
         assert_eq!(Vec::from_iter(text.lines().filter(|line| !line.starts_with('#'))), expected);
         assert!(text.starts_with("# HELP lag Lag.\n# TYPE lag gauge\nlag{"), "{text}");

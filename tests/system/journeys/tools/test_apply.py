@@ -382,6 +382,8 @@ class AsTenant(Applying):
             on.run(f"client produce {tenant}/eu/measured -m a")
         metrics = on.call("owner", "GET", "/admin/v2/tenants/shop/metrics")[1]
         self.assertRegex(metrics, r'pulsar_in_messages_total\{.*shop/eu/measured"\} 1\n')
+        self.assertRegex(metrics, r'magnetar_usage_in_messages_total\{.*namespace="shop/eu"\} [1-9]')
+        self.assertIn('magnetar_metrics_omitted{kind="bundles"}', metrics)
         self.assertNotRegex(metrics, "rival|public|pulsar_broker_|process_")
 
     def test_kafkas_settings_derive_the_policies_that_the_file_lacks(self):
