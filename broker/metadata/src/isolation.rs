@@ -81,21 +81,37 @@ impl BrokerPattern {
 #[error("'{0}' is not a valid regular expression, or is too large")]
 pub struct InvalidPattern(String);
 
+impl Compiled {
+    fn new(policy: &IsolationPolicy) -> Result<Self, InvalidPattern> {
+        let limit = policy.auto_failover_policy.parameters.get("min_limit");
+        Ok(Compiled {
+            namespaces: policy.namespaces.iter().map(|pattern| compile(pattern)).collect::<Result<_, _>>()?,
+            primary: compile_brokers(&policy.primary)?,
+            secondary: compile_brokers(&policy.secondary)?,
+            min_limit: limit.and_then(|text| text.parse().ok()).unwrap_or(1),
+        })
+    }
+}
+
 impl Isolation {
     pub fn compile(policies: &IsolationPolicies) -> Result<Self, InvalidPattern> {
-        let all = |patterns: &Vec<String>| {
-            patterns.iter().map(|pattern| compile(pattern)).collect::<Result<Vec<_>, _>>()
-        };
-        let one = |policy: &IsolationPolicy| {
-            let limit = policy.auto_failover_policy.parameters.get("min_limit");
-            Ok(Compiled {
-                namespaces: all(&policy.namespaces)?,
-                primary: compile_brokers(&policy.primary)?,
-                secondary: compile_brokers(&policy.secondary)?,
-                min_limit: limit.and_then(|text| text.parse().ok()).unwrap_or(1),
-            })
-        };
-        Ok(Self { policies: policies.values().map(one).collect::<Result<_, _>>()? })
+        Ok(Self { policies: policies.values().map(Compiled::new).collect::<Result<_, _>>()? })
+    }
+
+    /// Compiles stored policies, and returns the invalid ones by name. Apache Pulsar accepts further patterns, such as
+    /// look-ahead, and one of those must not disable the other policies.
+    pub fn compile_valid(policies: &IsolationPolicies) -> (Self, BTreeMap<String, InvalidPattern>) {
+        let mut isolation = Self::default();
+        let mut invalid = BTreeMap::new();
+        for (name, policy) in policies {
+            match Compiled::new(policy) {
+                Ok(compiled) => isolation.policies.push(compiled),
+                Err(error) => {
+                    invalid.insert(name.clone(), error);
+                }
+            }
+        }
+        (isolation, invalid)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -198,6 +214,16 @@ mod tests {
             assert!(!names(pattern, "b1:8080"), "{pattern}");
         }
         assert!(names("[::1]:8080", "[::1]:8080"));
+    }
+
+    #[test]
+    fn a_stored_policy_with_an_unsupported_pattern_leaves_the_others_in_force() {
+        let mut policies: IsolationPolicies = serde_json::from_str(POLICIES).expect("policies");
+        let ahead = IsolationPolicy { namespaces: vec!["t/(?!sys).*".into()], ..IsolationPolicy::default() };
+        policies.insert("ahead".into(), ahead);
+        let (isolation, invalid) = Isolation::compile_valid(&policies);
+        assert_eq!(Vec::from_iter(invalid.into_keys()), ["ahead"]);
+        assert_eq!(isolation.allowed("gold/a", &["g1:8080", "x:8080"]), ["g1:8080"]);
     }
 
     #[test]

@@ -211,14 +211,15 @@ impl Cluster {
         self.draining.triggered().await;
     }
 
-    /// Reads the cluster's isolation policies. If a pattern is invalid, all policies are ignored, because a
+    /// Reads the cluster's isolation policies. A policy with an invalid pattern is ignored, because a
     /// bundle on the wrong broker is better than a bundle without an owner.
     pub(super) async fn isolation(&self) -> Result<Isolation, StoreError> {
         let policies = NamespaceStore::new(Arc::clone(&self.metadata)).isolation(&self.name).await?;
-        Ok(Isolation::compile(&policies).unwrap_or_else(|error| {
-            tracing::warn!(%error, "an isolation policy is invalid; ignoring all isolation policies until it is fixed");
-            Isolation::default()
-        }))
+        let (isolation, invalid) = Isolation::compile_valid(&policies);
+        for (policy, error) in invalid {
+            tracing::warn!(%policy, %error, "an isolation policy is invalid; ignoring it until it is fixed");
+        }
+        Ok(isolation)
     }
 
     /// Records, on the leader, that the bundle should be assigned to `broker` at its next lookup without an
