@@ -231,7 +231,8 @@ impl Facts {
              remain{}; start another bookie first, or use --force to make it read-only anyway",
             self.place()
         );
-        Some([vec![reason], self.obstacles()].concat().join("\n"))
+        let obstacles = self.obstacles();
+        Some(if obstacles.is_empty() { reason } else { format!("{reason}.\n{}", obstacles.join("\n")) })
     }
 
     /// Returns a sentence that says what the drain does.

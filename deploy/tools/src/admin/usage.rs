@@ -33,7 +33,17 @@ pub fn run(args: &Args, rest: &Rest, format: Output) -> Result<Reply> {
     ensure!(!(args.csv && is_json), "give either --csv or --output json");
     let tenant = args.tenant.as_ref().map_or_else(String::new, |name| format!("/tenants/{}", encode(name)));
     let query = args.month.map_or_else(String::new, |month| format!("?month={month}"));
-    let response = rest.text(&format!("/admin/v2{tenant}/usage{query}"))?;
+    let response = rest.text(&format!("/admin/v2{tenant}/usage{query}"));
+    let response = if args.tenant.is_some() {
+        response?
+    } else {
+        super::Refused::tolerate(403, response)?.ok_or_else(|| {
+            anyhow::anyhow!(
+                "only superusers and the roles of --metrics-roles may read the usage of all tenants; for your own, \
+                 run `magnetar admin usage TENANT`"
+            )
+        })?
+    };
     let report: UsageReport = rest.decode(&response)?;
     for reason in &report.incomplete {
         output::error(&format!("the usage of {} may be incomplete: {reason}", report.month));

@@ -148,6 +148,11 @@ impl Access {
                 }
                 (home.clone(), true)
             }
+            (Err(StoreError::NotFound(_)), None) if user_of(caller) == Some(name) => {
+                return Err(UserError::Forbidden(format!(
+                    "user {name:?} may not change itself; ask an administrator of its tenant"
+                )));
+            }
             (Err(error), _) => return Err(error.into()),
         };
         let is_superuser = self.administered_by(caller).includes(None).await?;
