@@ -12,6 +12,7 @@ use crate::http::error::{AdminError, AdminResult};
 use crate::http::extract::{InPath, JsonBody};
 use crate::http::routes::Requirement::Superuser;
 use crate::http::routes::get;
+use crate::plan::{self, Planned};
 use crate::{Routes, Service};
 
 pub(crate) fn routes() -> Routes {
@@ -22,10 +23,7 @@ pub(crate) fn routes() -> Routes {
         .route(&format!("{path}/brokers/{{broker}}"), get(Superuser, read_assignment))
         .route(
             &format!("{path}/{{policy}}"),
-            get(Superuser, read)
-                .post(Superuser, write)
-                .warning("The namespaces use only these brokers, so their clients stop if none of them runs.")
-                .delete(Superuser, remove),
+            get(Superuser, read).post(Superuser, write).planned(plan_write).delete(Superuser, remove),
         )
 }
 
@@ -94,14 +92,28 @@ async fn write(
     body: JsonBody<IsolationPolicy>,
 ) -> AdminResult<NoContent> {
     let wanted = body.json()?;
-    if wanted.namespaces.is_empty() || wanted.primary.is_empty() {
-        return Err(AdminError::precondition("an isolation policy needs namespaces and primary brokers"));
-    }
-    let alone = IsolationPolicies::from([(policy.clone(), wanted.clone())]);
-    Isolation::compile(&alone).map_err(|error| AdminError::precondition(error.to_string()))?;
+    check(&policy, &wanted)?;
     let change = |policies: &mut IsolationPolicies| drop(policies.insert(policy.clone(), wanted.clone()));
     service.store.change_isolation(&cluster, change).await?;
     Ok(NoContent)
+}
+
+async fn plan_write(
+    service: Service,
+    InPath((cluster, policy)): InPath<(String, String)>,
+    body: JsonBody<IsolationPolicy>,
+) -> Planned {
+    let wanted = body.json()?;
+    check(&policy, &wanted)?;
+    plan::placement::isolation_policy(&service, &cluster, policy, wanted).await.map(Json)
+}
+
+fn check(name: &str, policy: &IsolationPolicy) -> AdminResult<()> {
+    if policy.namespaces.is_empty() || policy.primary.is_empty() {
+        return Err(AdminError::precondition("an isolation policy needs namespaces and primary brokers"));
+    }
+    let alone = IsolationPolicies::from([(name.to_owned(), policy.clone())]);
+    Isolation::compile(&alone).map(drop).map_err(|error| AdminError::precondition(error.to_string()))
 }
 
 async fn remove(

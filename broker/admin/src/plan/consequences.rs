@@ -99,6 +99,15 @@ impl Change {
         cuts
     }
 
+    /// Returns the cuts that bound the loss if the change turns Kafka's compaction on. The loss depends on the keys.
+    pub(super) fn compaction_cuts(&self) -> Vec<Cut> {
+        if self.before.cleanup.compaction.is_some() || self.after.cleanup.compaction.is_none() {
+            return Vec::new();
+        }
+        let readers = [Readers::OfKind(ReaderKind::KafkaGroup), Readers::Nobody];
+        Vec::from(readers.map(|readers| Cut::deleting(readers, Start::End)))
+    }
+
     /// Returns a sentence with units for each size, time and number of replicas that changes.
     pub(super) fn effects(&self, subject: &str) -> Vec<String> {
         let changes = describe(&self.before).into_iter().zip(describe(&self.after));
@@ -249,6 +258,21 @@ mod tests {
             change.cuts("here", NOW_MS),
             [Cut::deleting(Readers::Cursor("pulsar.repl.b".into()), Start::End)]
         );
+    }
+
+    #[test]
+    fn only_turning_compaction_on_cuts_kafkas_groups() {
+        use magnetar_broker_topic::policies::cleanup::OWN_PROPERTY;
+
+        let with = |policy: &str| {
+            let own = json!({ OWN_PROPERTY: {"configs": {"cleanup.policy": policy}} });
+            TopicPolicies::new(&Map::new(), own.as_object().unwrap())
+        };
+        let cuts = |before, after| Change { before: with(before), after: with(after) }.compaction_cuts();
+        let of_groups = Cut::deleting(Readers::OfKind(ReaderKind::KafkaGroup), Start::End);
+        assert!(cuts("delete", "compact").contains(&of_groups));
+        assert_eq!(cuts("compact", "compact"), []);
+        assert_eq!(cuts("compact", "delete"), []);
     }
 
     #[test]

@@ -4,9 +4,12 @@
 //! answers 404 and changes nothing. The request passes the guard as the change would, and then goes to the route's
 //! [`Planner`]. It never reaches a handler or another broker's route.
 
+mod assumed;
 mod consequences;
 pub(crate) mod deletions;
+mod demand;
 mod held;
+pub(crate) mod placement;
 pub(crate) mod policies;
 pub(crate) mod pools;
 mod replicas;
@@ -27,6 +30,7 @@ use magnetar_broker_core::service::BrokerService;
 use serde::{Deserialize, Serialize};
 use tower::ServiceExt;
 
+pub use self::assumed::Assumed;
 use crate::http::error::{AdminError, AdminResult};
 use crate::http::extract::Topic;
 use crate::http::routes::{BoxedHandler, Requirements};

@@ -13,8 +13,9 @@ use magnetar_common::topic_name::TopicName;
 use serde_json::{Map, Value};
 
 use super::consequences::Change;
+use super::demand::{self, Demand};
 use super::writes::ClientLimits;
-use super::{Plan, Planned, unread, writes};
+use super::{Assumed, Plan, Planned, unread};
 use crate::Service;
 use crate::http::error::{AdminError, AdminResult};
 use crate::http::extract::{InPath, JsonBody, Last, OptionalBody, Params};
@@ -22,6 +23,7 @@ use crate::http::targets;
 use crate::tenancy::policies::{self, Edit, Level};
 
 const LEAD: &str = "Unless they are read first, the policy deletes";
+const COMPACTION_LEAD: &str = "Compaction keeps only the newest message of each key, so it can delete up to";
 
 type Record = Map<String, Value>;
 
@@ -34,7 +36,7 @@ pub(crate) async fn write(
     body: OptionalBody<Value>,
 ) -> Planned {
     match Edit::writing(&service, &caller, &level, &path, &params, &body).await? {
-        Some(edit) => plan(&service, &caller, &level, &edit).await,
+        Some(edit) => plan(&service, &caller, &level, &edit, &Assumed::of(&params)?).await,
         None => Ok(Json(Plan::default())),
     }
 }
@@ -44,9 +46,10 @@ pub(crate) async fn remove(
     Extension(caller): Extension<Caller>,
     level: Level,
     Last(path): Last<String>,
+    params: Params,
 ) -> Planned {
     match Edit::removing(&level, &path)? {
-        Some(edit) => plan(&service, &caller, &level, &edit).await,
+        Some(edit) => plan(&service, &caller, &level, &edit, &Assumed::of(&params)?).await,
         None => Ok(Json(Plan::default())),
     }
 }
@@ -56,7 +59,7 @@ pub(crate) async fn remove_all(
     Extension(caller): Extension<Caller>,
     level: Level,
 ) -> Planned {
-    plan(&service, &caller, &level, &Edit::RemoveAll).await
+    plan(&service, &caller, &level, &Edit::RemoveAll, &Assumed::default()).await
 }
 
 pub(crate) async fn set_backlog_quota(
@@ -66,7 +69,14 @@ pub(crate) async fn set_backlog_quota(
     params: Params,
     body: JsonBody<Record>,
 ) -> Planned {
-    plan(&service, &caller, &level, &Edit::of_backlog_quota(&params, Some(body.json()?))?).await
+    plan(
+        &service,
+        &caller,
+        &level,
+        &Edit::of_backlog_quota(&params, Some(body.json()?))?,
+        &Assumed::default(),
+    )
+    .await
 }
 
 pub(crate) async fn remove_backlog_quota(
@@ -75,7 +85,7 @@ pub(crate) async fn remove_backlog_quota(
     level: Level,
     params: Params,
 ) -> Planned {
-    plan(&service, &caller, &level, &Edit::of_backlog_quota(&params, None)?).await
+    plan(&service, &caller, &level, &Edit::of_backlog_quota(&params, None)?, &Assumed::default()).await
 }
 
 pub(crate) async fn write_default(
@@ -135,7 +145,13 @@ async fn harms(
     Ok((cuts(service, change), ClientLimits::of(service, change).locked_out(service, topic).await?))
 }
 
-async fn plan(service: &Arc<BrokerService>, caller: &Caller, level: &Level, edit: &Edit) -> Planned {
+async fn plan(
+    service: &Arc<BrokerService>,
+    caller: &Caller,
+    level: &Level,
+    edit: &Edit,
+    assumed: &Assumed,
+) -> Planned {
     let settings = service.store.broker_settings().await?;
     let mut plan = Plan::default();
     let change = match level {
@@ -176,7 +192,12 @@ async fn plan(service: &Arc<BrokerService>, caller: &Caller, level: &Level, edit
             };
             let planned = &change;
             let cuts_of = |topic| async move { harms(service, &topic, planned).await };
-            unread::count_each(service, caller, topics, cuts_of).await.report(LEAD, &mut plan);
+            unread::count_each(service, caller, topics.clone(), cuts_of).await.report(LEAD, &mut plan);
+            let compacted = change.compaction_cuts();
+            if !compacted.is_empty() {
+                let tally = unread::count_alike(service, caller, topics, &compacted).await;
+                tally.report_overlapping(COMPACTION_LEAD, &mut plan);
+            }
             change
         }
     };
@@ -186,7 +207,8 @@ async fn plan(service: &Arc<BrokerService>, caller: &Caller, level: &Level, edit
             Level::Namespace(name) => name,
             Level::Topic(topic) => topic.namespace(),
         };
-        writes::check_writable(service, namespace, ensemble, &mut plan).await?;
+        let wanted = Demand::with_ensemble(service, namespace, ensemble, assumed).await?;
+        demand::check(service, vec![wanted], &mut plan).await?;
         let synced = |policies: &TopicPolicies| {
             policies.quorums.map_or(service.config.ack_quorum, |quorums| quorums.ack)
         };

@@ -1,22 +1,29 @@
 //! Plans the move of a tenant or a namespace to another pool, and refuses one after which its clients would stop.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
+use magnetar_broker_cluster::jobs::within;
 use magnetar_broker_cluster::node::Node;
+use magnetar_broker_maintenance::losses::topic_of_ledger;
 use magnetar_broker_metadata::isolation::Isolation;
-use magnetar_broker_metadata::namespace::{PoolChoice, PoolHolder, StoreError, TOPIC_POLICIES};
-use magnetar_common::layout;
+use magnetar_broker_metadata::namespace::{PoolChoice, PoolHolder, StoreError};
+use magnetar_common::ledger_scan::LedgerScan;
+use magnetar_common::metadata::MetadataError;
 use magnetar_common::pools::{Layer, PoolName, ServerSet};
-use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
-use serde_json::{Map, Value};
+use magnetar_common::topic_name::NamespaceName;
 
-use super::Plan;
+use super::demand::{self, Demand};
+use super::unread::COUNT_TIMEOUT;
+use super::{Assumed, Plan};
 use crate::http::error::{AdminError, AdminResult};
 
-const PAGE_RECORDS: usize = 500;
-
-/// The members of each bookie group, by group and then by bookie id.
-type Groups = BTreeMap<String, BTreeMap<String, Value>>;
+/// The namespaces whose stored ledgers move to another pool.
+struct LedgerMove {
+    namespaces: Vec<NamespaceName>,
+    pool: PoolName,
+    /// The number of the pool's writable bookies.
+    bookies: usize,
+}
 
 /// Returns the pools that apply where the holder names none.
 pub(crate) async fn inherited(node: &Node, holder: &PoolHolder) -> Result<PoolChoice, StoreError> {
@@ -28,14 +35,45 @@ pub(crate) async fn inherited(node: &Node, holder: &PoolHolder) -> Result<PoolCh
     }
 }
 
+/// Refuses to set or remove the holder's own pool for a layer if its clients would stop.
+pub(crate) async fn check(
+    node: &Node,
+    holder: &PoolHolder,
+    layer: Layer,
+    wanted: Option<&PoolName>,
+) -> AdminResult<()> {
+    checked(node, holder, layer, wanted, &Assumed::default()).await.map(drop)
+}
+
 /// Plans to set the holder's own pool for a layer, or to remove it.
 pub(crate) async fn change(
     node: &Node,
     holder: &PoolHolder,
     layer: Layer,
     wanted: Option<&PoolName>,
+    assumed: &Assumed,
 ) -> AdminResult<Plan> {
+    let (mut plan, moved) = checked(node, holder, layer, wanted, assumed).await?;
+    let Some(moved) = moved else { return Ok(plan) };
+    match within(&node.clock, COUNT_TIMEOUT, Box::pin(wide_ledger_warning(node, &moved))).await {
+        Some(Ok(warning)) => plan.warnings.extend(warning),
+        _ => plan.warnings.push(format!(
+            "The stored ledgers were not checked. One that uses more than {} bookies cannot move.",
+            moved.bookies
+        )),
+    }
+    Ok(plan)
+}
+
+async fn checked(
+    node: &Node,
+    holder: &PoolHolder,
+    layer: Layer,
+    wanted: Option<&PoolName>,
+    assumed: &Assumed,
+) -> AdminResult<(Plan, Option<LedgerMove>)> {
     let own = match node.store.pool_choice(holder).await {
+        Err(StoreError::NotFound(_)) if assumed.is_new => Some(PoolChoice::default()),
         // Setting the pool again is the way to repair it.
         Err(StoreError::Corrupt { .. }) => None,
         own => Some(own?),
@@ -43,14 +81,17 @@ pub(crate) async fn change(
     if wanted.is_some() {
         node.store.check_pools_enabled().await?;
     }
-    let fallback = inherited(node, holder).await?.pool(layer);
+    let fallback = match inherited(node, holder).await {
+        Err(StoreError::NotFound(_)) if assumed.is_new => PoolName::default(),
+        choice => choice?.pool(layer),
+    };
     let after = wanted.unwrap_or(&fallback);
     let before = own.as_ref().map(|own| own.get(layer).unwrap_or(&fallback));
     let server = layer.server();
     if before == Some(after) {
         let changes_nothing = own.as_ref().is_some_and(|own| own.get(layer) == wanted);
         let effect = format!("The {server} pool of {holder} stays {after}.");
-        return Ok(Plan { changes_nothing, ..Plan::with_effect(effect) });
+        return Ok((Plan { changes_nothing, ..Plan::with_effect(effect) }, None));
     }
     let before = before.map_or("an unreadable value", PoolName::as_str);
     let mut plan =
@@ -66,16 +107,23 @@ pub(crate) async fn change(
         )));
     }
     // A tenant without namespaces will get some, and a damaged record hides their policies.
-    let namespaces = if own.is_some() { moved_namespaces(node, holder, layer).await? } else { Vec::new() };
-    match layer {
-        Layer::Brokers => check_brokers(node, after, &servers, &namespaces).await?,
-        Layer::Bookies => check_bookies(node, after, &servers, &namespaces, &mut plan).await?,
+    let namespaces = match holder {
+        PoolHolder::Tenant(_) if assumed.is_new => Vec::new(),
+        _ if own.is_none() => Vec::new(),
+        _ => moved_namespaces(node, holder, layer).await?,
+    };
+    if layer == Layer::Brokers {
+        check_brokers(node, after, &servers, &namespaces).await?;
+        return Ok((plan, None));
     }
-    Ok(plan)
+    check_bookies(node, holder, after, &namespaces, assumed, &mut plan).await?;
+    let has_ledgers = !assumed.is_new && !namespaces.is_empty();
+    let moved = LedgerMove { namespaces, pool: after.clone(), bookies: servers.len() };
+    Ok((plan, has_ledgers.then_some(moved)))
 }
 
 /// Returns the namespaces that follow the holder's pool.
-async fn moved_namespaces(
+pub(super) async fn moved_namespaces(
     node: &Node,
     holder: &PoolHolder,
     layer: Layer,
@@ -102,8 +150,7 @@ async fn check_brokers(
     namespaces: &[NamespaceName],
 ) -> AdminResult<()> {
     // Placement ignores invalid policies too.
-    let isolation =
-        Isolation::compile(&node.store.isolation(&node.config.cluster).await?).unwrap_or_default();
+    let (isolation, _) = Isolation::compile_valid(&node.store.isolation(&node.config.cluster).await?);
     let brokers = Vec::from_iter(brokers.iter().map(String::as_str));
     for namespace in namespaces {
         if isolation.allowed(namespace.as_str(), &brokers).is_empty() {
@@ -117,24 +164,32 @@ async fn check_brokers(
 
 async fn check_bookies(
     node: &Node,
+    holder: &PoolHolder,
     pool: &PoolName,
-    bookies: &[String],
     namespaces: &[NamespaceName],
+    assumed: &Assumed,
     plan: &mut Plan,
 ) -> AdminResult<()> {
+    let assumed = Assumed { bookie_pool: Some(pool.clone()), ..assumed.clone() };
     let mut demands = Vec::new();
     if namespaces.is_empty() {
-        demands.push(("a new namespace".to_owned(), node.config.ensemble, bookies.len()));
+        let tenant = match holder {
+            PoolHolder::Tenant(tenant) => tenant.as_str(),
+            PoolHolder::Namespace(name) => name.tenant(),
+        };
+        let ensemble = demand::capped(node, tenant, node.config.ensemble, &assumed).await?;
+        demands.push(Demand {
+            user: "a new namespace".to_owned(),
+            servers: ServerSet::of(pool.clone()),
+            ensemble,
+        });
     }
-    let groups: Groups = node.store.setting(layout::BOOKIE_RACKS).await?.unwrap_or_default();
     for namespace in namespaces {
-        let set = ServerSet { pool: pool.clone(), ..node.policies.placement(namespace).await?.bookies };
-        let usable = count_usable(&set, bookies, &groups);
-        let needed = largest_ensemble(node, namespace).await?;
-        demands.push((format!("namespace {namespace}"), needed, usable));
+        demands.push(Demand::of(node, namespace, &assumed).await?);
     }
-    let tightest = demands.into_iter().min_by_key(|(_, needed, usable)| *usable as i64 - i64::from(*needed));
-    let Some((user, needed, usable)) = tightest else { return Ok(()) };
+    let Some((Demand { user, ensemble: needed, .. }, usable)) = demand::tightest(node, demands).await? else {
+        return Ok(());
+    };
     if usable < needed as usize {
         return Err(AdminError::precondition(format!(
             "a ledger of {user} needs {needed} writable bookies, and the pool {pool} has {usable} that it may use; start \
@@ -149,40 +204,30 @@ async fn check_bookies(
     Ok(())
 }
 
-/// Counts those of a pool's bookies that the set's groups allow. As in placement, a set with groups may use no bookie of
-/// another group, and a set without groups may use all.
-fn count_usable(set: &ServerSet, bookies: &[String], groups: &Groups) -> usize {
-    let mut usable = 0;
-    for bookie in bookies {
-        let is_grouped = groups.values().any(|members| members.contains_key(bookie));
-        let is_member = |group: &str| groups.get(group).is_some_and(|members| members.contains_key(bookie));
-        usable += usize::from(set.tier(&set.pool, is_grouped, is_member).is_some());
-    }
-    usable
-}
-
-/// Returns the largest ensemble among those of a namespace and of its topics with policies of their own.
-async fn largest_ensemble(node: &Node, namespace: &NamespaceName) -> AdminResult<u32> {
-    let topic = TopicName::new(Domain::Persistent, namespace.clone(), "any")?;
-    let mut largest = ensemble_with(node, &topic, &Map::new()).await?;
-    let prefix = format!("{TOPIC_POLICIES}/{namespace}/");
-    let mut last: Option<String> = None;
-    loop {
-        let page =
-            node.metadata.scan(&prefix, last.as_deref(), PAGE_RECORDS).await.map_err(StoreError::from)?;
-        for (_, record) in &page {
-            // A topic with a damaged record cannot be loaded in any pool.
-            let Ok(own) = serde_json::from_slice::<Map<String, Value>>(&record.bytes) else { continue };
-            largest = largest.max(ensemble_with(node, &topic, &own).await?);
+/// Returns a warning if stored ledgers are too wide for their new pool. A ledger keeps its ensemble size when it moves.
+async fn wide_ledger_warning(node: &Node, moved: &LedgerMove) -> Result<Option<String>, MetadataError> {
+    let LedgerMove { namespaces, pool, bookies } = moved;
+    let namespaces = BTreeSet::from_iter(namespaces.iter().map(NamespaceName::as_str));
+    let mut count = 0_u64;
+    let mut widest = 0;
+    let mut example = String::new();
+    let mut scan = LedgerScan::new(node.metadata.clone(), node.clock.clone());
+    while let Some(page) = scan.next().await? {
+        for (_, record) in page {
+            let Some(topic) = topic_of_ledger(&record) else { continue };
+            if record.ensemble_size as usize > *bookies && namespaces.contains(topic.namespace().as_str()) {
+                count += 1;
+                if record.ensemble_size > widest {
+                    widest = record.ensemble_size;
+                    example = topic.to_string();
+                }
+            }
         }
-        if page.len() < PAGE_RECORDS {
-            return Ok(largest);
-        }
-        last = page.last().map(|(key, _)| key.clone());
     }
-}
-
-async fn ensemble_with(node: &Node, topic: &TopicName, own: &Map<String, Value>) -> Result<u32, StoreError> {
-    let policies = node.policies.with_own(topic, own).await?;
-    Ok(policies.quorums.map_or(node.config.ensemble, |quorums| quorums.ensemble))
+    Ok((count > 0).then(|| {
+        format!(
+            "The pool {pool} has {bookies} writable bookies, which is too few for {count} of the stored ledgers. They \
+             stay where they are until they are deleted or the pool grows. The widest, of {example}, needs {widest}."
+        )
+    }))
 }

@@ -1,9 +1,38 @@
-//! Plans a cap on a tenant's replicas, which can lower the durability of its new ledgers.
+//! Plans a cap on a tenant's replicas, which can lower the durability of its new ledgers, or widen them when it is raised.
 
 use magnetar_broker_cluster::node::Node;
+use magnetar_broker_metadata::namespace::PoolHolder;
+use magnetar_common::pools::Layer;
 
-use super::Plan;
+use super::demand::{self, Demand};
+use super::{Assumed, Plan, pools};
 use crate::http::error::AdminResult;
+
+/// Warns if a higher cap, or none, makes new ledgers wider than their pool.
+pub(super) async fn check_raise(
+    node: &Node,
+    tenant: &str,
+    cap: Option<u32>,
+    assumed: &Assumed,
+    plan: &mut Plan,
+) -> AdminResult<()> {
+    let Some(before) = node.store.ceilings(tenant, None).await?.replicas else { return Ok(()) };
+    if cap.is_some_and(|cap| cap <= before) {
+        return Ok(());
+    }
+    let following =
+        pools::moved_namespaces(node, &PoolHolder::Tenant(tenant.to_owned()), Layer::Bookies).await?;
+    let mut demands = Vec::new();
+    for namespace in node.store.namespaces(tenant).await? {
+        let bookie_pool = if following.contains(&namespace) { assumed.bookie_pool.clone() } else { None };
+        let after = Assumed { bookie_pool, replicas_max: Some(cap.unwrap_or(0)), ..Assumed::default() };
+        let wanted = Demand::of(node, &namespace, &after).await?;
+        if wanted.ensemble > before {
+            demands.push(wanted);
+        }
+    }
+    demand::check(node, demands, plan).await
+}
 
 /// Adds the effects of the cap to the plan. The loss of copies is a side effect, so it needs consent.
 pub(super) async fn cap(node: &Node, tenant: &str, replicas: u32, plan: &mut Plan) -> AdminResult<()> {

@@ -329,6 +329,14 @@ impl Tally {
         self.uncounted == 0
     }
 
+    /// Reports messages that the plan may have counted already, so the larger count stands.
+    pub(super) fn report_overlapping(self, lead: &str, plan: &mut Plan) {
+        let earlier = std::mem::take(&mut plan.unread_messages);
+        self.report(lead, plan);
+        plan.unread_messages.messages = plan.unread_messages.messages.max(earlier.messages);
+        plan.unread_messages.is_incomplete |= earlier.is_incomplete;
+    }
+
     /// Adds the warnings to a plan. `lead` introduces the number of unread messages.
     pub(super) fn report(mut self, lead: &str, plan: &mut Plan) {
         self.losses.sort_by_key(|loss| Reverse(loss.messages.messages));

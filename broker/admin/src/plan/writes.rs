@@ -5,7 +5,6 @@ use std::sync::Arc;
 use axum::{Extension, Json};
 use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_maintenance::bookie_pools::count_writable;
 use magnetar_broker_maintenance::storage_quotas::QUOTA_FIELD;
 use magnetar_broker_metadata::access::Caller;
 use magnetar_broker_topic::policies::{Ceilings, TopicPolicies};
@@ -15,29 +14,13 @@ use serde_json::Value;
 
 use super::consequences::{Change, tightened};
 use super::unread::{self, Cut, Readers};
-use super::{Plan, Planned, replicas};
+use super::{Assumed, Plan, Planned, replicas};
 use crate::Service;
 use crate::http::error::AdminResult;
-use crate::http::extract::{InPath, JsonBody, Namespace, Topic};
+use crate::http::extract::{InPath, JsonBody, Namespace, Params, Topic};
 use crate::http::targets;
 use crate::readers::{Connected, Start, Work, at_owner};
 use crate::tenancy::resource_groups::check_replicas;
-
-/// Warns if too few of a namespace's bookies are writable now for a ledger with this ensemble size.
-pub(super) async fn check_writable(
-    node: &Node,
-    namespace: &NamespaceName,
-    ensemble: u32,
-    plan: &mut Plan,
-) -> AdminResult<()> {
-    let writable = count_writable(node, namespace).await?;
-    if writable < ensemble as usize {
-        plan.stop_writes(format!(
-            "A new ledger needs {ensemble} writable bookies, and there are {writable}, so producers stop."
-        ));
-    }
-    Ok(())
-}
 
 /// The limits on a partition's clients that a change tightens.
 #[derive(Default, PartialEq, Eq)]
@@ -146,6 +129,7 @@ pub(crate) async fn set_limits(
     service: Service,
     Extension(caller): Extension<Caller>,
     InPath(group): InPath<String>,
+    params: Params,
     body: JsonBody<Value>,
 ) -> Planned {
     let limits = body.json()?;
@@ -174,6 +158,19 @@ pub(crate) async fn set_limits(
     }
     if let Some(max) = ceilings.replicas {
         replicas::cap(service, tenant, max, &mut plan).await?;
+    }
+    // A limit that the request leaves out keeps its value.
+    if limits.get(Ceilings::REPLICAS_FIELD).is_some() {
+        replicas::check_raise(service, tenant, ceilings.replicas, &Assumed::of(&params)?, &mut plan).await?;
+    }
+    Ok(Json(plan))
+}
+
+/// Plans the deletion of a resource group, which takes a tenant's cap on replicas with it.
+pub(crate) async fn remove_limits(service: Service, InPath(group): InPath<String>) -> Planned {
+    let mut plan = Plan::default();
+    if let Some(tenant) = group.strip_prefix("tenant:") {
+        replicas::check_raise(&service, tenant, None, &Assumed::default(), &mut plan).await?;
     }
     Ok(Json(plan))
 }

@@ -6,23 +6,19 @@ use axum::response::NoContent;
 use magnetar_broker_metadata::namespace::BookieAffinityGroup;
 
 use crate::http::error::{AdminError, AdminResult};
-use crate::http::extract::{JsonBody, Namespace};
+use crate::http::extract::{JsonBody, Namespace, Params};
 use crate::http::responses::OrNoContent;
 use crate::http::routes::Requirement::Superuser;
 use crate::http::routes::get;
 use crate::http::targets;
+use crate::plan::{self, Assumed, Planned};
 use crate::{Routes, Service};
 
 pub(crate) fn routes() -> Routes {
     let path = "/namespaces/{tenant}/{namespace}/persistence/bookieAffinity";
     Routes::new().route(
         path,
-        get(Superuser, read)
-            .post(Superuser, write)
-            .warning(
-                "New ledgers use only these groups, so producers stop if they have too few writable bookies.",
-            )
-            .delete(Superuser, remove),
+        get(Superuser, read).post(Superuser, write).planned(plan_write).delete(Superuser, remove),
     )
 }
 
@@ -42,14 +38,29 @@ async fn write(
     body: JsonBody<BookieAffinityGroup>,
 ) -> AdminResult<NoContent> {
     targets::policies(&service, &name).await?;
-    let group = body.json()?;
+    let group = checked(body.json()?)?;
+    service.store.set_bookie_affinity(&name, Some(&group)).await?;
+    Ok(NoContent)
+}
+
+async fn plan_write(
+    service: Service,
+    Namespace(name): Namespace,
+    params: Params,
+    body: JsonBody<BookieAffinityGroup>,
+) -> Planned {
+    targets::policies(&service, &name).await?;
+    let group = checked(body.json()?)?;
+    plan::placement::bookie_affinity(&service, &name, &group, &Assumed::of(&params)?).await.map(Json)
+}
+
+fn checked(group: BookieAffinityGroup) -> AdminResult<BookieAffinityGroup> {
     if group.primary.as_ref().is_none_or(|primary| primary.trim().is_empty()) {
         let text =
             "bookkeeperAffinityGroupPrimary is required; set it to a bookie group from /bookies/racks-info";
         return Err(AdminError::precondition(text));
     }
-    service.store.set_bookie_affinity(&name, Some(&group)).await?;
-    Ok(NoContent)
+    Ok(group)
 }
 
 async fn remove(service: Service, Namespace(name): Namespace) -> AdminResult<NoContent> {

@@ -24,7 +24,9 @@ pub(crate) fn routes() -> Routes {
         "/namespaces/{tenant}/{namespace}",
         get(TenantAdmin, read)
             .put(TenantAdmin, create)
+            .planned(plan_creation)
             .post(TenantAdmin, create)
+            .planned(plan_creation)
             .delete(TenantAdmin, remove)
             .planned(plan::deletions::delete_namespace)
             .query(&["force"]),
@@ -59,6 +61,16 @@ async fn create(
     service.deletions.remove_leftovers(&name).await?;
     service.store.create_namespace(&name, &policies).await?;
     Ok(NoContent)
+}
+
+async fn plan_creation(
+    service: Service,
+    Namespace(name): Namespace,
+    params: Params,
+    body: OptionalBody<WantedPolicies>,
+) -> plan::Planned {
+    let policies = initial_policies(&service, body.json()?.unwrap_or_default())?;
+    plan::placement::new_namespace(&service, &name, policies, &plan::Assumed::of(&params)?).await.map(Json)
 }
 
 async fn remove(

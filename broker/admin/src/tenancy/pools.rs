@@ -14,10 +14,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::http::error::{AdminError, AdminResult};
-use crate::http::extract::{InPath, JsonBody};
+use crate::http::extract::{InPath, JsonBody, Params};
 use crate::http::routes::Requirement::{Superuser, TenantAdmin};
 use crate::http::routes::{get, post};
-use crate::plan::{self, Planned};
+use crate::plan::{self, Assumed, Planned};
 use crate::{Routes, Service};
 
 /// The pools of a tenant or a namespace.
@@ -100,14 +100,20 @@ async fn plan_set(
     service: Service,
     Holder(holder): Holder,
     InPath(path): InPath<LayerPath>,
+    params: Params,
     body: JsonBody<PoolName>,
 ) -> Planned {
     let pool = body.json()?;
-    plan::pools::change(&service, &holder, path.layer, Some(&pool)).await.map(Json)
+    plan::pools::change(&service, &holder, path.layer, Some(&pool), &Assumed::of(&params)?).await.map(Json)
 }
 
-async fn plan_removal(service: Service, Holder(holder): Holder, InPath(path): InPath<LayerPath>) -> Planned {
-    plan::pools::change(&service, &holder, path.layer, None).await.map(Json)
+async fn plan_removal(
+    service: Service,
+    Holder(holder): Holder,
+    InPath(path): InPath<LayerPath>,
+    params: Params,
+) -> Planned {
+    plan::pools::change(&service, &holder, path.layer, None, &Assumed::of(&params)?).await.map(Json)
 }
 
 async fn change(
@@ -116,7 +122,7 @@ async fn change(
     layer: Layer,
     pool: Option<PoolName>,
 ) -> AdminResult<NoContent> {
-    plan::pools::change(node, holder, layer, pool.as_ref()).await?;
+    plan::pools::check(node, holder, layer, pool.as_ref()).await?;
     node.store.set_pool(holder, layer, pool).await?;
     node.confirm_policies().await?;
     Ok(NoContent)

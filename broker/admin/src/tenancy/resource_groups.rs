@@ -47,7 +47,8 @@ pub(crate) fn routes() -> Routes {
                 .planned(plan::writes::set_limits)
                 .post(Superuser, write)
                 .planned(plan::writes::set_limits)
-                .delete(Superuser, remove),
+                .delete(Superuser, remove)
+                .planned(plan::writes::remove_limits),
         )
         .route(
             "/namespaces/{tenant}/{namespace}/resourcegroup",

@@ -28,9 +28,9 @@ const HARMLESS: &str = "
     readers::dead_letters::remove readers::dead_letters::write readers::replay::replay
     readers::subscriptions::create readers::subscriptions::set_properties readers::subscriptions::set_replicated
     tenancy::anti_affinity::remove tenancy::anti_affinity::write tenancy::bookie_affinity::remove
-    tenancy::bundles::split tenancy::bundles::unload tenancy::bundles::unload_all tenancy::namespaces::create
+    tenancy::bundles::split tenancy::bundles::unload tenancy::bundles::unload_all
     tenancy::policies::remove_property tenancy::policies::set_property tenancy::resource_groups::join
-    tenancy::resource_groups::leave tenancy::resource_groups::remove tenancy::storage_quotas::remove
+    tenancy::resource_groups::leave tenancy::storage_quotas::remove
     tenancy::tenants::create tenancy::tenants::update topics::compact topics::create topics::offload::start
     topics::partitions::create topics::partitions::create_missed topics::remove_property topics::scalable::create
     topics::scalable::merge topics::scalable::rebucket topics::scalable::split topics::scalable::subscribe

@@ -55,6 +55,47 @@ async fn a_pool_is_accepted_only_with_enough_servers() {
 }
 
 #[tokio::test]
+async fn every_change_that_outgrows_a_pool_needs_consent() {
+    let metadata: SharedMetadata = Arc::new(MemoryStore::new());
+    let admin = Admin::over(Arc::clone(&metadata)).await;
+    format_version::finalize(&metadata).await.expect("the newest format");
+    let lease = metadata.grant_lease(Duration::from_secs(3600)).await.expect("a lease");
+    for number in 0..2 {
+        let pool = "two".parse().expect("a pool name");
+        let info = ServiceInfo { host: "127.0.0.1".into(), port: 1, tls: false, rack: None, pool };
+        let id = BookieId::new(&format!("b{number}")).expect("an id");
+        register(&metadata, &id, &info, lease.id()).await.expect("a registration");
+    }
+    let stops = async |method: &'static str, path: &str, body: &str| {
+        let plan = admin.call(method, &format!("/admin/plan{path}"), body).await.json();
+        assert_eq!(plan["stopsWrites"], plan["needsConsent"], "{plan}");
+        plan["stopsWrites"].as_bool().expect("a plan")
+    };
+
+    let of_new = "/admin/plan/admin/v2/tenants/new/pools/bookies?assumeNew=true";
+    let with_cap = format!("{of_new}&assumeMaxReplicas=2");
+    assert_eq!(admin.status("POST", of_new, json!("two")).await, 412);
+    assert_eq!(admin.status("POST", &with_cap, json!("two")).await, 200);
+    assert_eq!(admin.status("POST", &with_cap, json!("typo")).await, 412);
+
+    let limits = "/admin/v2/resourcegroups/tenant:public";
+    assert_eq!(admin.status("PUT", limits, json!({"maxReplicas": 2})).await, 204);
+    assert_eq!(admin.status("POST", &format!("{TENANT}/bookies"), json!("two")).await, 204);
+    assert!(stops("PUT", limits, r#"{"maxReplicas": 3}"#).await);
+    assert!(stops("DELETE", limits, "").await);
+    assert!(!stops("PUT", limits, "{}").await);
+    assert!(!stops("PUT", "/admin/v2/namespaces/public/new", "").await);
+    assert!(stops("PUT", "/admin/v2/namespaces/public/new?assumeMaxReplicas=0", "").await);
+
+    let clusters = admin.get("/admin/v2/clusters").await.json();
+    let path =
+        format!("/admin/v2/clusters/{}/namespaceIsolationPolicies/p", clusters[0].as_str().expect("a name"));
+    let policy = json!({"namespaces": ["public/.*"], "primary": ["later"]});
+    assert!(stops("POST", &path, &policy.to_string()).await);
+    assert_eq!(admin.status("POST", &path, policy).await, 204, "the broker may be started later");
+}
+
+#[tokio::test]
 async fn the_controllers_report_is_served_with_its_staleness() {
     let metadata: SharedMetadata = Arc::new(MemoryStore::new());
     let admin = Admin::over(Arc::clone(&metadata)).await;

@@ -14,8 +14,7 @@ use magnetar_broker_metadata::namespace::{PoolChoice, StoreError};
 use magnetar_common::bookies::Bookies;
 use magnetar_common::ledger_scan::LedgerScan;
 use magnetar_common::metadata::MetadataError;
-use magnetar_common::pools::{Layer, PoolName};
-use magnetar_common::topic_name::NamespaceName;
+use magnetar_common::pools::{Layer, PoolName, ServerSet};
 use magnetar_ledger::placement::{Isolation, Topology};
 use magnetar_ledger::replication::rebalance::is_in_pool;
 use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
@@ -45,9 +44,9 @@ fn pool_for(choices: &Choices, record: &LedgerMetadata) -> PoolName {
     }
 }
 
-/// Counts the writable bookies that a namespace's pool and bookie affinity allow.
-pub async fn count_writable(node: &Node, namespace: &NamespaceName) -> Result<usize, StoreError> {
-    let isolation = Isolation { servers: node.policies.placement(namespace).await?.bookies };
+/// Counts the writable bookies that a set's pool and groups allow.
+pub async fn count_writable(node: &Node, servers: &ServerSet) -> Result<usize, StoreError> {
+    let isolation = Isolation { servers: servers.clone() };
     let topology = Topology::read(&node.metadata).await?;
     let bookies = Bookies::read(&node.metadata).await?;
     Ok(bookies.writable().filter(|(id, info)| isolation.tier(&topology, id, &info.pool).is_some()).count())
