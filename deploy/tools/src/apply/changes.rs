@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail, ensure};
+use magnetar_broker_admin::plan::Assumed;
 use magnetar_broker_admin::tenancy::kafka_settings;
-use magnetar_broker_topic::policies::restricted_to;
+use magnetar_broker_topic::policies::{Ceilings, restricted_to};
+use magnetar_common::pools::PoolName;
 use magnetar_common::topic_name::decode;
 use serde_json::{Map, Value, json};
 
@@ -35,7 +37,7 @@ pub(super) fn between(file: &Objects, cluster: &Cluster, prunes: bool) -> Result
                     object.compare_items(setting, &mut steps)
                 }
                 Place::KafkaSettings => steps.extend(object.compare_kafka_settings(setting)),
-                _ => steps.extend(object.compare_value(setting)),
+                _ => steps.extend(object.compare_value(setting).map(|step| object.assuming(setting, step))),
             }
         }
     }
@@ -103,6 +105,56 @@ impl Object<'_> {
         settings::of(name.kind).any(|setting| setting.field.key == key && above.difference(setting).is_some())
     }
 
+    /// Returns the value that a key of a tenant or a namespace has after the change.
+    fn wanted_at(&self, name: &Name, key: &str) -> Option<Value> {
+        let setting = settings::of(name.kind).find(|setting| setting.field.key == key)?;
+        Object { name, ..*self }.wanted(setting)
+    }
+
+    /// Returns the pool of bookies, the cap on replicas and the ensemble that apply to the object after all changes.
+    fn assumed(&self) -> Assumed {
+        let name = self.name;
+        let tenant = Name::new(Kind::Tenant, name.tenant());
+        let of_namespace = |key: &str| match name.kind {
+            Kind::Tenant => None,
+            _ => self.wanted_at(&Name::new(Kind::Namespace, name.namespace()), key),
+        };
+        let count = |value: &Value| value.as_u64().and_then(|count| u32::try_from(count).ok());
+        let pool = of_namespace("bookie-pool").or_else(|| self.wanted_at(&tenant, "bookie-pool"));
+        let limits = self.wanted_at(&tenant, "limits").unwrap_or_default();
+        Assumed {
+            is_new: !self.exists(),
+            bookie_pool: pool.map_or(Some(PoolName::default()), |pool| pool.as_str()?.parse().ok()),
+            replicas_max: self
+                .changes_above(&tenant, "limits")
+                .then(|| count(&limits[Ceilings::REPLICAS_FIELD]).unwrap_or(0)),
+            ensemble: of_namespace("persistence").and_then(|policy| count(&policy["bookkeeperEnsemble"])),
+        }
+    }
+
+    /// Makes the plan of a setting that decides on the number of bookies assume the file's other such settings.
+    fn assuming(&self, setting: &Setting, mut step: Step) -> Step {
+        let needs_bookies = match setting.place {
+            Place::Pool(_) | Place::BookieAffinity => true,
+            Place::Limits => self.name.kind == Kind::Tenant,
+            _ => setting.field.key == "persistence",
+        };
+        if needs_bookies && let Some(call) = &mut step.planned {
+            call.path.push_str(&self.assumed().query());
+        }
+        step
+    }
+
+    /// Returns the request that creates a namespace. A persistence policy in the file has its own plan.
+    fn namespace(&self, effect: String) -> Step {
+        let step = Step::put(Stage::Namespaces, effect, self.name.path(), Some(marks::properties()));
+        let assumed = self.assumed();
+        let is_planned =
+            assumed.ensemble.is_none() && assumed.bookie_pool.as_ref().is_some_and(|pool| !pool.is_default());
+        let path = format!("{}{}", step.call.path, assumed.query());
+        Step { planned: is_planned.then(|| Call { path, ..step.call.clone() }), ..step }
+    }
+
     /// Returns the request that creates the object, or changes what it was created with.
     fn declaration(&self) -> Result<Option<Step>> {
         let name = self.name;
@@ -135,7 +187,7 @@ impl Object<'_> {
             Kind::ResourceGroup => Step::put(Stage::Tenants, effect, name.path(), Some(body)),
             Kind::Tenant if self.exists() => Step::post(Stage::Tenants, effect, name.path(), body),
             Kind::Tenant => Step::put(Stage::Tenants, effect, name.path(), Some(body)),
-            Kind::Namespace => Step::put(Stage::Namespaces, effect, name.path(), Some(marks::properties())),
+            Kind::Namespace => self.namespace(effect),
             Kind::User if self.exists() => Step::post(Stage::Users, effect, name.path(), body),
             Kind::User => {
                 let mut body = body;
@@ -248,8 +300,9 @@ impl Object<'_> {
             }
             // A tenant gets its pools before its namespaces are created.
             Place::Pool(_) if name.kind == Kind::Tenant => {
-                Step::post(Stage::Limits, effect, path, value).planned_if(self.exists())
+                Step::post(Stage::Limits, effect, path, value).planned_if(true)
             }
+            Place::Pool(_) => Step::post(stage, effect, path, value).planned_if(true),
             Place::ResourceGroup => {
                 Step::post(stage, effect, format!("{path}/{}", encode(value.as_str()?)), Value::Null)
             }
