@@ -12,14 +12,33 @@ sys.path.append(str(ROOT / "tests/interop/rocketmq"))
 from site_of_rocketmq import Client, Refused
 
 
+class Arrivals(set):
+    """A set of numbers, which also lists them in the order of their first arrival."""
+
+    def __init__(self):
+        super().__init__()
+        self.in_order = []
+
+    def add(self, number):
+        if number not in self:
+            self.in_order.append(number)
+            super().add(number)
+
+    def update(self, numbers):
+        for number in numbers:
+            self.add(number)
+
+
 class Steady:
     """Sends numbers in a thread, and receives them. After a failure, it connects to the next broker."""
 
     failures = ()
+    # Seconds between two rounds.
+    pause = 0.02
 
     def __init__(self, on, running_brokers):
         self.running_brokers, self.attempts = running_brokers, itertools.count()
-        self.confirmed, self.attempted, self.received = set(), 0, set()
+        self.confirmed, self.attempted, self.received = set(), 0, Arrivals()
         self.is_sending, self.stopping, self.last_failure = True, threading.Event(), None
         self.has_sent_all = threading.Event()
         self.thread = threading.Thread(target=self.run, daemon=True)
@@ -37,7 +56,7 @@ class Steady:
 
     def rounds(self):
         """Yields a new number to send in each round, or None once the sending has ended."""
-        while not self.stopping.wait(0.02):
+        while not self.stopping.wait(self.pause):
             if self.is_sending:
                 self.attempted += 1
                 yield self.attempted
@@ -61,6 +80,19 @@ class Steady:
         wait_for(lambda: self.confirmed.copy() <= self.received.copy(), self.describe, 2 * SOON)
         self.stopping.set()
         assert self.received.copy() <= set(range(1, self.attempted + 1))
+
+    def key_of(self, _number):
+        """Numbers with the same key must arrive in order."""
+        return 0
+
+    def check_order(self):
+        """A number that was not confirmed is skipped, because its broker may store it late."""
+        latest = {}
+        for number in self.received.in_order:
+            if number in self.confirmed:
+                key = self.key_of(number)
+                assert number > latest.get(key, 0), f"{type(self).__name__} received {number} after {latest[key]}"
+                latest[key] = number
 
 
 class Amqp(Steady):
@@ -91,6 +123,10 @@ class RocketMq(Steady):
 
     def connect(self, broker):
         return Client(broker)
+
+    def key_of(self, number):
+        """A delayed message has no place in the order."""
+        return number if number % 5 == 0 else 0
 
     def work(self, client):
         if not self.has_topic:

@@ -66,6 +66,14 @@ class ApiServer(Network):
         flags = ["--kubeconfig=kubeconfig", "--controllers=statefulset,disruption", "--leader-elect=false"]
         self.spawn("controllers", [os.environ["MAGNETAR_KUBE_CONTROLLER_MANAGER"], *flags, "--secure-port=0"])
 
+    def add_storage_classes(self) -> None:
+        """Adds the default class `growing`, and the class `fixed`, which forbids expansion."""
+        for name, grows in [("growing", True), ("fixed", False)]:
+            metadata = {"name": name, "annotations": {"storageclass.kubernetes.io/is-default-class": json.dumps(grows)}}
+            storage_class = {"metadata": metadata, "provisioner": "example.com/folders", "allowVolumeExpansion": grows}
+            status, text = self.request("POST", "/apis/storage.k8s.io/v1/storageclasses", storage_class)
+            assert status == 201, text
+
     def service_account(self, namespace: str, name: str) -> pathlib.Path:
         """Returns a directory with the files that a pod of this service account would have."""
         path = f"/api/v1/namespaces/{namespace}/serviceaccounts/{name}/token"

@@ -1,12 +1,15 @@
-"""Runs the pods that the real StatefulSet controller creates as local processes, and reports their state."""
+"""Runs the pods that the real StatefulSet controller creates as local processes, and keeps a folder for each claim."""
 
 import dataclasses
+import shutil
 
 from apiserver import ApiServer
 from chart import NAMESPACE, TIMEOUT, Object
 from pods import Pods
 
 PODS = f"/api/v1/namespaces/{NAMESPACE}/pods"
+CLAIMS = f"/api/v1/namespaces/{NAMESPACE}/persistentvolumeclaims"
+STATEFUL_SETS = f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets"
 # Each pod seems to have had its state for long, so that no test waits for minReadySeconds.
 LONG_AGO = "2020-01-01T00:00:00Z"
 # An etcd member does not respond until the others have started, so its probe must not hold up their start.
@@ -15,7 +18,7 @@ PROBE_TIMEOUT = 1
 
 @dataclasses.dataclass
 class Stop:
-    """The replacement of a pod that was ready, with the other pods that were not ready at that moment."""
+    """The end of a pod that was ready, with the other pods that were not ready at that moment."""
 
     pod: str
     others_down: list[str]
@@ -34,15 +37,20 @@ class Kubelet:
         # These pods keep their last status, as they do until Kubernetes notices that their node has failed.
         self.unnoticed: set[str] = set()
 
+    def by_name(self, path: str) -> dict[str, Object]:
+        return {each["metadata"]["name"]: each for each in self.server.get(path)["items"]}
+
     def sync(self) -> None:
-        """Replaces the process of each pod that is new, and then reports the state of all pods."""
-        found = {pod["metadata"]["name"]: pod for pod in self.server.get(PODS)["items"]}
-        found = {name: pod for name, pod in found.items() if name in self.pods.pods}
+        """Ends the process of each pod that is gone, starts one for each new pod, and reports the state of pods and claims."""
+        found = self.by_name(PODS)
+        for name in found.keys() - self.pods.pods.keys():
+            owner, _, index = name.rpartition("-")
+            self.pods.add_pod(self.server.get(f"{STATEFUL_SETS}/{owner}"), int(index))
         gone = [name for name, uid in self.uids.items() if name not in found or found[name]["metadata"]["uid"] != uid]
         for name in gone:
             if name in self.ready:
                 self.ready.remove(name)
-                others = (other for other in self.pods.pods if other not in self.ready or other in gone)
+                others = (other for other in self.wanted_pods() if other not in self.ready or other in gone)
                 self.stops.append(Stop(name, [other for other in others if other != name]))
             self.stop(name)
             del self.uids[name]
@@ -55,6 +63,31 @@ class Kubelet:
                 pod.process = self.pods.launch(pod, pod.spec["containers"][0])
             if name not in self.unnoticed:
                 self.report(name)
+        self.sync_claims()
+
+    def wanted_pods(self) -> list[str]:
+        sets = self.by_name(STATEFUL_SETS)
+        return [f"{name}-{index}" for name, each in sets.items() for index in range(each["spec"]["replicas"])]
+
+    def sync_claims(self) -> None:
+        """Does the work of a storage driver: binds and grows each claim, and deletes its folder with it."""
+        claims = self.by_name(CLAIMS)
+        for pod in self.pods.pods.values():
+            for template in pod.claims:
+                name = f"{template}-{pod.name}"
+                if not (claim := claims.get(name)):
+                    continue
+                requested = claim["spec"]["resources"]["requests"]
+                if "deletionTimestamp" in claim["metadata"]:
+                    assert pod.process is None, f"the claim {name} was deleted while its pod ran"
+                    shutil.rmtree(self.pods.volume(pod.name, template))
+                    self.patch(f"{CLAIMS}/{name}", {"metadata": {"finalizers": None}})
+                elif claim["status"].get("capacity") != requested:
+                    self.patch(f"{CLAIMS}/{name}/status", {"status": {"phase": "Bound", "capacity": requested}})
+
+    def patch(self, path: str, patch: Object) -> None:
+        code, text = self.server.request("PATCH", path, patch)
+        assert code == 200, text
 
     def stop(self, name: str) -> None:
         pod = self.pods.pods[name]

@@ -13,6 +13,10 @@ fn helm_and_etcd() -> Result<(), String> {
     helm().and(etcd::program().map(drop))
 }
 
+fn control_plane() -> Result<(), String> {
+    helm_and_etcd().and(variable("MAGNETAR_KUBE_CONTROLLER_MANAGER").map(drop))
+}
+
 #[test]
 fn the_chart_rejects_bad_values_and_agrees_with_the_manifests() -> Result<()> {
     run_suite("system/kubernetes", "chart", helm())
@@ -35,9 +39,14 @@ fn each_way_to_deploy_serves_only_health_probes_without_credentials() -> Result<
 }
 
 #[test]
-fn an_upgrade_restarts_pods_only_while_the_cluster_is_whole() -> Result<()> {
-    let needs = helm_and_etcd().and(variable("MAGNETAR_KUBE_CONTROLLER_MANAGER").map(drop));
-    run_suite("system/kubernetes", "rollout", needs)
+fn an_upgrade_restarts_and_removes_pods_only_when_that_is_safe() -> Result<()> {
+    run_suite("system/kubernetes", "rollout", control_plane())
+}
+
+#[test]
+#[ignore = "only `tests/run full` runs it"]
+fn both_layers_grow_and_shrink_under_load_while_the_controller_is_killed() -> Result<()> {
+    run_suite("system/kubernetes", "controller", control_plane())
 }
 
 #[test]

@@ -8,6 +8,7 @@ import base64
 import contextlib
 import dataclasses
 import http.client
+import json
 import pathlib
 import re
 import subprocess
@@ -50,6 +51,13 @@ def pod_spec(workload: Object) -> Object:
     return pod_spec(nested) if nested else spec
 
 
+def first_size(stateful_set: Object) -> int:
+    """Returns the number of pods that a manifest asks for, either directly or as the controller's minimum."""
+    if "replicas" in stateful_set["spec"]:
+        return stateful_set["spec"]["replicas"]
+    return json.loads(stateful_set["metadata"]["annotations"]["magnetar.io/sizing"])["min"]
+
+
 class Pods(Network):
     """With an API server, the pods get their service accounts and the generated Secrets from it."""
 
@@ -62,26 +70,26 @@ class Pods(Network):
         self.forwarders: dict[str, Forwarder] = {}
         self.service_addresses: dict[str, str] = {}
         for stateful_set in of_kind(objects, "StatefulSet"):
-            self.add_pods(stateful_set)
+            for index in range(first_size(stateful_set)):
+                self.add_pod(stateful_set, index)
         for service in of_kind(objects, "Service"):
             if service["spec"].get("clusterIP") != "None":
                 self.add_service(service)
 
-    def add_pods(self, stateful_set: Object) -> None:
+    def add_pod(self, stateful_set: Object, index: int) -> None:
+        """Gives a pod its machine and its names, and does not start it."""
         spec = stateful_set["spec"]
         service = find(self.objects, "Service", spec["serviceName"])["spec"]
-        count = spec.get("replicas") or of_kind(self.objects, "HorizontalPodAutoscaler")[0]["spec"]["minReplicas"]
-        for index in range(count):
-            name = f"{stateful_set['metadata']['name']}-{index}"
-            labels = spec["template"]["metadata"]["labels"] | {
-                "statefulset.kubernetes.io/pod-name": name,
-                "topology.kubernetes.io/zone": ZONES[index % len(ZONES)],
-            }
-            claims = [claim["metadata"]["name"] for claim in spec.get("volumeClaimTemplates", [])]
-            pod = self.pods[name] = Pod(name, self.add_machine(), labels, spec["template"]["spec"], claims)
-            if matches(service["selector"], labels) and service.get("publishNotReadyAddresses"):
-                self.add_names(pod.address, *searchable(f"{name}.{spec['serviceName']}"))
-                self.add_names(pod.address, *searchable(spec["serviceName"]))
+        name = f"{stateful_set['metadata']['name']}-{index}"
+        labels = spec["template"]["metadata"]["labels"] | {
+            "statefulset.kubernetes.io/pod-name": name,
+            "topology.kubernetes.io/zone": ZONES[index % len(ZONES)],
+        }
+        claims = [claim["metadata"]["name"] for claim in spec.get("volumeClaimTemplates", [])]
+        pod = self.pods[name] = Pod(name, self.add_machine(), labels, spec["template"]["spec"], claims)
+        if matches(service["selector"], labels) and service.get("publishNotReadyAddresses"):
+            self.add_names(pod.address, *searchable(f"{name}.{spec['serviceName']}"))
+            self.add_names(pod.address, *searchable(spec["serviceName"]))
 
     def add_service(self, service: Object) -> None:
         metadata = service["metadata"]

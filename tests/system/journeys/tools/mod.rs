@@ -64,3 +64,9 @@ fn a_cluster_is_made_to_match_a_file() -> Result<()> {
 fn a_local_cluster_is_started_scaled_and_stopped() -> Result<()> {
     run("tools/local", etcd::program().map(drop))
 }
+
+#[test]
+#[ignore = "only `tests/run full` runs it"]
+fn a_local_cluster_grows_and_shrinks_under_load_while_its_controller_is_killed() -> Result<()> {
+    run("tools/sizing", etcd::program().map(drop))
+}

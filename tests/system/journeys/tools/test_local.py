@@ -15,12 +15,12 @@ from stage import SOON, Stage, wait_for
 PORTS = 40
 
 
-def reserve_ports(stage):
+def reserve_ports(stage, count=PORTS):
     """Holds consecutive ports on which a server can still listen, and returns the first."""
     while True:
         first = random.randrange(62000, 65000, PORTS)
         with contextlib.suppress(OSError), contextlib.ExitStack() as held:
-            for port in range(first, first + PORTS):
+            for port in range(first, first + count):
                 # Without SO_REUSEADDR, this fails for a port that another test holds.
                 with socket.socket() as probe:
                     probe.bind(("127.0.0.1", port))
