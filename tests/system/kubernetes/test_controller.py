@@ -9,7 +9,7 @@ from kubelet import CLAIMS
 from pods import DOMAIN
 from sizing import LIMITS, SETTINGS, Scenario
 
-FIRST_BROKER = f"magnetar-broker-0.magnetar-broker-headless.{DOMAIN}"
+FIRST_BROKER = f"magnetar-broker-0.magnetar-broker.{DOMAIN}"
 
 
 def values_of(role: str) -> Object:

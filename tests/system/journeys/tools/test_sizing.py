@@ -8,7 +8,6 @@ import unittest
 
 from sizing import LIMITS, SETTINGS, Scenario
 from stage import SOON, Stage, full_run_only
-
 from tools.test_local import PORTS, reserve_ports
 
 FLAGS = {
