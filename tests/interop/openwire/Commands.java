@@ -18,6 +18,8 @@ import org.apache.activemq.command.XATransactionId;
 public class Commands {
     static final Map<String, Session> SESSIONS = new HashMap<>();
     static final Map<String, MessageConsumer> CONSUMERS = new HashMap<>();
+    /** A session that has run "produce" keeps one producer. The others create one for each message. */
+    static final Map<Session, MessageProducer> PRODUCERS = new HashMap<>();
     /** The only XA branch, which "prepare" leaves in doubt until "decide" commits it. */
     static final XATransactionId BRANCH = new XATransactionId();
 
@@ -73,6 +75,7 @@ public class Commands {
                 CONSUMERS.put(words[1], session.createConsumer(queue));
                 return queue.toString();
             }
+            case "produce" -> PRODUCERS.put(session, session.createProducer(null));
             case "send" -> {
                 Message message = session.createTextMessage(words[3].matches("\\d+M") ? "x".repeat(Integer.parseInt(words[3].replace("M", "")) << 20) : words[3]);
                 long timeToLive = Message.DEFAULT_TIME_TO_LIVE;
@@ -87,7 +90,8 @@ public class Commands {
                     }
                     message.setObjectProperty(words[at], words[at + 1].matches("\\d+") ? (Object) Integer.valueOf(words[at + 1]) : words[at + 1]);
                 }
-                session.createProducer(null).send(destination(words[2]), message, DeliveryMode.PERSISTENT, Message.DEFAULT_PRIORITY, timeToLive);
+                MessageProducer producer = PRODUCERS.containsKey(session) ? PRODUCERS.get(session) : session.createProducer(null);
+                producer.send(destination(words[2]), message, DeliveryMode.PERSISTENT, Message.DEFAULT_PRIORITY, timeToLive);
             }
             case "delete" -> ((ActiveMQConnection) ((ActiveMQSession) session).getConnection()).destroyDestination((ActiveMQDestination) destination(words[2]));
             case "fill" -> {

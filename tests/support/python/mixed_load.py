@@ -1,5 +1,6 @@
-"""Steady loads of Kafka's transactions, AMQP and RocketMQ, whose clients move to another broker when theirs stops."""
+"""Steady loads of Kafka's transactions, AMQP, RocketMQ and OpenWire, whose clients move to another broker when theirs stops."""
 
+import contextlib
 import itertools
 import sys
 import threading
@@ -8,7 +9,8 @@ import confluent_kafka as rdkafka
 import pika
 from stage import ROOT, SOON, wait_for
 
-sys.path.append(str(ROOT / "tests/interop/rocketmq"))
+sys.path += [str(ROOT / "tests/interop/openwire"), str(ROOT / "tests/interop/rocketmq")]
+from site_of_openwire import Program, url_of
 from site_of_rocketmq import Client, Refused
 
 
@@ -141,6 +143,33 @@ class RocketMq(Steady):
             messages, offset, _ = client.pull("rockets", offset)
             self.received.update(int(message.body) for message in messages)
             client.commit("rockets", offset)
+
+
+class OpenWire(Steady):
+    """Sends persistent messages through one ordered queue. ActiveMQ's client reconnects by itself."""
+
+    def __init__(self, on, running_brokers):
+        self.jms = Program(on)
+        super().__init__(on, running_brokers)
+
+    def connect(self, _broker):
+        urls = ",".join(url_of(broker) for broker in self.running_brokers())
+        self.jms.do(f"connect load failover:({urls})", "produce load", "consume load tasks")
+        return contextlib.nullcontext(self.jms)
+
+    def work(self, jms):
+        for number in self.rounds():
+            if number:
+                if (answer := jms.ask(f"send load tasks {number}")) == "ok":
+                    self.confirmed.add(number)
+                else:
+                    self.last_failure = answer
+            # The consumer stays behind, so that every move finds a backlog.
+            while len(self.confirmed - self.received) > (20 if number else 0):
+                if not (answer := jms.ask("receive load")).startswith("text "):
+                    self.last_failure = answer
+                    break
+                self.received.add(int(answer.split()[1]))
 
 
 class Transactions(Steady):

@@ -1,12 +1,12 @@
 """The scenario in which a cluster grows and shrinks by itself under load. Each back end of the controller runs it."""
 
-import contextlib
 import types
 import typing
 
 from decisions import decisions_in
 from keyed_load import PARTITIONS, Backlog, Kafka, Pulsar
-from mixed_load import Amqp, RocketMq, Transactions
+from mixed_load import Amqp, OpenWire, RocketMq, Transactions
+from stage import Stage
 from waiting import SOON, wait_for
 
 # The quiet traffic is a load of about 1 in all, and ten times as much is one of about 5. The backlog passes the disks' target
@@ -65,8 +65,8 @@ class Scenario:
         brokers = [types.SimpleNamespace(told=self.platform.addresses)]
         for kind in (Pulsar, Backlog):
             self.platform.admin(f"topics create-partitioned-topic {kind.topic} -p {PARTITIONS}")
-        with contextlib.ExitStack() as on:
-            loads = [kind(on, lambda: brokers) for kind in (Pulsar, Kafka, Transactions, Amqp, RocketMq)]
+        with Stage() as on:
+            loads = [kind(on, lambda: brokers) for kind in (Pulsar, Kafka, Transactions, Amqp, RocketMq, OpenWire)]
             set_pause(loads, QUIET_PAUSE)
             self.until("every load flows", lambda _: all(load.received for load in loads))
             assert self.platform.sizes() == smallest, self.decisions

@@ -46,7 +46,7 @@ fn an_upgrade_restarts_and_removes_pods_only_when_that_is_safe() -> Result<()> {
 #[test]
 #[ignore = "only `tests/run full` runs it"]
 fn both_layers_grow_and_shrink_under_load_while_the_controller_is_killed() -> Result<()> {
-    run_suite("system/kubernetes", "controller", control_plane())
+    run_suite("system/kubernetes", "controller", control_plane().and(variable("MAGNETAR_OPENWIRE").map(drop)))
 }
 
 #[test]

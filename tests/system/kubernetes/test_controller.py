@@ -27,6 +27,7 @@ class Kubernetes(Cluster):
             "kafka": f"{FIRST_BROKER}:9092",
             "amqp": f"{FIRST_BROKER}:5672",
             "rocketmq": f"{FIRST_BROKER}:9876",
+            "openwire": f"{FIRST_BROKER}:61616",
         }
 
     def admin(self, line: str) -> None:
@@ -46,6 +47,6 @@ class SizingTest(unittest.TestCase):
     @full_run_only
     def test_both_layers_grow_and_shrink_under_load_while_the_controller_is_killed(self):
         cluster = self.enterContext(Kubernetes())
-        listeners = dict.fromkeys(["kafka", "amqp", "rocketmq"], True)
+        listeners = dict.fromkeys(["kafka", "amqp", "rocketmq", "openwire"], True)
         cluster.install({"insecure": True, "listeners": listeners, "etcd": {"replicas": 1}} | {role: values_of(role) for role in LIMITS})
         Scenario(cluster).run()

@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use magnetar_tests::etcd;
+use magnetar_tests::python::variable;
 
 use super::run;
 
@@ -68,5 +69,5 @@ fn a_local_cluster_is_started_scaled_and_stopped() -> Result<()> {
 #[test]
 #[ignore = "only `tests/run full` runs it"]
 fn a_local_cluster_grows_and_shrinks_under_load_while_its_controller_is_killed() -> Result<()> {
-    run("tools/sizing", etcd::program().map(drop))
+    run("tools/sizing", variable("MAGNETAR_OPENWIRE").and(etcd::program()).map(drop))
 }
