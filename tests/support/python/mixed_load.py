@@ -1,5 +1,6 @@
-"""Steady loads of Kafka's transactions, AMQP and RocketMQ, whose clients move to another broker when theirs stops."""
+"""Steady loads of Kafka's transactions, AMQP, RocketMQ and OpenWire, whose clients move to another broker when theirs stops."""
 
+import contextlib
 import itertools
 import sys
 import threading
@@ -8,18 +9,38 @@ import confluent_kafka as rdkafka
 import pika
 from stage import ROOT, SOON, wait_for
 
-sys.path.append(str(ROOT / "tests/interop/rocketmq"))
+sys.path += [str(ROOT / "tests/interop/openwire"), str(ROOT / "tests/interop/rocketmq")]
+from site_of_openwire import Program, url_of
 from site_of_rocketmq import Client, Refused
+
+
+class Arrivals(set):
+    """A set of numbers, which also lists them in the order of their first arrival."""
+
+    def __init__(self):
+        super().__init__()
+        self.in_order = []
+
+    def add(self, number):
+        if number not in self:
+            self.in_order.append(number)
+            super().add(number)
+
+    def update(self, numbers):
+        for number in numbers:
+            self.add(number)
 
 
 class Steady:
     """Sends numbers in a thread, and receives them. After a failure, it connects to the next broker."""
 
     failures = ()
+    # Seconds between two rounds.
+    pause = 0.02
 
     def __init__(self, on, running_brokers):
         self.running_brokers, self.attempts = running_brokers, itertools.count()
-        self.confirmed, self.attempted, self.received = set(), 0, set()
+        self.confirmed, self.attempted, self.received = set(), 0, Arrivals()
         self.is_sending, self.stopping, self.last_failure = True, threading.Event(), None
         self.has_sent_all = threading.Event()
         self.thread = threading.Thread(target=self.run, daemon=True)
@@ -37,7 +58,7 @@ class Steady:
 
     def rounds(self):
         """Yields a new number to send in each round, or None once the sending has ended."""
-        while not self.stopping.wait(0.02):
+        while not self.stopping.wait(self.pause):
             if self.is_sending:
                 self.attempted += 1
                 yield self.attempted
@@ -61,6 +82,19 @@ class Steady:
         wait_for(lambda: self.confirmed.copy() <= self.received.copy(), self.describe, 2 * SOON)
         self.stopping.set()
         assert self.received.copy() <= set(range(1, self.attempted + 1))
+
+    def key_of(self, _number):
+        """Numbers with the same key must arrive in order."""
+        return 0
+
+    def check_order(self):
+        """A number that was not confirmed is skipped, because its broker may store it late."""
+        latest = {}
+        for number in self.received.in_order:
+            if number in self.confirmed:
+                key = self.key_of(number)
+                assert number > latest.get(key, 0), f"{type(self).__name__} received {number} after {latest[key]}"
+                latest[key] = number
 
 
 class Amqp(Steady):
@@ -92,6 +126,10 @@ class RocketMq(Steady):
     def connect(self, broker):
         return Client(broker)
 
+    def key_of(self, number):
+        """A delayed message has no place in the order."""
+        return number if number % 5 == 0 else 0
+
     def work(self, client):
         if not self.has_topic:
             client.create("rockets")
@@ -105,6 +143,33 @@ class RocketMq(Steady):
             messages, offset, _ = client.pull("rockets", offset)
             self.received.update(int(message.body) for message in messages)
             client.commit("rockets", offset)
+
+
+class OpenWire(Steady):
+    """Sends persistent messages through one ordered queue. ActiveMQ's client reconnects by itself."""
+
+    def __init__(self, on, running_brokers):
+        self.jms = Program(on)
+        super().__init__(on, running_brokers)
+
+    def connect(self, _broker):
+        urls = ",".join(url_of(broker) for broker in self.running_brokers())
+        self.jms.do(f"connect load failover:({urls})", "produce load", "consume load tasks")
+        return contextlib.nullcontext(self.jms)
+
+    def work(self, jms):
+        for number in self.rounds():
+            if number:
+                if (answer := jms.ask(f"send load tasks {number}")) == "ok":
+                    self.confirmed.add(number)
+                else:
+                    self.last_failure = answer
+            # The consumer stays behind, so that every move finds a backlog.
+            while len(self.confirmed - self.received) > (20 if number else 0):
+                if not (answer := jms.ask("receive load")).startswith("text "):
+                    self.last_failure = answer
+                    break
+                self.received.add(int(answer.split()[1]))
 
 
 class Transactions(Steady):

@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use magnetar_tests::etcd;
+use magnetar_tests::python::variable;
 
 use super::run;
 
@@ -63,4 +64,10 @@ fn a_cluster_is_made_to_match_a_file() -> Result<()> {
 #[test]
 fn a_local_cluster_is_started_scaled_and_stopped() -> Result<()> {
     run("tools/local", etcd::program().map(drop))
+}
+
+#[test]
+#[ignore = "only `tests/run full` runs it"]
+fn a_local_cluster_grows_and_shrinks_under_load_while_its_controller_is_killed() -> Result<()> {
+    run("tools/sizing", variable("MAGNETAR_OPENWIRE").and(etcd::program()).map(drop))
 }
