@@ -44,14 +44,20 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: magnetar-bookie
-  labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: bookie}
+  labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: bookie, magnetar.io/controller: magnetar}
+  annotations:
+    magnetar.io/role: bookie
+    # The controller sets spec.replicas within these limits, and drains a bookie before it stops it. Never add that field.
+    # Each entry has three replicas. The fourth bookie lets new topics accept messages while one bookie is down. Each bookie
+    # needs its own node (see the affinity). With only three nodes, set both to 3, or rolling updates wait for the fourth pod.
+    magnetar.io/sizing: '{"max":4,"min":4}'
+    magnetar.io/bookie-id: "{pod}.magnetar-bookie.{namespace}.svc.cluster.local:3181"
+    # To grow the volumes, raise these sizes. Kubernetes forbids changing the claim templates below.
+    magnetar.io/volumes: '{"journal":"10Gi","ledgers":"100Gi"}'
 spec:
   serviceName: magnetar-bookie
-  # Each entry has three replicas. The fourth bookie lets new topics accept messages while one bookie is down. Each bookie
-  # needs its own node (see the affinity). With only three nodes, set this to 3, or rolling updates wait for the fourth pod.
-  replicas: 4
   podManagementPolicy: Parallel
-  # The pod in rollout.yaml deletes each outdated pod when that is safe.
+  # The controller deletes each outdated pod when that is safe.
   updateStrategy: {type: OnDelete, rollingUpdate: null}
   # The next pod is stopped only after DNS caches, which can last 30 s, have this pod's new address.
   minReadySeconds: 35

@@ -39,12 +39,15 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: magnetar-broker
-  labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: broker}
+  labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: broker, magnetar.io/controller: magnetar}
+  annotations:
+    magnetar.io/role: broker
+    # The controller sets spec.replicas within these limits.
+    magnetar.io/sizing: '{"max":2,"min":2}'
 spec:
   serviceName: magnetar-broker
-  replicas: 2
   podManagementPolicy: Parallel
-  # The pod in rollout.yaml deletes each outdated pod when that is safe.
+  # The controller deletes each outdated pod when that is safe.
   updateStrategy: {type: OnDelete, rollingUpdate: null}
   # The next pod is stopped only after DNS caches, which can last 30 s, have this pod's new address.
   minReadySeconds: 35

@@ -45,12 +45,16 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: etcd
-  labels: {app.kubernetes.io/name: etcd}
+  labels: {app.kubernetes.io/name: etcd, magnetar.io/controller: magnetar}
+  annotations:
+    magnetar.io/role: etcd
+    # To grow the volumes, raise this size. Kubernetes forbids changing the claim template below.
+    magnetar.io/volumes: '{"data":"8Gi"}'
 spec:
   serviceName: etcd
   replicas: 3
   podManagementPolicy: Parallel
-  # The pod in rollout.yaml deletes each outdated pod when that is safe.
+  # The controller deletes each outdated pod when that is safe.
   updateStrategy: {type: OnDelete, rollingUpdate: null}
   # The next pod is stopped only after DNS caches, which can last 30 s, have this pod's new address.
   minReadySeconds: 35
@@ -128,7 +132,7 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
-          # A full member still serves reads and leases. The rollout would stop one that is not ready without waiting.
+          # A full member still serves reads and leases. The controller would stop one that is not ready without waiting.
           readinessProbe:
             httpGet: {path: "/health?exclude=NOSPACE", port: metrics}
             periodSeconds: 5

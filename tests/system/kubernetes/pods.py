@@ -8,6 +8,7 @@ import base64
 import contextlib
 import dataclasses
 import http.client
+import json
 import pathlib
 import re
 import subprocess
@@ -70,7 +71,7 @@ class Pods(Network):
     def add_pods(self, stateful_set: Object) -> None:
         spec = stateful_set["spec"]
         service = find(self.objects, "Service", spec["serviceName"])["spec"]
-        count = spec.get("replicas") or of_kind(self.objects, "HorizontalPodAutoscaler")[0]["spec"]["minReplicas"]
+        count = spec.get("replicas") or json.loads(stateful_set["metadata"]["annotations"]["magnetar.io/sizing"])["min"]
         for index in range(count):
             name = f"{stateful_set['metadata']['name']}-{index}"
             labels = spec["template"]["metadata"]["labels"] | {

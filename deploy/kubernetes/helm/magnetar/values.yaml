@@ -132,9 +132,9 @@ serviceAccount:
   name: ""
   annotations: {}
 
-# In a cluster, one more pod restarts the others after a change, one at a time and only while the cluster is whole.
+# In a cluster, the controller sizes the brokers and the bookies, grows volumes, and restarts pods safely after a change.
 rollout:
-  # With false, Kubernetes restarts the pods by itself, even while others are down.
+  # With false, there is no controller. Kubernetes then restarts pods even while others are down, and nothing drains a bookie.
   enabled: true
   # The default is the image of the brokers. Name a newer image here if theirs is older than this chart.
   image: ""
@@ -182,10 +182,13 @@ broker:
     enabled: false
     minReplicas: 2
     maxReplicas: 6
-    # Target CPU use, in percent of resources.requests.cpu.
+    # Target CPU use, in percent of resources.requests.cpu. It becomes a target load, with 50 for each core.
     cpuPercent: 70
-    # Target mean of magnetar_broker_load, which then replaces cpuPercent. It needs an adapter for custom metrics.
+    # Target mean of magnetar_broker_load, which then replaces cpuPercent.
     load: 0
+    # How long a shortage must last before brokers are added, and a surplus before one is removed.
+    growAfterSeconds: 60
+    shrinkAfterSeconds: 600
   # Any other flag of `magnetar broker`, without its dashes. For example: {lease: 5, kafka-partitions: 3}
   settings: {}
   # A process sizes its buffers and caches from the memory limit.
@@ -210,17 +213,30 @@ broker:
 
 bookie:
   # Each entry has three replicas. The fourth bookie lets new topics accept messages while one bookie is down.
-  # If you lower this number, `helm upgrade` first copies the data of the removed bookies to the others.
+  # If you lower this number, the controller drains each bookie before it stops it. It is ignored while autoscaling is enabled.
   replicas: 4
-  # Number of bookies that run now. Set it for one upgrade when you lower replicas with a tool that uses `helm template`.
-  previousReplicas: 0
+  autoscaling:
+    enabled: false
+    minReplicas: 4
+    maxReplicas: 8
+    # Bookies are added if their ledger disks will be fuller than this within forecastSeconds.
+    diskPercent: 70
+    forecastSeconds: 1800
+    # A bookie is added if the median write latency is higher than this.
+    latencyMs: 100
+    growAfterSeconds: 60
+    shrinkAfterSeconds: 600
+  # Without the controller, lowering replicas requires the names of the removed pods here, to confirm that you have drained them.
+  drained: []
   # Spreads the bookies evenly over the zones, and uses the zone of each bookie and broker as its rack.
   zonesAsRacks: false
   # Confirms that pods get their node's label topology.kubernetes.io/zone although Kubernetes is older than 1.35.
   podsHaveZoneLabel: false
-  # An empty storageClass selects the default class. After you raise a size, Helm prints the commands that grow the volumes.
+  # An empty storageClass selects the default class. If you raise a size, the controller grows the volumes.
+  # With a tool that uses `helm template`, also set initialSize to the size at installation. Every volume accepts it.
   journal: {size: 10Gi, storageClass: ""}
-  ledgers: {size: 100Gi, storageClass: ""}
+  # With sizeMax, the controller grows full ledger volumes up to that size once the number of bookies is at its maximum.
+  ledgers: {size: 100Gi, sizeMax: "", storageClass: ""}
   # Lets only the pods of this release connect to the bookies' main port.
   networkPolicy: true
   # Any other flag of `magnetar bookie`, without its dashes.
@@ -229,6 +245,10 @@ bookie:
     requests: {cpu: "1", memory: 1Gi}
     limits: {memory: 2Gi}
   antiAffinity: required
+
+# Further pools of brokers, bookies or both. Their sections override `broker` and `bookie`, which define the pool "default".
+# For example: {gold: {broker: {replicas: 2}, bookie: {replicas: 3, nodeSelector: {disks: nvme}}}}
+pools: {}
 
 etcd:
   # The host:port of every member of an existing etcd. While this list is empty, the chart runs its own etcd.
@@ -248,6 +268,13 @@ etcd:
   # Use etcd 3.5.7 or later. Earlier versions of 3.5 can crash under load, and the liveness probe needs 3.5.
   image: gcr.io/etcd-development/etcd:v3.5.21
   storage: {size: 8Gi, storageClass: ""}
+  snapshots:
+    # A storage class may bind the volume only at the first snapshot, and `helm --wait` would wait for that.
+    enabled: false
+    # Each schedule keeps its latest snapshot. These run every hour, every day and every week.
+    schedules: ["10 * * * *", "25 3 * * *", "40 3 * * 0"]
+    # The volume must hold one snapshot more than there are schedules. A snapshot can be as large as etcd's quota.
+    storage: {size: 20Gi, storageClass: ""}
   # Lets only the pods of this release connect to etcd.
   networkPolicy: true
   # Other pods that may read etcd's metrics on port 2381, which has no login. Each item is a peer of a NetworkPolicy.

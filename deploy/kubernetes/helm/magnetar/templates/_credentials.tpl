@@ -70,7 +70,7 @@ prometheus
 {{- $name := include "magnetar.componentName" . -}}
 {{- $names := list $name (print "*." (include "magnetar.domain" .)) -}}
 {{- if eq (last .) (include "magnetar.server" $root) -}}
-  {{- $names = concat $names (include "magnetar.serviceNames" $root | fromJsonArray) $root.Values.tls.extraDnsNames -}}
+  {{- $names = concat $names (include "magnetar.allServiceNames" $root | fromJsonArray) $root.Values.tls.extraDnsNames -}}
   {{- if $root.Values.external.enabled -}}
     {{- range until (include "magnetar.serversMax" $root | int) -}}
       {{- $names = append $names (include "magnetar.externalHost" (list $root .)) -}}

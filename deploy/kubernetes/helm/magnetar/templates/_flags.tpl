@@ -39,7 +39,7 @@ Numbers are formatted as JSON, because Helm would print a large one in exponent 
 {{- $auth := $values.auth -}}
 {{- $isMember := ne $role "standalone" -}}
 {{- $acceptsCertificates := and $auth.enabled (or $isMember $auth.clientCertificates) -}}
-{{- $flags := dict "bind" $values.bind "log-format" $values.logFormat -}}
+{{- $flags := dict "bind" $values.bind "log-format" $values.logFormat "pool" (first .).Pool -}}
 {{- if include "magnetar.generatesForServers" (first .) -}}
   {{- /* An image without this flag must fail, and not start open, so it is no variable. */ -}}
   {{- $_ := set $flags "credentials" "/etc/magnetar/credentials" -}}

@@ -8,7 +8,7 @@ A helper that returns a list or a map returns it as JSON.
 {{- .Values.fullnameOverride | default $default -}}
 {{- end -}}
 
-{{/* Returns the name of a component's StatefulSet and headless Service. Takes (root, component). */}}
+{{/* Returns the name of a component's headless Service and other objects. Takes (root, component). */}}
 {{- define "magnetar.componentName" -}}
 {{- include "magnetar.name" (first .) }}-{{ last . -}}
 {{- end -}}
@@ -53,10 +53,10 @@ labels:
 {{- end -}}
 
 {{/*
-Returns a non-empty text if the release has a rollout pod.
+Returns a non-empty text if the release has a controller.
 `helm upgrade --reuse-values` omits the defaults of values that an earlier chart lacked, so such values can be missing.
 */}}
-{{- define "magnetar.hasRollout" -}}
+{{- define "magnetar.hasController" -}}
 {{- if and (eq .Values.mode "cluster") (dig "enabled" true (.Values.rollout | default dict)) }}true{{ end -}}
 {{- end -}}
 
@@ -71,9 +71,14 @@ Returns a non-empty text if the release has a rollout pod.
 {{- .Values.tls.secretName | default (printf "%s-tls" (include "magnetar.name" .)) -}}
 {{- end -}}
 
-{{/* Returns the DNS names of the Service for clients. */}}
+{{/* Returns the name of the Service for a pool's clients. */}}
+{{- define "magnetar.serviceName" -}}
+{{- if .Pool }}{{ include "magnetar.setName" (list . "broker") }}{{ else }}{{ include "magnetar.name" . }}{{ end -}}
+{{- end -}}
+
+{{/* Returns the DNS names of that Service. */}}
 {{- define "magnetar.serviceNames" -}}
-{{- $name := include "magnetar.name" . -}}
+{{- $name := include "magnetar.serviceName" . -}}
 {{- $service := printf "%s.%s.svc" $name .Release.Namespace -}}
 {{- list $name (printf "%s.%s" $name .Release.Namespace) $service (printf "%s.%s" $service .Values.clusterDomain) | toJson -}}
 {{- end -}}
@@ -189,17 +194,4 @@ listeners = "external={{ ternary "pulsar+ssl" "pulsar" (eq .name "pulsar-tls") }
     {{- end }}
   {{- end }}
 {{- end }}
-{{- end -}}
-
-{{/* Returns the ordinals of the bookies that this upgrade removes. */}}
-{{- define "magnetar.removedBookies" -}}
-{{- $removed := list -}}
-{{- if eq .Values.mode "cluster" -}}
-  {{- $before := .Values.bookie.previousReplicas -}}
-  {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "magnetar.componentName" (list . "bookie")) -}}
-    {{- $before = .spec.replicas -}}
-  {{- end -}}
-  {{- $removed = untilStep (int .Values.bookie.replicas) (int $before) 1 -}}
-{{- end -}}
-{{- toJson $removed -}}
 {{- end -}}

@@ -1,12 +1,17 @@
 {{/* The parts that the pods and StatefulSets of all components share. Each helper takes (root, component) unless it says otherwise. */}}
 
+{{/* Returns the section of the values that configures a component. Takes the component. */}}
+{{- define "magnetar.section" -}}
+{{- ternary "rollout" . (eq . "controller") -}}
+{{- end -}}
+
 {{- define "magnetar.podMetadata" -}}
 {{- $root := first . -}}
 {{- $component := last . -}}
-{{- $own := get $root.Values $component | default dict -}}
+{{- $own := get $root.Values (include "magnetar.section" $component) | default dict -}}
 {{- $annotations := dict -}}
 {{- /* Scraping by annotation cannot use credentials or a certificate authority. */ -}}
-{{- if not (or (has $component (list "etcd" "rollout")) (include "magnetar.hasTls" $root) $root.Values.auth.enabled $root.Values.serviceMonitor.enabled) -}}
+{{- if not (or (has $component (list "etcd" "controller")) (include "magnetar.hasTls" $root) $root.Values.auth.enabled $root.Values.serviceMonitor.enabled) -}}
   {{- $annotations = dict "prometheus.io/scrape" "true" "prometheus.io/port" (ternary "8000" "8080" (eq $component "bookie")) -}}
   {{- if ne $component "bookie" }}{{ $_ := set $annotations "prometheus.io/path" "/metrics/" }}{{ end -}}
 {{- end -}}
@@ -15,7 +20,7 @@
   {{- $_ := set $annotations "checksum/external" (include "magnetar.externalConfig" (list $root 0) | sha256sum) -}}
 {{- end -}}
 labels:
-  {{- merge (include "magnetar.selector" . | fromYaml) ($own.podLabels | default dict) | toYaml | nindent 2 }}
+  {{- merge (include "magnetar.poolSelector" . | fromYaml) ($own.podLabels | default dict) | toYaml | nindent 2 }}
 {{- with merge (dict) ($own.podAnnotations | default dict) $annotations }}
 annotations:
   {{- toYaml . | nindent 2 }}
@@ -27,9 +32,9 @@ annotations:
 {{- $root := first . -}}
 {{- $component := last . -}}
 {{- $values := $root.Values -}}
-{{- $own := get $values $component | default dict -}}
+{{- $own := get $values (include "magnetar.section" $component) | default dict -}}
 {{- $account := "" -}}
-{{- if eq $component "rollout" -}}
+{{- if eq $component "controller" -}}
   {{- $account = include "magnetar.componentName" . -}}
   {{- $own = deepCopy $own -}}
   {{- range $field, $value := pick $values.broker "nodeSelector" "tolerations" -}}
@@ -38,7 +43,7 @@ annotations:
 {{- else if eq $component (include "magnetar.server" $root) -}}
   {{- $account = include "magnetar.serviceAccount" $root -}}
 {{- end -}}
-automountServiceAccountToken: {{ eq $component "rollout" }}
+automountServiceAccountToken: {{ eq $component "controller" }}
 {{- with $account }}
 serviceAccountName: {{ quote . }}
 {{- end }}
@@ -60,7 +65,7 @@ imagePullSecrets:
 {{/* Returns the fields of a pod that spread a component over nodes and zones, together with its own affinity. */}}
 {{- define "magnetar.spread" -}}
 {{- $own := get (first .).Values (last .) -}}
-{{- $selector := dict "matchLabels" (include "magnetar.selector" . | fromYaml) -}}
+{{- $selector := dict "matchLabels" (include "magnetar.poolSelector" . | fromYaml) -}}
 {{- $rule := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector -}}
 {{- if eq $own.antiAffinity "preferred" }}{{ $rule = dict "weight" 100 "podAffinityTerm" $rule }}{{ end -}}
 {{- $affinity := $own.affinity | default dict | deepCopy -}}
@@ -90,7 +95,7 @@ They are mounted as whole directories, because Kubernetes does not update a file
 {{- $root := first . -}}
 {{- $component := last . -}}
 {{- $values := $root.Values -}}
-{{- $own := get $values $component | default dict -}}
+{{- $own := get $values (include "magnetar.section" $component) | default dict -}}
 {{- $secrets := dict -}}
 {{- if has $component (list "broker" "bookie" "standalone") -}}
   {{- if $values.tls.enabled }}{{ $_ := set $secrets "tls" (include "magnetar.tlsSecret" $root) }}{{ end -}}
@@ -146,7 +151,7 @@ startupProbe: {{ dict "httpGet" $request "periodSeconds" 2 "timeoutSeconds" 5 "f
 
 {{/*
 Returns the update strategies with which a component's StatefulSet is applied, one after the other.
-With OnDelete, the pod that runs `magnetar bookie rollout` deletes each outdated pod when that is safe.
+With OnDelete, the controller deletes each outdated pod when that is safe.
 
 OnDelete forbids the field rollingUpdate, which Kubernetes has added to a StatefulSet that had no strategy. Server-side apply
 removes only fields that it has set before, so such a StatefulSet is first applied with a partition that restarts no pod.
@@ -154,12 +159,12 @@ removes only fields that it has set before, so such a StatefulSet is first appli
 {{- define "magnetar.updateStrategies" -}}
 {{- $root := first . -}}
 {{- $strategies := list dict -}}
-{{- if include "magnetar.hasRollout" $root -}}
+{{- if include "magnetar.hasController" $root -}}
   {{- $strategies = list (dict "type" "OnDelete" "rollingUpdate" nil) -}}
-  {{- $installed := lookup "apps/v1" "StatefulSet" $root.Release.Namespace (include "magnetar.componentName" .) -}}
+  {{- $installed := lookup "apps/v1" "StatefulSet" $root.Release.Namespace (include "magnetar.setName" .) -}}
   {{- $usesServerSideApply := false -}}
   {{- range dig "metadata" "managedFields" list $installed -}}
-    {{- if eq .operation "Apply" }}{{ $usesServerSideApply = true }}{{ end -}}
+    {{- if and (eq .operation "Apply") (not .subresource) }}{{ $usesServerSideApply = true }}{{ end -}}
   {{- end -}}
   {{- if and $usesServerSideApply (dig "spec" "updateStrategy" "rollingUpdate" dict $installed) -}}
     {{- $strategies = prepend $strategies (dict "type" "RollingUpdate" "rollingUpdate" (dict "partition" 100000)) -}}
@@ -172,12 +177,15 @@ removes only fields that it has set before, so such a StatefulSet is first appli
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  {{- include "magnetar.metadata" (append . (include "magnetar.componentName" .)) | nindent 2 }}
+  {{- include "magnetar.metadata" (append . (include "magnetar.setName" .)) | nindent 2 }}
+  {{- with include "magnetar.keepPool" . | fromJson }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
   maxUnavailable: 1
   selector:
     matchLabels:
-      {{- include "magnetar.selector" . | nindent 6 }}
+      {{- include "magnetar.poolSelector" . | nindent 6 }}
 {{- end -}}
 
 {{/* Returns a policy that admits the release's own pods, and others only by further rules. Takes (root, component, rules). */}}
@@ -188,22 +196,27 @@ kind: NetworkPolicy
 metadata:
   {{- include "magnetar.metadata" (append $component (include "magnetar.componentName" $component)) | nindent 2 }}
 spec:
-  podSelector:
-    matchLabels:
-      {{- include "magnetar.selector" $component | nindent 6 }}
+  {{- $labels := include "magnetar.selector" $component | fromYaml }}
+  podSelector: {{ include "magnetar.inAnyPool" $labels }}
   policyTypes: [Ingress]
   ingress:
     - from:
-        - podSelector:
-            matchLabels: {{ omit (include "magnetar.selector" $component | fromYaml) "app.kubernetes.io/component" | toJson }}
+        - podSelector: {{ include "magnetar.inAnyPool" (omit $labels "app.kubernetes.io/component") }}
     {{- range last . }}
     - {{ toJson . }}
     {{- end }}
 {{- end -}}
 
-{{/* Returns the Service that gives each pod of a component its DNS name. Takes (root, component, ports). */}}
+{{/*
+Returns the Service that gives each pod of a component its DNS name. Takes (root, component, ports).
+All pools share it, so that the certificates and the ServiceMonitors cover them. Bookies can outlive their pool's values.
+*/}}
 {{- define "magnetar.headlessService" -}}
 {{- $component := initial . -}}
+{{- $selector := include "magnetar.selector" $component | fromYaml -}}
+{{- if or (eq (last $component) "bookie") (and (eq (last $component) "broker") (first .).Values.pools) -}}
+  {{- $selector = omit $selector "app.kubernetes.io/name" -}}
+{{- end -}}
 apiVersion: v1
 kind: Service
 metadata:
@@ -213,7 +226,7 @@ spec:
   # A process announces its name to its peers before the pod is ready, so the name must already resolve.
   publishNotReadyAddresses: true
   selector:
-    {{- include "magnetar.selector" $component | nindent 4 }}
+    {{- toYaml $selector | nindent 4 }}
   ports:
     {{- toYaml (last .) | nindent 4 }}
 {{- end -}}

@@ -1,6 +1,6 @@
 {{/*
 Volume claims. Kubernetes rejects any change to the volumeClaimTemplates of a StatefulSet, so an upgrade keeps their
-sizes, and the notes have the commands that grow the claims themselves.
+sizes. The controller grows the claims themselves, and without one the notes have the commands for that.
 */}}
 
 {{/* Returns a map from the name of each volume of a component to its values. Takes (root, component). */}}
@@ -20,10 +20,10 @@ sizes, and the notes have the commands that grow the claims themselves.
 {{/* Returns the items of a component's volumeClaimTemplates. Takes (root, component). */}}
 {{- define "magnetar.claims" -}}
 {{- $component := last . -}}
-{{- $installed := lookup "apps/v1" "StatefulSet" (first .).Release.Namespace (include "magnetar.componentName" .) -}}
+{{- $installed := lookup "apps/v1" "StatefulSet" (first .).Release.Namespace (include "magnetar.setName" .) -}}
 {{- $claims := list -}}
 {{- range $name, $volume := include "magnetar.volumes" . | fromJson -}}
-  {{- $size := $volume.size -}}
+  {{- $size := $volume.initialSize | default $volume.size -}}
   {{- range dig "spec" "volumeClaimTemplates" list $installed -}}
     {{- if eq .metadata.name $name }}{{ $size = .spec.resources.requests.storage }}{{ end -}}
   {{- end -}}
@@ -39,17 +39,21 @@ sizes, and the notes have the commands that grow the claims themselves.
 
 {{/* Returns the "name" and the wanted "size" of each claim that is too small, or that will be when it is created. */}}
 {{- define "magnetar.claimsToGrow" -}}
-{{- $replicas := dict "standalone" 1 -}}
+{{- $pools := dict -}}
+{{- $sets := list (list . "standalone" 1) -}}
 {{- if eq .Values.mode "cluster" -}}
-  {{- $replicas = dict "bookie" .Values.bookie.replicas "etcd" (ternary .Values.etcd.replicas 0 (empty .Values.etcd.endpoints)) -}}
+  {{- $sets = list (list . "etcd" (ternary .Values.etcd.replicas 0 (empty .Values.etcd.endpoints))) -}}
+  {{- include "magnetar.collectPools" (list . "bookie" $pools) -}}
+  {{- range $pools.all }}{{ $sets = append $sets (list . "bookie" .Values.bookie.replicas) }}{{ end -}}
 {{- end -}}
 {{- $claims := list -}}
-{{- range $component, $count := $replicas -}}
-  {{- $volumes := include "magnetar.volumes" (list $ $component) | fromJson -}}
-  {{- range $template := include "magnetar.claims" (list $ $component) | fromYamlArray -}}
+{{- range $set := $sets -}}
+  {{- $component := initial $set -}}
+  {{- $volumes := include "magnetar.volumes" $component | fromJson -}}
+  {{- range $template := include "magnetar.claims" $component | fromYamlArray -}}
     {{- $wanted := (get $volumes $template.metadata.name).size -}}
-    {{- range until (int $count) -}}
-      {{- $name := printf "%s-%s-%d" $template.metadata.name (include "magnetar.componentName" (list $ $component)) . -}}
+    {{- range until (last $set | int) -}}
+      {{- $name := printf "%s-%s-%d" $template.metadata.name (include "magnetar.setName" $component) . -}}
       {{- $claim := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $name | default $template -}}
       {{- if lt (include "magnetar.bytes" $claim.spec.resources.requests.storage | int64) (include "magnetar.bytes" $wanted | int64) -}}
         {{- $claims = append $claims (dict "name" $name "size" $wanted) -}}

@@ -1,39 +1,45 @@
 {{- if eq .Values.mode "cluster" }}
-{{- $component := list . "bookie" }}
-{{- $name := include "magnetar.componentName" $component }}
-{{- $bookie := .Values.bookie }}
+{{ include "magnetar.headlessService" (list . "bookie" (list (dict "name" "bookie" "port" 3181) (dict "name" "http" "port" 8000))) }}
+{{- if and (dig "networkPolicy" true .Values.bookie) (not .Values.insecure) }}
+---
+# Other pods reach only the HTTP port, where Prometheus logs in to read the metrics.
+{{ include "magnetar.networkPolicy" (list . "bookie" (list (dict "ports" (list (dict "port" 8000))))) }}
+{{- end }}
+
+{{- $pools := dict }}
+{{- include "magnetar.collectPools" (list . "bookie" $pools) }}
+{{- range $root := $pools.all }}
+{{- $component := list $root "bookie" }}
+{{- $bookie := $root.Values.bookie }}
 {{- $files := include "magnetar.files" $component | fromJson }}
+{{- $replicas := include "magnetar.replicas" $component }}
 
 {{- $flags := dict "port" 3181 "http-port" 8000 "journal-dir" "/journal/data" "ledger-dir" "/ledgers/data" }}
 {{- $flags = merge $flags (include "magnetar.commonFlags" $component | fromJson) }}
 {{- $_ := set $flags "advertise" (include "magnetar.ownName" $component) }}
 {{- if $bookie.zonesAsRacks }}{{ $_ := set $flags "rack" "/$(POD_ZONE)" }}{{ end }}
-{{ include "magnetar.headlessService" (append $component (list (dict "name" "bookie" "port" 3181) (dict "name" "http" "port" 8000))) }}
 ---
 {{ include "magnetar.disruptionBudget" $component }}
-{{- if and (dig "networkPolicy" true $bookie) (not .Values.insecure) }}
----
-# Other pods reach only the HTTP port, where Prometheus logs in to read the metrics.
-{{ include "magnetar.networkPolicy" (append $component (list (dict "ports" (list (dict "port" 8000))))) }}
-{{- end }}
 {{- range $strategy := include "magnetar.updateStrategies" $component | fromJsonArray }}
 ---
 # All zones share one StatefulSet. With one for each zone, an update would restart a bookie in every zone at once.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  {{- include "magnetar.metadata" (append $component $name) | nindent 2 }}
+  {{- include "magnetar.setMetadata" (append $component $replicas) | nindent 2 }}
 spec:
-  serviceName: {{ $name }}
-  replicas: {{ $bookie.replicas }}
+  serviceName: {{ include "magnetar.componentName" $component }}
+  {{- with $replicas }}
+  replicas: {{ . }}
+  {{- end }}
   podManagementPolicy: Parallel
   {{- with $strategy }}
   updateStrategy: {{ toJson . }}
-  minReadySeconds: {{ include "magnetar.minReadySeconds" $ }}
+  minReadySeconds: {{ include "magnetar.minReadySeconds" $root }}
   {{- end }}
   selector:
     matchLabels:
-      {{- include "magnetar.selector" $component | nindent 6 }}
+      {{- include "magnetar.poolSelector" $component | nindent 6 }}
   template:
     metadata:
       {{- include "magnetar.podMetadata" $component | nindent 6 }}
@@ -43,7 +49,7 @@ spec:
       {{- include "magnetar.spread" $component | nindent 6 }}
       containers:
         - name: bookie
-          {{- include "magnetar.image" $ | nindent 10 }}
+          {{- include "magnetar.image" $root | nindent 10 }}
           args:
             - bookie
             {{- include "magnetar.argumentsWithSettings" (append $component $flags) | nindent 12 }}
@@ -70,5 +76,6 @@ spec:
       {{- end }}
   volumeClaimTemplates:
     {{- include "magnetar.claims" $component | nindent 4 }}
+{{- end }}
 {{- end }}
 {{- end }}

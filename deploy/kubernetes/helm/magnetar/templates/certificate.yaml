@@ -1,6 +1,6 @@
 {{- if and .Values.tls.enabled .Values.tls.issuerRef }}
 {{- $name := include "magnetar.name" . }}
-{{- $dnsNames := include "magnetar.serviceNames" . | fromJsonArray }}
+{{- $dnsNames := include "magnetar.allServiceNames" . | fromJsonArray }}
 {{- range ternary (list "broker" "bookie") (list "standalone") (eq .Values.mode "cluster") }}
   {{- $dnsNames = append $dnsNames (print "*." (include "magnetar.domain" (list $ .))) }}
 {{- end }}

@@ -119,22 +119,6 @@
 {{- end }}
 
 {{- if $isCluster }}
-  {{- $autoscaling := .Values.broker.autoscaling }}
-  {{- if and $autoscaling.enabled (gt (int $autoscaling.minReplicas) (int $autoscaling.maxReplicas)) }}
-    {{- fail "broker.autoscaling.minReplicas must not be greater than maxReplicas" }}
-  {{- end }}
-  {{- if and $autoscaling.enabled (not $autoscaling.load) (not (dig "requests" "cpu" "" (.Values.broker.resources | default dict))) }}
-    {{- fail "broker.autoscaling requires broker.resources.requests.cpu" }}
-  {{- end }}
-
-  {{- $ensemble := get .Values.broker.settings "ensemble" | default 3 | int }}
-  {{- if lt (int .Values.bookie.replicas) $ensemble }}
-    {{- fail (printf "bookie.replicas must be at least the ensemble size, which is %d; to run fewer bookies, lower ensemble, write-quorum and ack-quorum in broker.settings" $ensemble) }}
-  {{- end }}
-  {{- if and .Values.bookie.zonesAsRacks (not .Values.bookie.podsHaveZoneLabel) (semverCompare "<1.35.0-0" .Capabilities.KubeVersion.Version) }}
-    {{- fail "bookie.zonesAsRacks requires Kubernetes 1.35, which gives each pod its node's zone label; if something else does that, set bookie.podsHaveZoneLabel" }}
-  {{- end }}
-
   {{- if ne (empty $etcd.user) (empty $etcd.passwordSecretName) }}
     {{- fail "etcd.user and etcd.passwordSecretName must be set together" }}
   {{- end }}

@@ -46,7 +46,7 @@
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  {{- include "magnetar.metadata" (append $component $name) | nindent 2 }}
+  {{- include "magnetar.setMetadata" (append $component $etcd.replicas) | nindent 2 }}
 spec:
   serviceName: {{ $name }}
   replicas: {{ $etcd.replicas }}
@@ -88,7 +88,7 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
-          {{- /* A full member still serves reads and leases. The rollout would stop one that is not ready without waiting. */}}
+          {{- /* A full member still serves reads and leases. The controller would stop one that is not ready without waiting. */}}
           {{- include "magnetar.probes" (concat $component (list "metrics" "/health?exclude=NOSPACE" "/health?serializable=true&exclude=NOSPACE&exclude=CORRUPT")) | nindent 10 }}
           resources: {{ toJson $etcd.resources }}
           volumeMounts:

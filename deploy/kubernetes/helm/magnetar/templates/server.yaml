@@ -1,25 +1,31 @@
 {{- /* Runs the pods that serve clients: the brokers of a cluster, or a standalone. */ -}}
 {{- $role := include "magnetar.server" . }}
-{{- $component := list . $role }}
-{{- $name := include "magnetar.componentName" $component }}
 {{- $isCluster := eq .Values.mode "cluster" }}
 {{- $ports := include "magnetar.ports" . | fromJsonArray }}
 {{- $servicePorts := include "magnetar.servicePorts" . | fromJsonArray }}
+{{ include "magnetar.headlessService" (list . $role $servicePorts) }}
+
+{{- $pools := dict }}
+{{- include "magnetar.collectPools" (list . $role $pools) }}
+{{- range $root := $pools.all }}
+{{- $component := list $root $role }}
+{{- $replicas := "1" }}
+{{- if $isCluster }}{{ $replicas = include "magnetar.replicas" $component }}{{ end }}
 {{- $files := include "magnetar.files" $component | fromJson }}
 {{- $mounts := $files.mounts | default list }}
 
 {{- $flags := include "magnetar.commonFlags" $component | fromJson }}
-{{- $_ := set $flags "quic" .Values.listeners.quic }}
-{{- $_ := set $flags "otlp-endpoint" .Values.tracing.otlpEndpoint }}
-{{- $hasZone := and $isCluster .Values.bookie.zonesAsRacks }}
+{{- $_ := set $flags "quic" $root.Values.listeners.quic }}
+{{- $_ := set $flags "otlp-endpoint" $root.Values.tracing.otlpEndpoint }}
+{{- $hasZone := and $isCluster $root.Values.bookie.zonesAsRacks }}
 {{- if $hasZone }}{{ $_ := set $flags "rack" "/$(POD_ZONE)" }}{{ end }}
 {{- range $ports }}
   {{- if .flag }}{{ $_ := set $flags .flag .port }}{{ end }}
 {{- end }}
-{{- if not (include "magnetar.advertisesExternalHost" .) }}
+{{- if not (include "magnetar.advertisesExternalHost" $root) }}
   {{- $_ := set $flags "advertise" (include "magnetar.ownName" $component) }}
 {{- end }}
-{{- if .Values.external.enabled }}
+{{- if $root.Values.external.enabled }}
   {{- $_ := set $flags "config" "/etc/magnetar/external/$(POD_NAME).toml" }}
 {{- end }}
 {{- if not $isCluster }}
@@ -27,16 +33,15 @@
   {{- $_ := set $flags "data-dir" "/data/magnetar" }}
   {{- $mounts = prepend $mounts (dict "name" "data" "mountPath" "/data") }}
 {{- end }}
-{{ include "magnetar.headlessService" (append $component $servicePorts) }}
 ---
 # Clients inside Kubernetes use this Service in their service URL.
 apiVersion: v1
 kind: Service
 metadata:
-  {{- include "magnetar.metadata" (list . "clients" (include "magnetar.name" .)) | nindent 2 }}
+  {{- include "magnetar.metadata" (list $root "clients" (include "magnetar.serviceName" $root)) | nindent 2 }}
 spec:
   selector:
-    {{- include "magnetar.selector" $component | nindent 4 }}
+    {{- include "magnetar.poolSelector" $component | nindent 4 }}
   ports:
     {{- toYaml $servicePorts | nindent 4 }}
 {{- if $isCluster }}
@@ -48,20 +53,20 @@ spec:
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  {{- include "magnetar.metadata" (append $component $name) | nindent 2 }}
+  {{- include "magnetar.setMetadata" (append $component $replicas) | nindent 2 }}
 spec:
-  serviceName: {{ $name }}
-  {{- if not (and $isCluster $.Values.broker.autoscaling.enabled) }}
-  replicas: {{ include "magnetar.serversMax" $ }}
+  serviceName: {{ include "magnetar.componentName" $component }}
+  {{- with $replicas }}
+  replicas: {{ . }}
   {{- end }}
   podManagementPolicy: Parallel
   {{- with $strategy }}
   updateStrategy: {{ toJson . }}
-  minReadySeconds: {{ include "magnetar.minReadySeconds" $ }}
+  minReadySeconds: {{ include "magnetar.minReadySeconds" $root }}
   {{- end }}
   selector:
     matchLabels:
-      {{- include "magnetar.selector" $component | nindent 6 }}
+      {{- include "magnetar.poolSelector" $component | nindent 6 }}
   template:
     metadata:
       {{- include "magnetar.podMetadata" $component | nindent 6 }}
@@ -71,12 +76,12 @@ spec:
       {{- include "magnetar.podSettings" $component | nindent 6 }}
       {{- if $isCluster }}
       {{- include "magnetar.spread" $component | nindent 6 }}
-      {{- else if $.Values.standalone.affinity }}
-      affinity: {{ toJson $.Values.standalone.affinity }}
+      {{- else if $root.Values.standalone.affinity }}
+      affinity: {{ toJson $root.Values.standalone.affinity }}
       {{- end }}
       containers:
         - name: {{ $role }}
-          {{- include "magnetar.image" $ | nindent 10 }}
+          {{- include "magnetar.image" $root | nindent 10 }}
           args:
             - {{ $role }}
             {{- include "magnetar.argumentsWithSettings" (append $component $flags) | nindent 12 }}
@@ -91,7 +96,7 @@ spec:
             - {name: {{ .name }}, containerPort: {{ .port }}{{ with .protocol }}, protocol: {{ . }}{{ end }}}
             {{- end }}
           {{- include "magnetar.probes" (concat $component (list "http" "/status.html" "/status.html?alive=true")) | nindent 10 }}
-          resources: {{ toJson (get $.Values $role).resources }}
+          resources: {{ toJson (get $root.Values $role).resources }}
           {{- with $mounts }}
           volumeMounts:
             {{- toYaml . | nindent 12 }}
@@ -104,4 +109,5 @@ spec:
   volumeClaimTemplates:
     {{- include "magnetar.claims" $component | nindent 4 }}
   {{- end }}
+{{- end }}
 {{- end }}

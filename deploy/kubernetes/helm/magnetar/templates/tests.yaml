@@ -1,6 +1,6 @@
-{{- /* `helm test` waits until the rollout is complete, and then shows whether the upgrade is finalised. */ -}}
+{{- /* `helm test` waits until the controller has applied the values, and then shows whether the upgrade is finalised. */ -}}
 {{- $component := list . "test" }}
-{{- if include "magnetar.hasRollout" . }}
+{{- if include "magnetar.hasController" . }}
 apiVersion: v1
 kind: Pod
 metadata:
@@ -8,7 +8,7 @@ metadata:
   annotations: {helm.sh/hook: test, helm.sh/hook-weight: "1"}
 spec:
   restartPolicy: Never
-  {{- include "magnetar.rolloutPod" (list . (dict "wait" true)) | nindent 2 }}
+  {{- include "magnetar.controllerPod" (list . (dict "wait" true)) | nindent 2 }}
 {{- end }}
 {{- if include "magnetar.canShowUpgrade" . }}
 {{- $role := include "magnetar.server" . }}

@@ -1,15 +1,11 @@
-{{/* Returns the spec of a pod that runs `magnetar bookie rollout`. Takes (root, further flags). */}}
-{{- define "magnetar.rolloutPod" -}}
+{{/* Returns the spec of a pod that runs `magnetar controller`. Takes (root, further flags). */}}
+{{- define "magnetar.controllerPod" -}}
 {{- $root := first . -}}
-{{- $component := list $root "rollout" -}}
+{{- $component := list $root "controller" -}}
 {{- $own := $root.Values.rollout | default dict -}}
 {{- $files := include "magnetar.files" $component | fromJson -}}
 {{- $flags := merge (dict "log-format" $root.Values.logFormat) (last .) (include "magnetar.toolFlags" $root | fromJson) -}}
-{{- $_ := set $flags "bookies" (include "magnetar.componentName" (list $root "bookie")) -}}
-{{- $_ := set $flags "brokers" (include "magnetar.componentName" (list $root "broker")) -}}
-{{- if not $root.Values.etcd.endpoints -}}
-  {{- $_ := set $flags "etcd" (include "magnetar.componentName" (list $root "etcd")) -}}
-{{- end -}}
+{{- $_ := set $flags "selector" (print "magnetar.io/controller=" (include "magnetar.name" $root)) -}}
 {{- $container := include "magnetar.image" $root | fromYaml -}}
 {{- with $own.image }}{{ $_ := set $container "image" . }}{{ end -}}
 {{ include "magnetar.podSettings" $component }}
@@ -17,11 +13,10 @@
 affinity: {{ toJson . }}
 {{- end }}
 containers:
-  - name: rollout
+  - name: controller
     {{- toYaml $container | nindent 4 }}
     args:
-      - bookie
-      - rollout
+      - controller
       {{- include "magnetar.arguments" $flags | nindent 6 }}
     resources: {{ $own.resources | default dict | toJson }}
     {{- with $files.mounts }}

@@ -1,6 +1,6 @@
-{{- /* Runs the pod that restarts etcd, the bookies and the brokers after a change, whenever that is safe. */ -}}
-{{- if include "magnetar.hasRollout" . }}
-{{- $component := list . "rollout" }}
+{{- /* Runs the controller, which sizes the brokers and the bookies, keeps their volumes, and restarts pods after a change. */ -}}
+{{- if include "magnetar.hasController" . }}
+{{- $component := list . "controller" }}
 {{- $name := include "magnetar.componentName" $component }}
 {{- $metadata := include "magnetar.metadata" (append $component $name) }}
 apiVersion: v1
@@ -12,11 +12,14 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   {{- $metadata | nindent 2 }}
-# The pods cannot be listed by name, because their number can change without Helm.
+# The pods and the claims cannot be listed by name, because their number can change without Helm.
 rules:
-  - {apiGroups: [apps], resources: [statefulsets], verbs: [get]}
+  - {apiGroups: [apps], resources: [statefulsets], verbs: [get, list]}
+  - {apiGroups: [apps], resources: [statefulsets/scale], verbs: [get, patch, update]}
   - {apiGroups: [""], resources: [pods], verbs: [list, delete]}
   - {apiGroups: [""], resources: [pods/eviction], verbs: [create]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list, patch, delete]}
+  - {apiGroups: [""], resources: [events], verbs: [create]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -41,5 +44,5 @@ spec:
     metadata:
       {{- include "magnetar.podMetadata" $component | nindent 6 }}
     spec:
-      {{- include "magnetar.rolloutPod" (list . dict) | nindent 6 }}
+      {{- include "magnetar.controllerPod" (list . dict) | nindent 6 }}
 {{- end }}

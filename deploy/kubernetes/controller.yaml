@@ -1,46 +1,49 @@
-# Runs the pod that restarts etcd, the bookies and the brokers after a change, one at a time and only while all others are
-# ready. Without it, a change to their StatefulSets restarts nothing.
+# Runs the controller, which sizes the brokers and the bookies, keeps their volumes, and restarts pods safely after a change.
+# Without it, each layer has one pod, and a change to a StatefulSet restarts nothing.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: magnetar-rollout
-  labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: rollout}
+  name: magnetar-controller
+  labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: controller}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: magnetar-rollout
-  labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: rollout}
+  name: magnetar-controller
+  labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: controller}
 rules:
-  - {apiGroups: [apps], resources: [statefulsets], verbs: [get]}
+  - {apiGroups: [apps], resources: [statefulsets], verbs: [get, list]}
+  - {apiGroups: [apps], resources: [statefulsets/scale], verbs: [get, patch, update]}
   - {apiGroups: [""], resources: [pods], verbs: [list, delete]}
   - {apiGroups: [""], resources: [pods/eviction], verbs: [create]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list, patch, delete]}
+  - {apiGroups: [""], resources: [events], verbs: [create]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: magnetar-rollout
-  labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: rollout}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: magnetar-rollout}
+  name: magnetar-controller
+  labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: controller}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: magnetar-controller}
 subjects:
-  - {kind: ServiceAccount, name: magnetar-rollout}
+  - {kind: ServiceAccount, name: magnetar-controller}
 ---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: magnetar-rollout
-  labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: rollout}
+  name: magnetar-controller
+  labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: controller}
 spec:
   replicas: 1
   strategy: {type: Recreate}
   selector:
-    matchLabels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: rollout}
+    matchLabels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: controller}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: rollout}
+      labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: controller}
     spec:
       automountServiceAccountToken: true
-      serviceAccountName: magnetar-rollout
+      serviceAccountName: magnetar-controller
       enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
@@ -50,7 +53,7 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       containers:
-        - name: rollout
+        - name: controller
           image: magnetar:latest
           imagePullPolicy: IfNotPresent
           securityContext:
@@ -58,14 +61,10 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           args:
-            - bookie
-            - rollout
-            - --bookies=magnetar-bookie
-            - --brokers=magnetar-broker
+            - controller
             - --credentials=/etc/magnetar/credentials
-            # With an existing etcd, remove the next line and change the one after it.
-            - --etcd=etcd
             - --metadata=etcd:https://etcd-0.etcd.$(POD_NAMESPACE).svc.cluster.local:2379,https://etcd-1.etcd.$(POD_NAMESPACE).svc.cluster.local:2379,https://etcd-2.etcd.$(POD_NAMESPACE).svc.cluster.local:2379
+            - --selector=magnetar.io/controller=magnetar
           env:
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
