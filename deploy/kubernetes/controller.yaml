@@ -13,11 +13,10 @@ metadata:
   labels: {app.kubernetes.io/name: magnetar, app.kubernetes.io/component: controller}
 rules:
   - {apiGroups: [apps], resources: [statefulsets], verbs: [get, list]}
-  - {apiGroups: [apps], resources: [statefulsets/scale], verbs: [get, patch, update]}
+  - {apiGroups: [apps], resources: [statefulsets/scale], verbs: [patch]}
   - {apiGroups: [""], resources: [pods], verbs: [list, delete]}
   - {apiGroups: [""], resources: [pods/eviction], verbs: [create]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list, patch, delete]}
-  - {apiGroups: [""], resources: [events], verbs: [create]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -56,6 +56,16 @@ VALUE_SETS: dict[str, Object] = {
         "ingress": {"enabled": True, "host": "console.example.com", "tlsSecretName": "console"},
         "etcd": {"metricsFrom": [{"namespaceSelector": {"matchLabels": {"purpose": "monitoring"}}}]},
     },
+    "pools": {
+        "serviceMonitor": {"enabled": True},
+        "etcd": {"snapshots": {"enabled": True}},
+        "bookie": {"autoscaling": {"enabled": True, "diskPercent": 60}, "ledgers": {"sizeMax": "1Ti"}},
+        "pools": {
+            "gold": {"broker": {"replicas": 1}, "bookie": {"replicas": 3, "autoscaling": {"enabled": False}}},
+            "archive": {"bookie": {"ledgers": {"size": "500Gi"}}},
+        },
+    },
+    "no-controller": {"rollout": {"enabled": False}, "pools": {"gold": {"bookie": {"replicas": 3}}}},
     "secured-standalone": SECURED | {"mode": "standalone", "external": EXTERNAL},
     "secured": SECURED
     | {
@@ -88,7 +98,6 @@ VALUE_SETS: dict[str, Object] = {
         "bookie": {
             "affinity": AFFINITY,
             "livenessProbe": {"failureThreshold": 12},
-            "previousReplicas": 6,
             "journal": {"storageClass": "fast"},
             "nodeSelector": {"disks": "fast"},
             "tolerations": [{"key": "storage", "operator": "Exists"}],
@@ -151,3 +160,13 @@ def find(objects: list[Object], kind: str, name: str) -> Object:
 
 def matches(selector: dict[str, str], labels: dict[str, str]) -> bool:
     return selector.items() <= labels.items()
+
+
+def selects(selector: Object, labels: dict[str, str]) -> bool:
+    """Evaluates a label selector whose expressions all have the operator In."""
+    expressions = selector.get("matchExpressions", [])
+    return matches(selector["matchLabels"], labels) and all(labels.get(each["key"]) in each["values"] for each in expressions)
+
+
+def annotation(objects: list[Object], stateful_set: str, name: str) -> str:
+    return find(objects, "StatefulSet", stateful_set)["metadata"]["annotations"][f"magnetar.io/{name}"]

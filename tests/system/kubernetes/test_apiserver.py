@@ -3,6 +3,7 @@
 import json
 import pathlib
 import re
+import secrets
 import shutil
 import unittest
 
@@ -10,6 +11,7 @@ import yaml
 from apiserver import ApiServer
 from chart import (
     CHART,
+    EXTERNAL,
     NAMESPACE,
     SECURED,
     SMALL_CLUSTER,
@@ -18,12 +20,14 @@ from chart import (
     documented_values,
     find,
     of_kind,
+    parse,
     plain_manifests,
     render,
+    template,
 )
 from host import BINARY, full_run_only
 from pods import DOMAIN, Pods, pod_spec
-from release import deploy, installed_objects
+from release import deploy, installed_objects, run_helm
 from waiting import wait_for
 
 RBAC = "apis/rbac.authorization.k8s.io/v1"
@@ -122,29 +126,37 @@ class ApiServerTest(unittest.TestCase):
             self.assertIn(words, self.deploy("upgraded", values).stderr)
 
     @full_run_only
-    def test_a_larger_volume_is_accepted_and_the_notes_grow_its_claims(self):
-        self.assertNotIn("kubectl patch", self.install("grown", {}))
+    def test_a_larger_volume_is_accepted_and_the_notes_grow_its_claims_if_no_controller_does(self):
+        manual = {"rollout": {"enabled": False}}
+        self.assertNotIn("kubectl patch", self.install("grown", manual))
         claims = "/api/v1/namespaces/grown/persistentvolumeclaims"
         spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Ti"}}}
         already_grown = {"metadata": {"name": "ledgers-magnetar-bookie-1"}, "spec": spec}
         self.assertEqual(self.server.request("POST", claims, already_grown)[0], 201)
 
-        done = self.deploy("grown", {"bookie": {"ledgers": {"size": "1024Gi"}}, "etcd": {"storage": {"size": "9G"}}})
+        larger = {"bookie": {"ledgers": {"size": "1024Gi"}}, "etcd": {"storage": {"size": "9G"}}}
+        done = self.deploy("grown", manual | larger)
         self.assertEqual(done.returncode, 0, done.stderr)
         patches = re.findall(r"kubectl patch pvc --namespace grown (\S+) --patch '(.*)'", done.stdout)
         sizes = {name: json.loads(patch)["spec"]["resources"]["requests"]["storage"] for name, patch in patches}
         expected = {f"ledgers-magnetar-bookie-{index}": "1024Gi" for index in (0, 2, 3)}
         self.assertEqual(sizes, expected | {f"data-magnetar-etcd-{index}": "9G" for index in range(3)})
+
+        done = self.deploy("grown", larger)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        self.assertNotIn("kubectl patch", done.stdout)
         self.assertIn("cannot shrink", self.deploy("grown", {"bookie": {"journal": {"size": "10G"}}}).stderr)
 
     @full_run_only
     def test_a_release_whose_chart_had_no_rollout_pod_is_upgraded_with_its_values(self):
         earlier = pathlib.Path(shutil.copytree(CHART, self.server.folder / "earlier"))
         values = yaml.safe_load((earlier / "values.yaml").read_text())
-        for added in ("rollout", "ingress", "serviceAccount", "credentials"):
+        for added in ("rollout", "ingress", "serviceAccount", "credentials", "pools"):
             del values[added]
         values["insecure"] = True
         del values["external"]["extraListeners"], values["broker"]["affinity"], values["broker"]["livenessProbe"]
+        del values["bookie"]["autoscaling"], values["bookie"]["drained"], values["etcd"]["snapshots"]
+        values["bookie"]["previousReplicas"] = 0
         (earlier / "values.yaml").write_text(json.dumps(values))
         names = earlier / "templates/_names.tpl"
         names.write_text(names.read_text().replace('dig "enabled" true', 'dig "enabled" false'))
@@ -224,12 +236,12 @@ class ReleaseTest(unittest.TestCase):
         job = self.apply_account()
         pods = self.enterContext(Pods([], SERVER))
         account = SERVER.service_account(NAMESPACE, "magnetar-credentials")
-        secrets = f"/api/v1/namespaces/{NAMESPACE}/secrets"
+        path = f"/api/v1/namespaces/{NAMESPACE}/secrets"
         token = (account / "token").read_text()
-        self.assertEqual(SERVER.request("POST", secrets, {"metadata": {"name": "other"}}, token)[0], 403)
-        self.assertEqual(SERVER.request("GET", secrets, None, token)[0], 403)
+        self.assertEqual(SERVER.request("POST", path, {"metadata": {"name": "other"}}, token)[0], 403)
+        self.assertEqual(SERVER.request("GET", path, None, token)[0], 403)
 
-        self.assertEqual(SERVER.request("POST", secrets, {"metadata": {"name": "magnetar-etcd-credentials"}})[0], 201)
+        self.assertEqual(SERVER.request("POST", path, {"metadata": {"name": "magnetar-etcd-credentials"}})[0], 201)
         self.assertIn("was not written by `magnetar credentials`", pods.run_job(job).stdout)
         self.assertCountEqual(self.secrets(), ["etcd"])
 
@@ -295,43 +307,146 @@ class ReleaseTest(unittest.TestCase):
         consume = [BINARY, *f"client consume orders -s billing -n 1 {admin}".split()]
         wait_for(lambda: "kept" in pods.attempt(*consume).stdout, lambda: pods.attempt(*consume).stderr)
 
-    def test_a_bookie_is_drained_before_it_stops_and_forgotten_afterwards(self):
-        # Each message has one replica, so a bookie that stopped without a drain would take messages with it.
-        values = {
-            "etcd": {"replicas": 1},
-            "broker": {"replicas": 1, "settings": {"ensemble": 1, "write-quorum": 1, "ack-quorum": 1}},
-            "bookie": {"replicas": 2, "settings": {"open-ledger-grace": 1}},
-        }
+    @full_run_only
+    def test_a_tenant_uses_the_servers_of_its_pool_with_the_generated_credentials(self):
+        values = SMALL_CLUSTER | {"broker": SMALL_CLUSTER["broker"] | {"replicas": 1}}
         self.deploy(values)
+        self.deploy(values | {"pools": {"gold": {"broker": {}, "bookie": {}}}})
+        self.addCleanup(SERVER.request, "DELETE", f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/magnetar-bookie-gold")
         pods = self.enterContext(Pods(installed_objects(SERVER), SERVER))
-        # The bookie that will be removed is the only one while the message is published.
-        remaining = pods.pods.pop("magnetar-bookie-0")
         pods.start()
         admin = f"--credentials {pods.secret('magnetar-admin-credentials')}"
+        for layer in ("broker", "bookie"):
+            pods.magnetar(f"admin tenants set-{layer}-pool public --pool gold {admin}")
         pods.magnetar(f"admin topics create-subscription orders -s billing {admin}")
-        pods.magnetar(f"client produce orders -m kept {admin}")
-        remaining.process = pods.launch(remaining, remaining.spec["containers"][0])
-        wait_for(lambda: pods.is_ready(remaining), lambda: pods.log(remaining.name))
-
-        bookies_during = {}
-
-        def run_job(job):
-            name = job["metadata"]["name"]
-            bookies = SERVER.get(f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/magnetar-bookie")
-            bookies_during[name] = bookies["spec"]["replicas"]
-            if name == "magnetar-bookie-forget":
-                self.assertNotEqual(pods.run_job(job).returncode, 0, "a running bookie must not be forgotten")
-                removed = pods.pods["magnetar-bookie-1"].process
-                removed.terminate()
-                removed.wait(TIMEOUT)
-            done = pods.run_job(job)
-            self.assertEqual(done.returncode, 0, done.stdout)
-
-        values["bookie"]["replicas"] = 1
-        self.assertIn("journal-magnetar-bookie-1 ledgers-magnetar-bookie-1", self.deploy(values, run_job=run_job))
-        self.assertEqual(bookies_during, {"magnetar-bookie-drain": 2, "magnetar-bookie-forget": 1})
-        self.assertIn("is forgotten", pods.log("magnetar-bookie-forget"))
-
-        # Unloading empties the broker's cache, so the message must come from the remaining bookie.
-        pods.magnetar(f"admin topics unload orders {admin}")
+        pods.magnetar(f"client produce orders -m kept --service-url pulsar+ssl://magnetar-broker-gold:6651 {admin}")
         self.assertIn("kept", pods.magnetar(f"client consume orders -s billing -n 1 {admin}"))
+
+
+class SizeTest(unittest.TestCase):
+    """Checks that only the controller lowers the number of bookies. The tests change that number in its place."""
+
+    def setUp(self):
+        self.namespace = f"sizes-{secrets.token_hex(4)}"
+        self.sets = f"/apis/apps/v1/namespaces/{self.namespace}/statefulsets"
+        SERVER.restricted_namespace(self.namespace)
+
+    def attempt(self, values, *flags):
+        return deploy(SERVER, {"insecure": True} | values, *flags, namespace=self.namespace)
+
+    def deploy(self, values, *flags):
+        done = self.attempt(values, *flags)
+        self.assertEqual(done.returncode, 0, done.stderr)
+
+    def install_with_rendered_sizes(self, flag):
+        """Installs five bookies with spec.replicas in the manifest, as the chart of 0.3.0 does."""
+        self.deploy({"bookie": {"replicas": 5}, "rollout": {"enabled": False}}, flag)
+
+    def run_job(self, job):
+        with Pods([], SERVER) as pods:
+            return pods.run_job(job)
+
+    def roll_back(self, revision):
+        return run_helm(SERVER, ["rollback", "magnetar", str(revision)], None, self.namespace)
+
+    def bookies(self, name="magnetar-bookie"):
+        return SERVER.get(f"{self.sets}/{name}")["spec"]["replicas"]
+
+    def scale(self, count, name="magnetar-bookie"):
+        path = f"{self.sets}/{name}/scale?fieldManager=magnetar-controller"
+        status, text = SERVER.request("PATCH", path, {"spec": {"replicas": count}})
+        self.assertEqual(status, 200, text)
+
+    def test_neither_an_upgrade_nor_a_rollback_changes_the_size(self):
+        self.deploy({"bookie": {"replicas": 6}}, "--server-side=false")
+        self.scale(6)
+        self.deploy({"bookie": {"replicas": 3}})
+        self.assertEqual(self.bookies(), 6)
+        self.scale(7)
+        self.assertEqual(self.roll_back(1).returncode, 0)
+        self.assertEqual(self.bookies(), 7)
+
+    @full_run_only
+    def test_server_side_apply_hands_the_size_over_to_the_controller(self):
+        self.install_with_rendered_sizes("--server-side=true")
+        for _ in range(2):
+            self.deploy({"bookie": {"replicas": 3}})
+            self.assertEqual(self.bookies(), 5)
+        self.scale(6)
+        self.deploy({"bookie": {"replicas": 3}})
+        self.deploy({"bookie": {"replicas": 4}})
+        self.assertEqual(self.bookies(), 6)
+        self.scale(7)
+        self.assertEqual(self.roll_back(4).returncode, 0)
+        for revision in (1, 2):
+            self.assertIn("conflict", self.roll_back(revision).stderr)
+        self.deploy({})
+        self.assertEqual(self.bookies(), 7)
+
+    @full_run_only
+    def test_a_client_side_merge_keeps_the_live_size_and_refuses_a_rollback_to_a_smaller_one(self):
+        self.install_with_rendered_sizes("--server-side=false")
+        self.deploy({"bookie": {"replicas": 3}})
+        self.assertEqual(self.bookies(), 5)
+        self.scale(6)
+        for _ in range(2):
+            self.deploy({"bookie": {"replicas": 3}})
+            self.assertEqual(self.bookies(), 6)
+        self.assertEqual(self.roll_back(3).returncode, 0)
+        self.assertIn("magnetar-take-over", self.roll_back(2).stderr)
+        pending = f"/api/v1/namespaces/{self.namespace}/secrets?labelSelector=status=pending-rollback"
+        self.assertEqual(SERVER.request("DELETE", pending)[0], 200)
+        self.deploy({"bookie": {"replicas": 3}})
+        self.assertEqual(self.bookies(), 6)
+
+    @full_run_only
+    def test_a_tool_that_uses_helm_template_hands_the_size_over_in_a_hook(self):
+        earlier = find(render({"rollout": {"enabled": False}}), "StatefulSet", "magnetar-bookie")
+        last_applied = "kubectl.kubernetes.io/last-applied-configuration"
+        earlier["metadata"] |= {"namespace": self.namespace, "annotations": {last_applied: json.dumps(earlier)}}
+        self.assertEqual(SERVER.request("POST", self.sets, earlier)[0], 201)
+        hooks = parse(template({}, "--show-only=templates/take-over.yaml", f"--namespace={self.namespace}").stdout)
+        for kind, group in [("ServiceAccount", "api/v1"), ("Role", RBAC), ("RoleBinding", RBAC)]:
+            path = f"/{group}/namespaces/{self.namespace}/{kind.lower()}s"
+            self.assertEqual(SERVER.request("POST", path, find(hooks, kind, "magnetar-take-over"))[0], 201)
+        for _ in range(2):
+            done = self.run_job(find(hooks, "Job", "magnetar-take-over"))
+            self.assertEqual(done.returncode, 0, done.stdout)
+        metadata = SERVER.get(f"{self.sets}/magnetar-bookie")["metadata"]
+        self.assertNotIn("replicas", json.loads(metadata["annotations"][last_applied])["spec"])
+        self.assertIn("magnetar-controller", [each["manager"] for each in metadata["managedFields"]])
+        self.assertEqual(self.bookies(), 4)
+
+    @full_run_only
+    def test_a_pool_keeps_its_bookies_until_it_is_empty(self):
+        self.deploy({})
+        self.deploy({"pools": {"gold": {"bookie": {"replicas": 3}}}})
+        self.scale(3, "magnetar-bookie-gold")
+        self.assertIn("the pool gold still has bookies", self.attempt({}).stderr)
+        self.assertEqual(self.roll_back(1).returncode, 0)
+        self.deploy({"pools": {"gold": {"bookie": {"replicas": 0}}}})
+        self.assertEqual(self.bookies("magnetar-bookie-gold"), 3)
+        self.scale(0, "magnetar-bookie-gold")
+        self.deploy({})
+        for values in ({"mode": "standalone"}, {"fullnameOverride": "other"}):
+            self.assertIn("would stop all bookies", self.attempt(values).stderr)
+
+    @full_run_only
+    def test_a_broker_keeps_its_external_service_until_the_controller_has_removed_it(self):
+        values = {"external": EXTERNAL | {"allowInsecure": True}}
+        service = f"/api/v1/namespaces/{self.namespace}/services/magnetar-external-2"
+        self.deploy(values | {"broker": {"replicas": 3}})
+        for running in (3, 2):
+            self.scale(running, "magnetar-broker")
+            self.deploy(values | {"broker": {"replicas": 2}})
+            self.assertEqual(SERVER.get(service) is not None, running == 3)
+
+    @full_run_only
+    def test_without_the_controller_only_bookies_that_are_confirmed_as_drained_are_removed(self):
+        values = {"rollout": {"enabled": False}}
+        self.deploy(values | {"bookie": {"replicas": 5}})
+        values["bookie"] = {"replicas": 3, "drained": ["magnetar-bookie-4"]}
+        self.assertIn("would stop magnetar-bookie-3", self.attempt(values).stderr)
+        values["bookie"]["drained"].append("magnetar-bookie-3")
+        self.deploy(values)
+        self.assertEqual(self.bookies(), 3)

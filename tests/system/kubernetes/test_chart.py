@@ -13,17 +13,20 @@ from chart import (
     ROOT,
     SECURED,
     VALUE_SETS,
+    annotation,
     find,
     helm,
     matches,
     of_kind,
     plain_manifests,
     render,
+    selects,
     template,
 )
 
 TLS = {"tls": SECURED["tls"]}
 INSECURE = {"insecure": True}
+NO_CONTROLLER = {"rollout": {"enabled": False}}
 OPEN = EXTERNAL | {"allowInsecure": True}
 # Each mistake, with words that its error must contain.
 MISTAKES = [
@@ -40,6 +43,19 @@ MISTAKES = [
     ({"bookie": {"settings": {"journal-dir": "/tmp"}}}, "the chart sets --journal-dir"),
     ({"broker": {"autoscaling": {"enabled": True, "minReplicas": 7}}}, "greater than maxReplicas"),
     ({"broker": {"autoscaling": {"enabled": True}, "resources": {"requests": None}}}, "requests.cpu"),
+    ({"broker": {"replicas": 0}}, "broker.replicas must be at least 1"),
+    ({"bookie": {"autoscaling": {"enabled": True, "minReplicas": 2}}}, "minReplicas must be at least the ensemble size"),
+    ({"bookie": {"ledgers": {"sizeMax": "50Gi"}}}, "must not be less than its size"),
+    (NO_CONTROLLER | {"broker": {"autoscaling": {"enabled": True}}}, "broker.autoscaling requires the controller"),
+    (NO_CONTROLLER | {"bookie": {"previousReplicas": 5}}, "would stop magnetar-bookie-4"),
+    (NO_CONTROLLER | {"bookie": {"drained": ["magnetar-bookie-3"]}}, "remove it from the list"),
+    ({"pools": {"default": {}}}, "default"),
+    ({"pools": {"gold": {"bookie": {"replica": 3}}}}, "replica"),
+    ({"pools": {"gold": {"bookie": {"replicas": 2}}}}, "pools.gold.bookie.replicas must be at least the ensemble size"),
+    ({"pools": {"g" * 40: {"broker": {}}}}, "at most 52"),
+    ({"pools": {"gold": {"broker": {}}}, "external": EXTERNAL}, "cannot be combined with external.enabled"),
+    ({"pools": {"gold": {"broker": {}}}, "mode": "standalone"}, "pools requires mode cluster"),
+    ({"etcd": {"snapshots": {"enabled": True}}, "mode": "standalone"}, "only to the chart's own etcd"),
     ({"tls": {"enabled": True}}, "exactly one of tls.secretName and tls.issuerRef"),
     ({"tls": {"secretName": "certificate"}}, "no effect without tls.enabled"),
     (INSECURE | {"listeners": {"quic": True}}, "listeners.quic requires tls.enabled"),
@@ -83,9 +99,17 @@ def comparable(objects):
             return [clean(item) for item in value]
         if not isinstance(value, dict):
             return value
+        # The manifests have no pools.
+        if "matchExpressions" in value:
+            value = {"matchLabels": value["matchLabels"] | {"app.kubernetes.io/name": "magnetar"}}
+            return clean(value)
+        if value.get("clusterIP"):
+            value["selector"].setdefault("app.kubernetes.io/name", "magnetar")
         if value.get("app.kubernetes.io/component") == "etcd":
-            return {"app.kubernetes.io/name": "etcd"}
-        ignored = {"namespace", "app.kubernetes.io/instance", "app.kubernetes.io/managed-by", "helm.sh/chart"}
+            value = value | {"app.kubernetes.io/name": "etcd"}
+            del value["app.kubernetes.io/component"]
+        ignored = {"namespace", "magnetar.io/replicas-omitted"}
+        ignored |= {"app.kubernetes.io/instance", "app.kubernetes.io/managed-by", "helm.sh/chart"}
         if "helm.sh/hook" in value.get("annotations", {}):
             ignored.add("annotations")
         # Only the manifests need a variable for the name of their namespace.
@@ -94,7 +118,7 @@ def comparable(objects):
         return {key: clean(item) for key, item in value.items() if key not in ignored and item != []}
 
     text = re.sub("magnetar-etcd(?!-credentials)", "etcd", json.dumps(objects)).replace("$(POD_NAMESPACE)", NAMESPACE)
-    objects = clean(json.loads(text))
+    objects = clean(json.loads(text.replace("{namespace}", NAMESPACE)))
     for stateful_set in of_kind(objects, "StatefulSet"):
         (container,) = stateful_set["spec"]["template"]["spec"]["containers"]
         container.get("args", container.get("command")).sort()
@@ -123,7 +147,8 @@ class ChartTest(unittest.TestCase):
                 self.assertIn(words, done.stderr.replace("/", "."))
 
     def test_the_plain_manifests_agree_with_the_default_values(self):
-        chart = comparable([each for each in self.rendered["default"] if each["kind"] != "Pod"])
+        objects = [each for each in self.rendered["default"] if each["metadata"]["name"] != "magnetar-take-over"]
+        chart = comparable([each for each in objects if each["kind"] != "Pod"])
         plain = comparable(plain_manifests())
         # The manifests' etcd has a label of its own, which the policy must admit as well.
         peers = chart["NetworkPolicy", "etcd"]["spec"]["ingress"][0]["from"]
@@ -148,7 +173,7 @@ class ChartTest(unittest.TestCase):
 
     def test_one_value_turns_the_credentials_off(self):
         objects = render(INSECURE)
-        self.assertNotRegex(json.dumps(objects), "(?i)credentials|https|tls")
+        self.assertNotRegex(json.dumps(objects), "(?i)credentials|https|(?<!t)tls")
         self.assertEqual([each["metadata"]["name"] for each in of_kind(objects, "NetworkPolicy")], ["magnetar-etcd"])
 
     def test_other_pods_reach_only_the_bookies_http_port_and_the_chosen_ones_etcds_metrics(self):
@@ -193,10 +218,9 @@ class ChartTest(unittest.TestCase):
         metadata = {"name": "MAGNETAR_BROKER_METADATA", "value": "etcd:https://a:2379,https://b:2379"}
         self.assertIn(metadata, container["env"])
 
-    def test_each_broker_that_the_autoscaler_can_add_has_an_external_service(self):
+    def test_each_broker_that_the_controller_can_add_has_an_external_service(self):
         objects = self.rendered["secured"]
-        self.assertNotIn("replicas", find(objects, "StatefulSet", "magnetar-broker")["spec"])
-        for index in range(find(objects, "HorizontalPodAutoscaler", "magnetar-broker")["spec"]["maxReplicas"]):
+        for index in range(json.loads(annotation(objects, "magnetar-broker", "sizing"))["max"]):
             selector = find(objects, "Service", f"magnetar-external-{index}")["spec"]["selector"]
             self.assertEqual(selector["statefulset.kubernetes.io/pod-name"], f"magnetar-broker-{index}")
             self.assertIn(f"magnetar-broker-{index}.toml", find(objects, "ConfigMap", "magnetar-external")["data"])
@@ -238,8 +262,8 @@ class ChartTest(unittest.TestCase):
         standalone = render({"mode": "standalone", "standalone": {"affinity": AFFINITY}})
         self.assertEqual(pod_template(standalone, "magnetar-standalone")["spec"]["affinity"], AFFINITY)
 
-    def test_the_rollout_pod_tolerates_the_nodes_of_the_brokers(self):
-        spec = find(self.rendered["customised"], "Deployment", "magnetar-rollout")["spec"]["template"]["spec"]
+    def test_the_controller_tolerates_the_nodes_of_the_brokers(self):
+        spec = find(self.rendered["customised"], "Deployment", "magnetar-controller")["spec"]["template"]["spec"]
         self.assertEqual(spec["tolerations"], VALUE_SETS["customised"]["broker"]["tolerations"])
 
     def test_only_the_brokers_get_the_cloud_role(self):
@@ -263,20 +287,78 @@ class ChartTest(unittest.TestCase):
         for value, seconds in ((90, 90), (None, 35)):
             self.assertEqual(waits(render({"rollout": {"minReadySeconds": value}})), [seconds] * 3)
 
-    def test_previous_replicas_names_the_bookies_to_remove_without_a_cluster(self):
-        self.assertEqual(of_kind(render(INSECURE), "Job"), [])
-        for tool in ("drain", "forget"):
-            job = find(self.rendered["customised"], "Job", f"magnetar-bookie-{tool}")
-            bookies = [container["args"][2] for container in job["spec"]["template"]["spec"]["containers"]]
-            self.assertEqual([bookie.split(".")[0] for bookie in bookies], ["magnetar-bookie-4", "magnetar-bookie-5"])
+    def test_the_values_become_the_limits_of_the_controller(self):
+        def limits(values, name):
+            objects = render(values)
+            self.assertNotIn("replicas", find(objects, "StatefulSet", name)["spec"])
+            return json.loads(annotation(objects, name, "sizing"))
+
+        self.assertEqual(limits({"bookie": {"replicas": 5}}, "magnetar-bookie"), {"min": 5, "max": 5})
+        automatic = {"min": 2, "max": 6, "growAfterSeconds": 60, "shrinkAfterSeconds": 600}
+        for cpu, targets, load in [("1", {}, 35), ("500m", {"cpuPercent": 50}, 12.5), (4, {}, 140), ("1", {"load": 20}, 20)]:
+            broker = {"autoscaling": {"enabled": True} | targets, "resources": {"requests": {"cpu": cpu}}}
+            self.assertEqual(limits({"broker": broker}, "magnetar-broker"), automatic | {"load": load})
+
+    def test_without_the_controller_the_sizes_are_rendered(self):
+        objects = self.rendered["no-controller"]
+        self.assertEqual(of_kind(objects, "Deployment"), [])
+        sizes = {each["metadata"]["name"]: each["spec"]["replicas"] for each in of_kind(objects, "StatefulSet")}
+        self.assertEqual(sizes, {"magnetar-etcd": 3, "magnetar-bookie": 4, "magnetar-bookie-gold": 3, "magnetar-broker": 2})
+
+    def test_a_volume_grows_without_a_change_of_the_claim_template(self):
+        objects = render({"bookie": {"ledgers": {"size": "200Gi", "initialSize": "100Gi"}}})
+        self.assertEqual(json.loads(annotation(objects, "magnetar-bookie", "volumes"))["ledgers"], "200Gi")
+        before = find(self.rendered["default"], "StatefulSet", "magnetar-bookie")
+        self.assertEqual(find(objects, "StatefulSet", "magnetar-bookie")["spec"], before["spec"])
+
+    def test_a_pool_overrides_the_values_of_the_default_pool(self):
+        objects = self.rendered["pools"]
+        self.assertEqual(json.loads(annotation(objects, "magnetar-bookie-gold", "sizing")), {"min": 3, "max": 3})
+        self.assertEqual(json.loads(annotation(objects, "magnetar-bookie-archive", "sizing"))["diskPercent"], 60)
+        for name, size in [("magnetar-bookie", "100Gi"), ("magnetar-bookie-archive", "500Gi"), ("magnetar-bookie-gold", "100Gi")]:
+            self.assertEqual(json.loads(annotation(objects, name, "volumes"))["ledgers"], size)
+        for name in ("magnetar-broker", "magnetar-bookie"):
+            self.assertCountEqual(arguments(objects, f"{name}-gold"), [*arguments(objects, name), "--pool=gold"])
+
+    def test_a_new_pool_restarts_no_other_pod(self):
+        for values in ({}, INSECURE):
+            before = render(values)
+            after = render(values | {"pools": VALUE_SETS["pools"]["pools"]})
+            for each in of_kind(before, "StatefulSet"):
+                self.assertEqual(find(after, "StatefulSet", each["metadata"]["name"]), each)
+
+    def test_each_pod_has_one_owner_one_budget_and_a_name(self):
+        objects = self.rendered["pools"]
+        for stateful_set in of_kind(objects, "StatefulSet"):
+            name = stateful_set["metadata"]["name"]
+            labels = stateful_set["spec"]["template"]["metadata"]["labels"]
+            for kind in ("StatefulSet", "PodDisruptionBudget"):
+                found = [each["metadata"]["name"] for each in of_kind(objects, kind) if selects(each["spec"]["selector"], labels)]
+                self.assertEqual(found, [name])
+            services = {each["metadata"]["name"] for each in of_kind(objects, "Service") if matches(each["spec"]["selector"], labels)}
+            clients = {"magnetar-broker": {"magnetar"}, "magnetar-broker-gold": {"magnetar-broker-gold"}}.get(name, set())
+            self.assertEqual(services, {stateful_set["spec"]["serviceName"]} | clients)
+            if "bookie" in name:
+                self.assertTrue(selects(find(objects, "NetworkPolicy", "magnetar-bookie")["spec"]["podSelector"], labels))
+
+    def test_a_tool_that_prunes_keeps_the_bookies_of_a_dropped_pool_reachable(self):
+        bookies = find(self.rendered["pools"], "StatefulSet", "magnetar-bookie-gold")
+        self.assertEqual(bookies["metadata"]["annotations"]["argocd.argoproj.io/sync-options"], "Prune=false")
+        service = find(self.rendered["default"], "Service", bookies["spec"]["serviceName"])
+        self.assertTrue(matches(service["spec"]["selector"], bookies["spec"]["template"]["metadata"]["labels"]))
+
+    def test_each_schedule_of_snapshots_has_one_file(self):
+        jobs = [each for each in of_kind(self.rendered["pools"], "CronJob") if "snapshot" in each["metadata"]["name"]]
+        commands = [job["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"][0]["command"] for job in jobs]
+        self.assertEqual([command[3] for command in commands], [f"/snapshots/snapshot-{index}.db" for index in range(3)])
 
     def test_every_pod_of_the_release_passes_the_network_policies(self):
-        objects = render({"bookie": {"previousReplicas": 5}})
+        objects = self.rendered["pools"]
         for name in ("magnetar-etcd", "magnetar-bookie"):
             (peer,) = find(objects, "NetworkPolicy", name)["spec"]["ingress"][0]["from"]
-            for workload in of_kind(objects, "StatefulSet", "Deployment", "Job"):
-                labels = workload["spec"]["template"]["metadata"]["labels"]
-                self.assertTrue(matches(peer["podSelector"]["matchLabels"], labels), labels)
+            for workload in of_kind(objects, "StatefulSet", "Deployment", "Job", "CronJob"):
+                labels = workload["spec"].get("jobTemplate", workload)["spec"]["template"]["metadata"]["labels"]
+                self.assertTrue(selects(peer["podSelector"], labels), labels)
 
     def test_the_alerts_match_the_job_names_of_the_service_monitors(self):
         pattern = re.search(r'up\{job=~"(.*?)"', (ROOT / "deploy/monitoring/alerts.yaml").read_text())[1]

@@ -42,13 +42,15 @@ labels:
 {{- ternary "broker" "standalone" (eq .Values.mode "cluster") -}}
 {{- end -}}
 
-{{/* Returns the largest number of pods that can serve clients. */}}
+{{/* Returns the largest number of pods that can serve clients, including brokers that the controller has yet to remove. */}}
 {{- define "magnetar.serversMax" -}}
-{{- $broker := .Values.broker -}}
+{{- $brokers := list . "broker" -}}
 {{- if eq .Values.mode "standalone" -}}
 1
 {{- else -}}
-{{- ternary $broker.autoscaling.maxReplicas $broker.replicas $broker.autoscaling.enabled -}}
+  {{- $count := (include "magnetar.limits" $brokers | fromJson).max | int -}}
+  {{- if include "magnetar.hasController" . }}{{ $count = max $count (include "magnetar.liveReplicas" $brokers) }}{{ end -}}
+  {{- $count -}}
 {{- end -}}
 {{- end -}}
 

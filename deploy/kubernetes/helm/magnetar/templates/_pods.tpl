@@ -149,6 +149,17 @@ startupProbe: {{ dict "httpGet" $request "periodSeconds" 2 "timeoutSeconds" 5 "f
 {{- dig "minReadySeconds" 35 (.Values.rollout | default dict) | int -}}
 {{- end -}}
 
+{{/* Returns a non-empty text if Helm changes a component's existing StatefulSet with server-side apply. */}}
+{{- define "magnetar.usesServerSideApply" -}}
+{{- $root := first . -}}
+{{- $installed := lookup "apps/v1" "StatefulSet" $root.Release.Namespace (include "magnetar.setName" .) -}}
+{{- if not (hasPrefix "v3." $root.Capabilities.HelmVersion.Version) -}}
+  {{- range dig "metadata" "managedFields" list $installed -}}
+    {{- if and (eq .operation "Apply") (dig "fieldsV1" "f:spec" "f:template" "" .) }}true{{ end -}}
+  {{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{/*
 Returns the update strategies with which a component's StatefulSet is applied, one after the other.
 With OnDelete, the controller deletes each outdated pod when that is safe.
@@ -162,11 +173,7 @@ removes only fields that it has set before, so such a StatefulSet is first appli
 {{- if include "magnetar.hasController" $root -}}
   {{- $strategies = list (dict "type" "OnDelete" "rollingUpdate" nil) -}}
   {{- $installed := lookup "apps/v1" "StatefulSet" $root.Release.Namespace (include "magnetar.setName" .) -}}
-  {{- $usesServerSideApply := false -}}
-  {{- range dig "metadata" "managedFields" list $installed -}}
-    {{- if and (eq .operation "Apply") (not .subresource) }}{{ $usesServerSideApply = true }}{{ end -}}
-  {{- end -}}
-  {{- if and $usesServerSideApply (dig "spec" "updateStrategy" "rollingUpdate" dict $installed) -}}
+  {{- if and (include "magnetar.usesServerSideApply" .) (dig "spec" "updateStrategy" "rollingUpdate" dict $installed) -}}
     {{- $strategies = prepend $strategies (dict "type" "RollingUpdate" "rollingUpdate" (dict "partition" 100000)) -}}
   {{- end -}}
 {{- end -}}

@@ -56,14 +56,11 @@ no owners, so there it never ends. take-over.yaml covers rollbacks of such a rel
 {{- else -}}
   {{- $installed := lookup "apps/v1" "StatefulSet" $root.Release.Namespace (include "magnetar.setName" .) -}}
   {{- $wasOmitted := dig "metadata" "annotations" "magnetar.io/replicas-omitted" "" $installed -}}
-  {{- $isApplied := false -}}
   {{- $isClaimed := false -}}
   {{- range dig "metadata" "managedFields" list $installed -}}
-    {{- if and (ne .manager "magnetar-controller") (eq .operation "Apply") (dig "fieldsV1" "f:spec" "f:template" "" .) }}{{ $isApplied = true }}{{ end -}}
     {{- if and (eq .manager "magnetar-controller") (hasKey (dig "fieldsV1" "f:spec" dict .) "f:replicas") }}{{ $isClaimed = true }}{{ end -}}
   {{- end -}}
-  {{- $usesServerSideApply := and $isApplied (not (hasPrefix "v3." $root.Capabilities.HelmVersion.Version)) -}}
-  {{- if not (or $wasOmitted (and $usesServerSideApply $isClaimed)) -}}
+  {{- if not (or $wasOmitted (and $isClaimed (include "magnetar.usesServerSideApply" .))) -}}
     {{- $live := include "magnetar.liveReplicas" . -}}
     {{- if or $installed (ne $live "0") }}{{ $live }}{{ end -}}
   {{- end -}}

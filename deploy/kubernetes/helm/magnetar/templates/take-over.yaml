@@ -5,6 +5,7 @@ A tool that uses `helm template` always renders an installation, and runs the ho
 have had spec.replicas, so the Job takes that field away from it. Helm itself never runs this variant.
 
 A revision that repeats the live size would restore that size in a rollback. The Job fails if that would stop a bookie.
+Server-side apply needs no such Job, because it reports a conflict with the controller.
 */ -}}
 {{- if include "magnetar.hasController" . }}
 {{- $names := list }}
@@ -17,7 +18,7 @@ A revision that repeats the live size would restore that size in a rollback. The
     {{- $name := include "magnetar.setName" (list . $role) }}
     {{- $replicas := include "magnetar.replicas" (list . $role) }}
     {{- $names = append $names $name }}
-    {{- if and $replicas (eq $role "bookie") }}
+    {{- if and $replicas (eq $role "bookie") (not (include "magnetar.usesServerSideApply" (list . $role))) }}
       {{- $flags = append $flags (printf "--take-over=%s=%s" $name $replicas) }}
       {{- $events = append $events "pre-rollback" | uniq }}
     {{- else if $.Release.IsInstall }}
