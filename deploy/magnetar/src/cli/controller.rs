@@ -18,8 +18,7 @@ pub(crate) struct Args {
     /// annotation magnetar.io/role
     #[arg(long, value_name = "LABELS", required_unless_present = "take_over")]
     selector: Option<String>,
-    /// Change nothing, and exit with 0 once every pod is up to date and ready, every pool is within its limits, and no
-    /// removed bookie has left a volume
+    /// Change nothing, and exit with 0 once every pod is up to date and ready, and every pool is within its limits
     #[arg(long)]
     wait: bool,
     /// Only become an owner of this StatefulSet's spec.replicas, so that a manifest can drop the field, and exit; with

@@ -171,12 +171,13 @@ fn why_unfinished(sets: &[Set]) -> Result<Option<String>> {
 }
 
 fn why_unsettled(group: &Group) -> Option<String> {
-    if let Some(server) = group.servers.iter().find(|server| server.state != State::Ready) {
-        return Some(format!("the removal of {} and its volumes is not complete", server.name));
+    // A stopped bookie does not count, because the controller keeps the volumes of one that the cluster has never known.
+    if let Some(server) = group.servers.iter().find(|server| server.state == State::Stopping) {
+        return Some(format!("the removal of {} is not complete", server.name));
     }
-    let count = group.servers.len();
+    let count = group.running().count();
     let limits = group.limits.min..=group.limits.max;
-    let layer = format!("{:?}", group.layer).to_lowercase();
+    let layer = group.layer_name();
     (!limits.contains(&count)).then(|| {
         format!(
             "the pool {} has {count} {layer}, and must have {} to {}",
