@@ -1,6 +1,6 @@
 //! Repeats the attempts to reach a topic's broker until an outage has lasted too long.
 //!
-//! `client produce` and `client consume` use it. It does not know what an attempt does.
+//! `magnetar client` and `magnetar perf` use it. It does not know what an attempt does.
 
 use std::time::Duration;
 

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 
 use super::pace::unix_nanos;
 use super::stats::Shared;
-use super::{Limits, Target, age_ns, report};
+use super::{Limits, Target, accept_move, age_ns, report};
 use crate::client::{Client, Consumer, SubType, Subscribe};
 
 /// Time for which acknowledgements are grouped before they are sent, as in the official clients.
@@ -62,34 +62,50 @@ pub async fn consume(client: &Client, config: ConsumeConfig) -> anyhow::Result<(
     };
     for consumer in config.target.open(client, config.consumers, subscribe).await? {
         let recorder = recorders[workers.len() % recorders.len()].clone();
-        workers.spawn(work(consumer, clock.clone(), recorder, progress.clone(), config.limits.messages));
+        workers.spawn(work(
+            client.clone(),
+            consumer,
+            clock.clone(),
+            recorder,
+            progress.clone(),
+            config.limits,
+        ));
     }
     telemetry::say("receiving");
     let figures = report::run(workers, &recorders, &clock, &config.target, config.limits).await?;
     report::print_summary(&config.target, "consume", &figures)
 }
 
-/// Receives messages until all workers together have received `wanted`.
+/// Receives messages until all workers together have received the wanted number.
 async fn work(
+    client: Client,
     mut consumer: Consumer,
     clock: SharedClock,
     recorder: Shared,
     progress: Arc<Progress>,
-    wanted: Option<u64>,
+    limits: Limits,
 ) -> anyhow::Result<()> {
     // The acknowledgement timer runs only after a message arrives, because there may be thousands of idle
     // consumers.
     let mut acks_due = None;
     let mut finished = pin!(progress.finished.notified());
-    while wanted.is_none_or(|wanted| progress.received.load(Ordering::Relaxed) < wanted) {
+    while limits.messages.is_none_or(|wanted| progress.received.load(Ordering::Relaxed) < wanted) {
         let entry = tokio::select! {
-            entry = consumer.receive() => entry?,
+            entry = consumer.receive() => entry,
             Some(()) = OptionFuture::from(acks_due.as_mut()) => {
                 consumer.flush_acks();
                 acks_due = None;
                 continue;
             }
             () = &mut finished => break,
+        };
+        let entry = match entry {
+            Err(cause) if cause.is_interruption() => {
+                let mut retry = client.retry(limits.reconnect_timeout);
+                retry.reconnect(cause, async || consumer.resubscribe(&client).await).await?;
+                continue;
+            }
+            entry => entry?,
         };
         let now_ns = unix_nanos();
         let handed = recorder.with(|into| {
@@ -103,6 +119,5 @@ async fn work(
         progress.received.fetch_add(handed.count, Ordering::Relaxed);
     }
     progress.finished.notify_waiters();
-    consumer.close().await?;
-    Ok(())
+    accept_move(consumer.close().await)
 }

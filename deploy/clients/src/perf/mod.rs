@@ -55,6 +55,16 @@ pub struct Limits {
     pub duration: Option<Duration>,
     /// Initial period that is excluded from the results.
     pub warmup: Duration,
+    /// Time for which a producer or a consumer tries to reconnect after its topic has moved.
+    pub reconnect_timeout: Duration,
+}
+
+/// Accepts the failure to close a producer or a consumer whose topic has just moved, because that has closed it too.
+fn accept_move(closed: Result<(), ClientError>) -> anyhow::Result<()> {
+    match closed {
+        Err(error) if !error.is_interruption() => Err(error.into()),
+        _ => Ok(()),
+    }
 }
 
 /// Length of the timestamp at the start of each payload.

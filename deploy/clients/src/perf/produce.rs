@@ -10,8 +10,8 @@ use tokio::task::JoinSet;
 
 use super::pace::{Schedule, Timer, unix_nanos};
 use super::stats::{Recorder, Shared};
-use super::{Limits, Target, report, stamp};
-use crate::client::{Batching, Client, Message, Producer, Receipt};
+use super::{Limits, Target, accept_move, report, stamp};
+use crate::client::{Batching, Client, ClientError, Message, Producer, Receipt, Retry};
 
 /// The settings of a `perf produce` run.
 #[derive(Clone, Debug)]
@@ -50,6 +50,8 @@ pub async fn produce(client: &Client, config: ProduceConfig) -> anyhow::Result<(
         });
         let recorder = recorders[workers.len() % recorders.len()].clone();
         let worker = Worker {
+            client: client.clone(),
+            retry: client.retry(config.limits.reconnect_timeout),
             producer,
             pace,
             left: left.clone(),
@@ -82,6 +84,8 @@ fn filler(size: usize) -> BytesMut {
 
 /// One producer with its share of the rate.
 struct Worker {
+    client: Client,
+    retry: Retry,
     /// The producer. Each message's token is its scheduled send time.
     producer: Producer<u64>,
     /// The send schedule, or `None` to send as fast as possible.
@@ -102,22 +106,43 @@ impl Worker {
         let timer = Timer::new()?;
         while self.send_due_messages()? {
             while let Some(receipt) = self.producer.try_receipt() {
-                self.record(receipt?);
+                self.handle(receipt).await?;
             }
             let Some(wake_ns) = self.next_wake_ns() else {
-                let receipt = self.producer.receipt().await?;
-                self.record(receipt);
+                let receipt = self.producer.receipt().await;
+                self.handle(receipt).await?;
                 continue;
             };
             let delay = Duration::from_nanos(wake_ns.saturating_sub(unix_nanos()));
             tokio::select! {
-                receipt = self.producer.receipt() => self.record(receipt?),
+                receipt = self.producer.receipt() => self.handle(receipt).await?,
                 waited = timer.wait(delay) => waited?,
             }
         }
-        let Self { producer, recorder, template, .. } = self;
-        let size = template.len() as u64;
-        producer.close(|receipt| recorder.with(|into| count(into, &receipt, size))).await?;
+        self.producer.flush();
+        while self.producer.outstanding() > 0 {
+            let receipt = self.producer.receipt().await;
+            self.handle(receipt).await?;
+        }
+        accept_move(self.producer.close(drop).await)
+    }
+
+    /// Records a receipt, or reconnects and resends. The pause then counts towards the latency of each delayed message.
+    async fn handle(&mut self, receipt: Result<Receipt<u64>, ClientError>) -> Result<(), ClientError> {
+        let Self { client, retry, producer, .. } = self;
+        match receipt {
+            Ok(receipt) => {
+                retry.reset();
+                self.record(receipt);
+            }
+            Err(cause) if cause.is_interruption() => {
+                retry.reconnect(cause, async || producer.reconnect(client).await).await?;
+                if producer.outstanding() == 0 {
+                    retry.reset();
+                }
+            }
+            Err(error) => return Err(error),
+        }
         Ok(())
     }
 

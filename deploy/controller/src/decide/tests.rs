@@ -137,7 +137,7 @@ impl Model {
     fn draining() -> Model {
         let mut model = Model::new(Layer::Bookies, 4, 8);
         model.apply(&Action::Add(1));
-        assert_eq!(model.run(11 * MINUTE), [Action::Drain(model.last())]);
+        assert_eq!(model.run(21 * MINUTE), [Action::Drain(model.last())]);
         model
     }
 }
@@ -365,7 +365,7 @@ proptest! {
         let mut model = Model::new(if is_bookies { Layer::Bookies } else { Layer::Brokers }, 4, 12);
         model.apply(&Action::Add(extra));
         let mut sizes = vec![model.size()];
-        for minute in 0..150 {
+        for minute in 0..200 {
             let noise = if minute % 2 == 0 { 1.0 } else { 1.02 };
             model.demand = noise * servers_needed * if is_bookies { 0.7 } else { 35.0 };
             model.finish_drains();

@@ -152,28 +152,29 @@ impl Trend {
         median(self.latencies.iter().copied())
     }
 
-    /// Returns the bytes per second by which the pool's data has grown during the last `window`, or 0 before a whole one
-    /// was seen. It goes by the median bookie, because data that moves to a new bookie is no growth.
+    /// Returns the bytes per second by which the pool's data has grown during the last `window`, or `None` before a whole
+    /// one was seen. It goes by the median bookie, because data that moves to a new bookie is no growth.
     pub(super) fn note_disk_use(
         &mut self,
         now: Duration,
         used: BTreeMap<BookieId, u64>,
         window: Duration,
-    ) -> f64 {
+    ) -> Option<f64> {
         if self.disk_use.back().is_some_and(|(_, last)| !last.keys().eq(used.keys())) {
             self.disk_use.clear();
         }
         while self.disk_use.get(1).is_some_and(|(at, _)| now.saturating_sub(*at) >= window) {
             self.disk_use.pop_front();
         }
-        let mut rate = 0.0;
+        let mut rate = None;
         if let Some((at, before)) = self.disk_use.front()
             && now > *at
             && now - *at >= window
         {
             let increases =
                 used.values().zip(before.values()).map(|(now, before)| now.saturating_sub(*before));
-            rate = median(increases).unwrap_or(0) as f64 * used.len() as f64 / (now - *at).as_secs_f64();
+            rate =
+                median(increases).map(|bytes| bytes as f64 * used.len() as f64 / (now - *at).as_secs_f64());
         }
         if self.disk_use.back().is_none_or(|(at, _)| now.saturating_sub(*at) >= window / GROWTH_SAMPLES) {
             self.disk_use.push_back((now, used));

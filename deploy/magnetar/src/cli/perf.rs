@@ -7,7 +7,7 @@ use magnetar_clients::perf::{self, ConsumeConfig, Limits, ProduceConfig, Target}
 use magnetar_common::Environment;
 use magnetar_tools::login::Login;
 
-use super::client::{Kind, Position};
+use super::client::{Kind, Position, Reconnect};
 
 /// Flags of `magnetar perf`.
 #[derive(Debug, clap::Args)]
@@ -53,6 +53,8 @@ struct Common {
     /// Print the summary as one JSON object on standard output; the periodic lines go to standard error
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    reconnect: Reconnect,
 }
 
 #[derive(Debug, clap::Args)]
@@ -208,6 +210,7 @@ fn split(common: &Common) -> (Target, Limits) {
         messages: (common.messages > 0).then_some(common.messages),
         duration: (common.duration > 0.0).then(|| Duration::from_secs_f64(common.duration)),
         warmup: Duration::from_secs_f64(common.warmup),
+        reconnect_timeout: common.reconnect.reconnect_timeout,
     };
     (Target { topics, json: common.json }, limits)
 }

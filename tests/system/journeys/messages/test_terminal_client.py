@@ -124,6 +124,15 @@ class Reconnecting(Case):
         self.assertEqual((producer.returncode, consumer.wait(SOON)), (0, 0))
         self.assertEqual(on.backlog("stream", "s"), 0)
 
+    def test_the_load_generator_goes_on_when_its_topic_moves(self):
+        consumer = self.start(f"perf consume {self.topic('load')} -s s --messages 1500 --json")
+        producer = self.start("perf produce load --rate 1000 --messages 1500 --json")
+        wait_for(lambda: self.on.admin("topics stats load")["msgOutCounter"] > 0)
+        self.on.admin("topics unload load")
+        for process in (producer, consumer):
+            errors = process.communicate(timeout=SOON)[1]
+            self.assertEqual(process.returncode, 0, errors)
+
     def test_a_batch_that_is_being_printed_while_the_topic_moves_is_not_printed_again(self):
         # The first batch is larger than a pipe, so the command is still writing it.
         values = [f"{number} {'x' * 100_000}" for number in range(2)]

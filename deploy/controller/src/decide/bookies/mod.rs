@@ -102,7 +102,7 @@ fn follow_figures(situation: &Situation<'_>, trend: &mut Trend, disks: &Disks, l
 
     let growth =
         trend.note_disk_use(situation.now, disks.used_by.clone(), limits.forecast() / FORECAST_FACTOR);
-    let projected = disks.used + growth * limits.forecast().as_secs_f64();
+    let projected = disks.used + growth.unwrap_or(0.0) * limits.forecast().as_secs_f64();
     let mut reason = use_now;
     if disks.percent(projected - disks.used) >= 1.0 {
         let forecast = age(limits.forecast_seconds);
@@ -131,6 +131,9 @@ fn follow_figures(situation: &Situation<'_>, trend: &mut Trend, disks: &Disks, l
     let has_room = projected < SHRINK_FRACTION * target * disks.capacity_without(situation, last);
     if situation.size <= limits.min || !has_room {
         return Verdict::keep(reason);
+    }
+    if growth.is_none() {
+        return Verdict::keep(format!("{reason}, and their growth is still being measured"));
     }
     if latency > latency_max / 2 {
         return Verdict::keep(slowness);
