@@ -1,13 +1,13 @@
 //! Repeats the attempts to reach a topic's broker until an outage has lasted too long.
 //!
-//! `magnetar client` and `magnetar perf` use it. It does not know what an attempt does.
+//! `magnetar client` and `magnetar perf` use it.
 
 use std::time::Duration;
 
 use magnetar_common::backoff::Backoff;
 use magnetar_common::clock::SharedClock;
 
-use super::ClientError;
+use super::{Client, ClientError, Consumer, Producer};
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
@@ -37,47 +37,64 @@ impl Retry {
         &mut self,
         mut attempt: impl AsyncFnMut() -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
-        let outcome = match attempt().await {
-            Err(error) if error.is_unavailable() => {
-                self.repeat(error, ClientError::is_unavailable, attempt).await
-            }
-            outcome => outcome,
-        };
+        let mut outcome = attempt().await;
+        while let Err(cause) = outcome.as_ref()
+            && cause.is_unavailable()
+        {
+            outcome = self.again(cause.clone(), attempt()).await;
+        }
         self.reset();
         outcome
     }
 
-    /// Repeats `attempt` after `cause` has interrupted a producer or consumer.
-    pub async fn reconnect(
-        &mut self,
-        cause: ClientError,
-        attempt: impl AsyncFnMut() -> Result<(), ClientError>,
-    ) -> Result<(), ClientError> {
-        self.repeat(cause, ClientError::may_pass_on_reconnect, attempt).await
-    }
-
-    async fn repeat<T>(
+    /// Reconnects a producer that `cause` has interrupted.
+    pub async fn reconnect<T>(
         &mut self,
         mut cause: ClientError,
-        is_retried: fn(&ClientError) -> bool,
-        mut attempt: impl AsyncFnMut() -> Result<T, ClientError>,
+        producer: &mut Producer<T>,
+        client: &Client,
+    ) -> Result<(), ClientError> {
+        loop {
+            match self.again(cause, producer.reconnect(client)).await {
+                Err(error) if error.may_pass_on_reconnect() => cause = error,
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Subscribes again with a consumer that `cause` has interrupted.
+    pub async fn resubscribe(
+        &mut self,
+        mut cause: ClientError,
+        consumer: &mut Consumer,
+        client: &Client,
+    ) -> Result<(), ClientError> {
+        loop {
+            match self.again(cause, consumer.resubscribe(client)).await {
+                Err(error) if error.may_pass_on_reconnect() => cause = error,
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Runs one more attempt after a delay. Returns `GaveUp` once the outage has lasted too long.
+    async fn again<T>(
+        &mut self,
+        cause: ClientError,
+        attempt: impl Future<Output = Result<T, ClientError>>,
     ) -> Result<T, ClientError> {
         let since = *self.since.get_or_insert(self.clock.now());
         let left = self.timeout.saturating_sub(self.clock.now() - since);
-        let mut expired = self.clock.sleep(left);
-        while !self.timeout.is_zero() {
+        if !left.is_zero() {
             let delay = self.clock.sleep(self.backoff.after_failure());
             let next = async {
                 delay.await;
-                attempt().await
+                attempt.await
             };
             tokio::select! {
                 biased;
-                () = &mut expired => break,
-                outcome = next => match outcome {
-                    Err(error) if is_retried(&error) => cause = error,
-                    outcome => return outcome,
-                },
+                () = self.clock.sleep(left) => {}
+                outcome = next => return outcome,
             }
         }
         Err(ClientError::GaveUp { timeout: self.timeout, cause: Box::new(cause) })

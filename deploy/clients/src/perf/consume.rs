@@ -102,7 +102,7 @@ async fn work(
         let entry = match entry {
             Err(cause) if cause.is_interruption() => {
                 let mut retry = client.retry(limits.reconnect_timeout);
-                retry.reconnect(cause, async || consumer.resubscribe(&client).await).await?;
+                retry.resubscribe(cause, &mut consumer, &client).await?;
                 continue;
             }
             entry => entry?,

@@ -136,7 +136,7 @@ impl Worker {
                 self.record(receipt);
             }
             Err(cause) if cause.is_interruption() => {
-                retry.reconnect(cause, async || producer.reconnect(client).await).await?;
+                retry.reconnect(cause, producer, client).await?;
                 if producer.outstanding() == 0 {
                     retry.reset();
                 }

@@ -120,7 +120,7 @@ impl Reader<'_> {
         }
         let consumer = &mut self.consumers[index];
         output::error(&format!("{}: {cause}; reconnecting", consumer.topic()));
-        self.retry.reconnect(cause, async || consumer.resubscribe(self.client).await).await?;
+        self.retry.resubscribe(cause, consumer, self.client).await?;
         self.retry.reset();
         Ok(())
     }

@@ -180,7 +180,7 @@ impl Publisher<'_> {
                     line += &format!(" to resend {count} unconfirmed messages, which may be stored twice");
                 }
                 output::error(&line);
-                self.retry.reconnect(cause, async || producer.reconnect(self.client).await).await?;
+                self.retry.reconnect(cause, producer, self.client).await?;
                 if producer.outstanding() == 0 {
                     self.retry.reset();
                 }
