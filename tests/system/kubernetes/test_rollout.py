@@ -21,7 +21,8 @@ class UpgradeTest(unittest.TestCase):
     def setUpClass(cls):
         cls.values = {
             "etcd": {},
-            "bookie": {"settings": {"open-ledger-grace": 2}, "journal": {"storageClass": "fixed"}},
+            # Without a capacity, a full disk of this machine would leave no room for a drained bookie's data.
+            "bookie": {"settings": {"capacity": "1GiB", "open-ledger-grace": 2}, "journal": {"storageClass": "fixed"}},
             "broker": {},
         }
         cls.cluster = cls.enterClassContext(Cluster(interval="100ms"))
@@ -85,6 +86,7 @@ class UpgradeTest(unittest.TestCase):
             self.values["bookie"]["replicas"] = 3
             self.helm()
             self.cluster.until_complete()
+            self.cluster.until(lambda: self.claim_uids().keys() <= kept.keys())
         steps = ["draining", "stopping", "forgetting", "deleting the data of"]
         self.assertEqual(self.new_decisions(), [f"{step} {last}" for step in steps])
         self.assertEqual(self.claim_uids(), kept)
