@@ -23,7 +23,7 @@ fn the_chart_rejects_bad_values_and_agrees_with_the_manifests() -> Result<()> {
 }
 
 #[test]
-fn an_api_server_accepts_the_objects_and_a_bookie_is_removed_safely() -> Result<()> {
+fn an_api_server_accepts_the_objects_and_no_upgrade_stops_a_bookie() -> Result<()> {
     let needs = helm_and_etcd().and(variable("MAGNETAR_KUBE_APISERVER").map(drop));
     run_suite("system/kubernetes", "apiserver", needs)
 }

@@ -25,7 +25,7 @@ class UpgradeTest(unittest.TestCase):
             "bookie": {"settings": {"capacity": "1GiB", "open-ledger-grace": 2}, "journal": {"storageClass": "fixed"}},
             "broker": {},
         }
-        cls.cluster = cls.enterClassContext(Cluster(interval="100ms"))
+        cls.cluster = cls.enterClassContext(Cluster(interval="300ms"))
         cls.cluster.install(cls.values)
         cls.server = cls.cluster.server
         cls.pods = cls.cluster.pods
@@ -109,6 +109,7 @@ class UpgradeTest(unittest.TestCase):
         self.assertEqual(self.new_decisions(), ["restarting 2 bookies"])
         self.assertEqual(self.claim_uids(), claims)
 
+    @full_run_only
     def test_a_raised_size_grows_the_claims_and_one_that_cannot_grow_is_logged_once(self):
         def sizes(template):
             claims = self.kubelet.by_name(CLAIMS)
