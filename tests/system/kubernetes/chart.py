@@ -130,7 +130,7 @@ def template(values: Object, *flags: str, release: str = "magnetar") -> subproce
 
 
 def parse(text: str) -> list[Object]:
-    return [document for document in yaml.safe_load_all(text) if document]
+    return [document for document in yaml.load_all(text, yaml.CSafeLoader) if document]
 
 
 def render(values: Object, release: str = "magnetar") -> list[Object]:
