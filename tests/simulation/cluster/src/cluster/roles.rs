@@ -163,8 +163,12 @@ async fn run_bookie(
         }
     };
     let recover = async {
-        let _running = recovery.await?;
-        std::future::pending().await
+        let running = recovery.await?;
+        let mut draining = running.draining();
+        loop {
+            bookie.bookie().set_draining(*draining.borrow_and_update());
+            draining.changed().await?;
+        }
     };
     tokio::select! {
         exit = recover => return exit,
