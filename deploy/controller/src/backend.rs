@@ -55,6 +55,8 @@ pub struct Server {
     pub name: String,
     /// The id under which a bookie registers. A broker has none.
     pub bookie: Option<BookieId>,
+    /// The start of the id under which a broker is expected to register.
+    pub broker: Option<String>,
     pub state: State,
 }
 
@@ -123,14 +125,20 @@ impl Limits {
 
     /// Fails with the rule that the limits break. The controller leaves such a group alone.
     pub fn check(&self) -> Result<()> {
-        anyhow::ensure!(self.min <= self.max, "a minimum and a maximum that is no lower are required");
+        anyhow::ensure!(
+            self.min <= self.max,
+            "both a minimum and a maximum are required, and the minimum must not exceed the maximum"
+        );
         // Without a server, there would be no figure that asks for one.
         anyhow::ensure!(self.min > 0 || self.max == 0, "the minimum can be 0 only if the maximum is 0 too");
         anyhow::ensure!(
             self.load > 0.0 && self.load.is_finite(),
             "the target load must be greater than zero"
         );
-        anyhow::ensure!((1..=95).contains(&self.disk_percent), "the target disk use must be 1 to 95 percent");
+        anyhow::ensure!(
+            (1..=70).contains(&self.disk_percent),
+            "the target disk use must be 1 to 70 percent, because a tenant without a quota is held at 75 percent"
+        );
         anyhow::ensure!(self.latency_ms > 0, "the target latency must be greater than zero");
         Ok(())
     }

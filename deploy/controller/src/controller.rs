@@ -8,16 +8,15 @@ use magnetar_ledger::Client;
 use magnetar_ledger::replication::drain;
 use magnetar_proto_bookkeeper::BookieId;
 
-use crate::backend::{Backend, Group, Server};
+use crate::backend::{Backend, Fleet, Group, Server};
 use crate::decide::{Action, Outcome, Planner, Verdict};
-use crate::drain_facts::Facts;
 use crate::figures::{AUTHOR, Figures};
+use crate::obstacles;
 use crate::reporter::Reporter;
-use crate::safe_to_stop;
 
-/// After reading the figures, the controller rests this many times as long. During a drain, reading them scans all ledgers.
+/// During a removal, reading the figures scans all ledgers. The controller then rests this many times as long.
 const REST_FACTOR: u32 = 4;
-const REST_MAX: Duration = Duration::from_secs(60);
+const REST_MAX: Duration = Duration::from_secs(20);
 
 /// Keeps each group of servers at the size that its limits and its figures call for.
 pub struct Controller {
@@ -57,13 +56,13 @@ impl Controller {
             Err(reason) => Err(reason.clone()),
         };
         let now = self.clock.now();
-        if figures.is_ok() {
+        if figures.as_ref().is_ok_and(|figures| !figures.ledgers.is_empty()) {
             self.rests_until = now + ((now - began) * REST_FACTOR).min(REST_MAX);
         }
         let verdicts = self.planner.decide(now, &fleet, figures.as_ref().map_err(String::as_str));
         let client = cluster.ok();
         for (group, verdict) in fleet.groups.iter().zip(verdicts) {
-            let verdict = self.carry_out(backend, client, group, verdict).await;
+            let verdict = self.carry_out(backend, client, &fleet, group, verdict).await;
             self.reporter.note(group, &verdict);
         }
         self.reporter.end_round(client.filter(|_| figures.is_ok()).map(Client::metadata_store)).await;
@@ -74,17 +73,16 @@ impl Controller {
         &mut self,
         backend: &mut impl Backend,
         client: Option<&Client>,
+        fleet: &Fleet,
         group: &Group,
         verdict: Verdict,
     ) -> Verdict {
         let Outcome::Act(action) = &verdict.outcome else { return verdict };
-        if let (Action::Drain(server), Some(client)) = (action, client) {
-            let obstacle = obstacle_to_drain(client, group, server).await;
-            if let Some(obstacle) = obstacle.unwrap_or_else(|error| Some(format!("{error:#}"))) {
-                let reason = format!("{} cannot be drained: {}", server.name, obstacle.replace('\n', " "));
-                self.planner.handle_refusal(self.clock.now(), group, reason.clone());
-                return Verdict::wait(reason);
-            }
+        if let Some(client) = client
+            && let Some(reason) = obstacle(client, fleet, group, action).await
+        {
+            self.planner.handle_refusal(self.clock.now(), group, reason.clone());
+            return Verdict::wait(reason);
         }
         match apply(backend, client, group, action).await {
             Ok(()) => verdict,
@@ -119,19 +117,19 @@ async fn apply(
     }
 }
 
-/// Runs the checks of `magnetar bookie safe-to-stop` and `drain`. They scan all ledgers, so they run only before a drain.
-async fn obstacle_to_drain(client: &Client, group: &Group, server: &Server) -> Result<Option<String>> {
-    if let Some(obstacle) = safe_to_stop::obstacle(client).await? {
-        return Ok(Some(obstacle));
-    }
-    let facts = Facts::read(client.metadata_store(), &client.env().clock, id_of(server)?).await?;
-    // A retired pool is meant to take no more writes.
-    let is_blocked = facts.is_needed() || (group.limits.max > 0 && facts.stopped_writes().is_some());
-    Ok(is_blocked.then(|| {
-        let mut sentences = vec!["too few writable bookies would remain.".to_owned()];
-        sentences.extend(facts.obstacles());
-        sentences.join(" ")
-    }))
+/// Returns a sentence if the cluster cannot spare the server that an action would remove, or if that is unknown.
+async fn obstacle(client: &Client, fleet: &Fleet, group: &Group, action: &Action) -> Option<String> {
+    let (server, obstacle) = match action {
+        Action::RemoveBroker(server) => {
+            (server, obstacles::to_removing_broker(client.metadata_store(), fleet, group, server).await)
+        }
+        Action::Drain(server) => {
+            (server, async { obstacles::to_draining(client, group, id_of(server)?).await }.await)
+        }
+        _ => return None,
+    };
+    let obstacle = obstacle.unwrap_or_else(|error| Some(format!("{error:#}")))?;
+    Some(format!("{} must stay: {}", server.name, obstacle.replace('\n', " ")))
 }
 
 fn id_of(server: &Server) -> Result<&BookieId> {

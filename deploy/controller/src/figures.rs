@@ -30,8 +30,6 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct Figures {
     /// The load of each registered broker, by pool.
     pub(crate) broker_loads: BTreeMap<PoolName, Vec<f64>>,
-    /// The pools whose brokers own some bundle.
-    pub(crate) pools_with_bundles: BTreeSet<PoolName>,
     /// The registered bookies.
     pub(crate) bookies: BTreeMap<BookieId, Bookie>,
     /// The bookies that have an identity in the cluster or that the restore mode waits for, whether they run or not.
@@ -103,9 +101,6 @@ impl Figures {
             // Each bundle has a nominal load so that unused ones are spread too, but that load needs no broker.
             let load = record.load() - record.num_bundles as f64 * BUNDLE_LOAD;
             self.broker_loads.entry(record.pool()).or_default().push(load.max(0.0));
-            if record.num_bundles > 0 {
-                self.pools_with_bundles.insert(record.pool());
-            }
             if Condition::of(&record).is_some_and(|condition| !condition.is_connected()) {
                 self.fault =
                     Some(format!("broker {} cannot reach other servers", printable(&record.broker_id)));

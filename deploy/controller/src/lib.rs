@@ -9,8 +9,10 @@ mod controller;
 mod decide;
 pub mod drain_facts;
 mod figures;
+mod obstacles;
 mod reporter;
 pub mod safe_to_stop;
+pub mod transient_queues;
 
 pub use backend::{Backend, Fleet, Group, Limits, Server, State, Volumes};
 pub use controller::Controller;

@@ -10,7 +10,7 @@ use crate::backend::Group;
 use crate::decide::{Outcome, Verdict};
 
 /// Minimum interval between two writes of a report without a new decision.
-const WRITE_INTERVAL_MIN: Duration = Duration::from_secs(5);
+const WRITE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 pub(crate) struct Reporter {
     clock: SharedClock,

@@ -19,11 +19,8 @@ pub(super) fn decide(situation: &Situation<'_>, trend: &mut Trend) -> Verdict {
     let Some(last) = group.running().next_back() else {
         return Verdict::keep("the pool is retired".to_owned());
     };
-    if limits.max == 0 && situation.figures.pools_with_bundles.contains(&group.pool) {
-        return Verdict::wait("the pool is to be retired, but namespaces still use it".to_owned());
-    }
     if situation.is_above_maximum() {
-        return Verdict::act(Action::RemoveBroker(last.clone()), situation.excess_reason());
+        return situation.remove(trend, Action::RemoveBroker(last.clone()), situation.excess_reason());
     }
 
     // The pool may also have brokers that the back end does not run.

@@ -4,7 +4,7 @@ use magnetar_common::pools::Layer;
 use magnetar_common::text::printable;
 
 use crate::backend::{Fleet, Group, Server, State};
-use crate::figures::Figures;
+use crate::figures::{Drain, Figures};
 
 pub(super) fn of_cluster(fleet: &Fleet, figures: &Figures) -> Option<String> {
     let of_groups = fleet.groups.iter().find_map(|group| of_group(group, figures));
@@ -46,10 +46,12 @@ pub(super) fn of_group(group: &Group, figures: &Figures) -> Option<String> {
     }
 }
 
-/// Iterates over the servers above the group's maximum that are not ready and have no data. They may never start, as when
-/// no node has room for them, and must not keep the group from shrinking.
+/// Iterates over the servers that are not ready, but are to leave anyway. They may never start, as when no node has room for
+/// them or their disk has failed, and must not keep the group from shrinking.
 pub(super) fn written_off<'a>(group: &'a Group, figures: &'a Figures) -> impl Iterator<Item = &'a Server> {
-    group.running().skip(group.limits.max).filter(|server| {
-        server.state == State::NotReady && server.bookie.as_ref().is_none_or(|id| !figures.known.contains(id))
+    group.running().enumerate().filter_map(|(index, server)| {
+        let drain = server.bookie.as_ref().and_then(|id| figures.drains.get(id));
+        let is_leaving = index >= group.limits.max || drain == Some(&Drain::ByController);
+        (server.state == State::NotReady && is_leaving).then_some(server)
     })
 }

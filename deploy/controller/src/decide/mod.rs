@@ -85,7 +85,7 @@ impl Planner {
         for group in &fleet.groups {
             let size = group.running().count();
             let mut trend = earlier.remove(&key(group)).unwrap_or_default();
-            trend.begin_round(size);
+            trend.begin_round(size, group.limits);
             let verdict = match (group.limits.check(), figures) {
                 (Err(error), _) => Verdict::wait(format!("its limits are invalid: {error}")),
                 (Ok(()), Err(reason)) => without_figures(group, reason),

@@ -101,7 +101,7 @@ impl Model {
                     let bookie = (self.group.layer == Layer::Bookies).then(|| BookieId::new(&name).unwrap());
                     figures.known.extend(bookie.clone());
                     figures.ledgers.extend(bookie.clone().map(|id| (id, 1)));
-                    servers.push(Server { name, bookie, state: State::Ready });
+                    servers.push(Server { name, bookie, broker: None, state: State::Ready });
                 }
             }
             Action::Restart(count) => {
@@ -260,6 +260,27 @@ fn a_drain_is_cancelled_when_the_pool_needs_the_bookie_again() {
         let drained = model.last();
         assert_eq!(model.run(MINUTE + ROUND)[0], Action::CancelDrain(drained));
     }
+}
+
+#[test]
+fn full_bookies_are_made_up_for_at_once_and_in_one_step() {
+    let mut model = Model::new(Layer::Bookies, 4, 10);
+    model.demand = 3.6;
+    model.measure();
+    for bookie in model.figures.bookies.values_mut().take(3) {
+        bookie.is_writable = false;
+    }
+    assert_eq!(model.decide(), Some(Action::Add(3)));
+}
+
+#[test]
+fn a_bookie_that_dies_in_its_drain_is_removed_once_no_ledger_lists_it() {
+    let mut model = Model::draining();
+    model.group.servers[4].state = State::NotReady;
+    assert_eq!(model.run(60 * MINUTE), []);
+    model.finish_drains();
+    model.run(MINUTE);
+    assert_eq!(model.group.servers.len(), 4);
 }
 
 #[test]

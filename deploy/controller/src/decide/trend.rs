@@ -46,6 +46,7 @@ impl Streak {
 #[derive(Default)]
 pub(super) struct Trend {
     size: usize,
+    limits: Limits,
     shortage: Streak,
     /// The smallest size that was wanted during the shortage.
     wanted: usize,
@@ -66,7 +67,7 @@ pub(super) struct Trend {
 
 impl Trend {
     /// Starts the measurements afresh if the group's size has changed.
-    pub(super) fn begin_round(&mut self, size: usize) {
+    pub(super) fn begin_round(&mut self, size: usize, limits: Limits) {
         if size != self.size {
             *self = Trend {
                 size,
@@ -75,6 +76,10 @@ impl Trend {
                 slow_at: self.slow_at,
                 ..Trend::default()
             };
+        }
+        // A refusal may not apply under other limits.
+        if std::mem::replace(&mut self.limits, limits) != limits {
+            self.refusal = None;
         }
         for streak in [&mut self.shortage, &mut self.slowness, &mut self.surplus, &mut self.trouble] {
             streak.begin_round();

@@ -127,7 +127,8 @@ impl Set {
         for ordinal in ordinals {
             let name = self.object.pod_name(ordinal);
             let bookie = if is_bookie { Some(self.bookie_id(&name)?) } else { None };
-            servers.push(Server { name, bookie, state: self.state(ordinal) });
+            let broker = (!is_bookie).then(|| format!("{name}."));
+            servers.push(Server { name, bookie, broker, state: self.state(ordinal) });
         }
         Ok(servers)
     }

@@ -19,7 +19,7 @@ impl Backend for Processes<'_> {
     async fn survey(&mut self) -> Result<Fleet> {
         let cluster = self.0;
         if cluster.layout()?.members.iter().any(|member| self.is_changing(member)) {
-            let lock = cluster.directory.lock()?;
+            let lock = cluster.directory.lock_for_controller()?;
             self.finish_changes(cluster.layout()?, &lock).await?;
         }
         let layout = cluster.layout()?;
@@ -90,7 +90,8 @@ impl Processes<'_> {
                 (true, false) => State::Stopped,
             };
             let bookie = (role == Role::Bookie).then(|| bookie_id(member)).transpose()?;
-            servers.push(Server { name: member.name.to_string(), bookie, state });
+            let broker = (role == Role::Broker).then(|| member.address("http"));
+            servers.push(Server { name: member.name.to_string(), bookie, broker, state });
         }
         let sizing = layout.sizing.iter().find(|sizing| sizing.role == role && sizing.pool == pool);
         let limits = sizing.map_or(Limits::between(servers.len(), servers.len()), |sizing| sizing.limits);
@@ -100,7 +101,7 @@ impl Processes<'_> {
 
     /// Locks the cluster, and fails if a command has changed the group since it was surveyed.
     fn lock_unchanged(&self, group: &Group) -> Result<(Lock, Layout)> {
-        let lock = self.0.directory.lock()?;
+        let lock = self.0.directory.lock_for_controller()?;
         let layout = self.0.layout()?;
         let present = self.group(&layout, role_of(group), group.pool.clone())?;
         ensure!(present == *group, "the servers have changed since they were surveyed");

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! cluster.json     the members, their ports, their settings and their limits
-//! LOCK             flock'ed while a command changes the cluster
+//! LOCK             flock'ed while a command or the controller changes the cluster
+//! TURN             flock'ed while the controller does, so that commands wait for it
 //! etcd/            etcd's data
 //! bookie-N/        a bookie's journal/ and ledgers/
 //! NAME.pid         the process id of the last start
@@ -29,6 +30,7 @@ pub(super) struct Directory {
 /// The permission to change a cluster. It ends when the value is dropped or the command exits.
 pub(super) struct Lock {
     _file: File,
+    _turn: Option<File>,
 }
 
 impl Directory {
@@ -52,18 +54,35 @@ impl Directory {
         created.with_context(|| format!("cannot create the directory {shown}"))
     }
 
+    /// Waits for a change of the controller, and fails during that of another command.
     pub(super) fn lock(&self) -> Result<Lock> {
-        let path = self.path.join("LOCK");
-        let file = File::create(&path).with_context(|| format!("cannot write {}", path.display()))?;
+        let turn = self.create_file("TURN")?;
+        turn.lock_shared().context("cannot wait for the controller")?;
+        self.try_lock(None)
+    }
+
+    pub(super) fn lock_for_controller(&self) -> Result<Lock> {
+        let turn = self.create_file("TURN")?;
+        turn.lock().context("cannot wait for the commands")?;
+        self.try_lock(Some(turn))
+    }
+
+    fn create_file(&self, name: &str) -> Result<File> {
+        let path = self.path.join(name);
+        File::create(&path).with_context(|| format!("cannot write {}", path.display()))
+    }
+
+    fn try_lock(&self, turn: Option<File>) -> Result<Lock> {
+        let file = self.create_file("LOCK")?;
         match file.try_lock() {
-            Ok(()) => Ok(Lock { _file: file }),
+            Ok(()) => Ok(Lock { _file: file, _turn: turn }),
             Err(TryLockError::WouldBlock) => {
                 bail!(
                     "another command is changing the cluster in {}; wait until it ends",
                     self.path.display()
                 )
             }
-            Err(TryLockError::Error(error)) => Err(anyhow!("cannot lock {}: {error}", path.display())),
+            Err(TryLockError::Error(error)) => Err(anyhow!("cannot lock {}: {error}", self.path.display())),
         }
     }
 

@@ -90,7 +90,7 @@ impl Cluster {
         ensure!(
             !has_changed
                 || missing.iter().any(|member| matches!(member.name.role, Role::Bookie | Role::Broker)),
-            "the cluster runs with other settings than the environment has; run `magnetar local stop` first"
+            "the cluster runs with other settings than the flags and the environment give; run `magnetar local stop` first"
         );
         ensure!(
             running.is_empty() || has_same_credentials(&layout, &unconfigured),
@@ -145,7 +145,10 @@ impl Cluster {
             protocol_addresses(&member),
             member.tls_addresses()
         ))?;
-        output::note(if role == Role::Broker {
+        let is_sized = layout.sizing.iter().any(|sizing| sizing.role == role && sizing.pool == member.pool());
+        output::note(if is_sized {
+            "The controller sizes this pool, and may remove it again; `magnetar local autoscale` sets the limits."
+        } else if role == Role::Broker {
             "Load balancing gives it topics within about 30 s if another broker has some to spare; \
              `magnetar local watch` shows them move."
         } else {

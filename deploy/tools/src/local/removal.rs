@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use magnetar_controller::drain_facts::Facts;
+use magnetar_controller::transient_queues;
 use magnetar_ledger::replication::drain;
 
 use super::layout::{Layout, Member, Role};
@@ -32,8 +33,12 @@ impl Cluster {
             layout.of(Role::Broker).any(|other| other.name != name && self.runs(other.name)),
             "{name} was not removed, because no other broker runs; run `magnetar local add broker` first"
         );
-        let plan =
+        let mut plan =
             Plan::with_effect(format!("The broker {name} hands its topics to the other brokers, and stops."));
+        let queues = transient_queues::by_broker(&self.connect(&layout).await?).await?;
+        if let Some(queues) = queues.get(&broker.address("http")) {
+            plan.warnings.push(format!("It has {queues} in its memory, whose messages end with it."));
+        }
         if !approval.review(&plan).await? {
             return Ok(());
         }

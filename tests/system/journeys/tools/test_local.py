@@ -4,12 +4,14 @@ import contextlib
 import os
 import pathlib
 import random
+import re
 import signal
 import socket
 import threading
 import unittest
 
 import confluent_kafka as rdkafka
+import pika
 from stage import SOON, Stage, wait_for
 
 PORTS = 40
@@ -150,3 +152,24 @@ class Local(unittest.TestCase):
         pid_file.write_text(str(other.pid))
         on.run("local stop")
         self.assertEqual((other.poll(), self.processes()), (None, []))
+
+    def test_the_controller_keeps_a_broker_with_a_transient_queue_and_a_pool_that_a_tenant_names(self):
+        on = self.on
+        self.start(f"--port-base {self.base}")
+        added = on.run("local add broker")
+        host, port = re.search(r" amqp=(\S+):(\d+)", added).groups()
+        channel = self.enterContext(pika.BlockingConnection(pika.ConnectionParameters(host, int(port)))).channel()
+        channel.queue_declare("jobs")
+        self.assertIn("the transient queue jobs", on.run("local remove broker 3 --dry-run"))
+        on.run("local autoscale broker --min 2 --max 3 --shrink-after 0s")
+        wait_for(lambda: "broker-3 must stay: the transient queue jobs" in on.run("admin pools sizing"))
+        channel.queue_delete("jobs")
+        channel.connection.close()
+        on.run("local autoscale broker --min 2 --max 4 --shrink-after 0s")
+        wait_for(lambda: "broker-3" not in self.status())
+
+        on.run("local autoscale broker --pool gold --min 1 --max 1")
+        on.run("admin tenants create shop")
+        wait_for(lambda: on.attempt("admin tenants set-broker-pool shop --pool gold").returncode == 0)
+        on.run("local autoscale broker --pool gold --min 0 --max 0")
+        wait_for(lambda: "must stay: shop still uses the pool" in on.run("admin pools sizing"))

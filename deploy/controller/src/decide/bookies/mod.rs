@@ -14,6 +14,8 @@ use crate::backend::Server;
 
 /// A bookie above the pool's maximum stays if the disks of the others would be fuller than this without it.
 const FULL_FRACTION: f64 = 0.9;
+/// A read-only bookie whose disks are fuller than this is taken to have reached their reserve.
+const READ_ONLY_FRACTION: f64 = 0.85;
 /// Growth is projected this many times as far as it was observed.
 const FORECAST_FACTOR: u32 = 3;
 /// Volumes grow by at least this factor, because clouds allow a volume only a few changes a day.
@@ -28,14 +30,22 @@ struct Disks {
     used: f64,
     capacity: f64,
     are_writable: bool,
+    /// Number of bookies that are read-only because their disks are full.
+    full: usize,
     latency: Option<Duration>,
 }
 
 impl Disks {
     fn of(situation: &Situation<'_>) -> Disks {
         let figures = situation.figures;
-        let mut disks =
-            Disks { used_by: BTreeMap::new(), used: 0.0, capacity: 0.0, are_writable: true, latency: None };
+        let mut disks = Disks {
+            used_by: BTreeMap::new(),
+            used: 0.0,
+            capacity: 0.0,
+            are_writable: true,
+            full: 0,
+            latency: None,
+        };
         let mut latencies = Vec::new();
         for (id, bookie) in &figures.bookies {
             let is_member = bookie.pool == situation.group.pool && !figures.drains.contains_key(id);
@@ -45,6 +55,9 @@ impl Disks {
             disks.used += used as f64;
             disks.capacity += disk.total_bytes as f64;
             disks.are_writable &= bookie.is_writable;
+            disks.full += usize::from(
+                !bookie.is_writable && used as f64 > READ_ONLY_FRACTION * disk.total_bytes as f64,
+            );
             latencies.extend(bookie.latency);
         }
         disks.latency = median(latencies.into_iter());
@@ -100,6 +113,13 @@ fn follow_figures(situation: &Situation<'_>, trend: &mut Trend, disks: &Disks, l
         return Verdict::keep(format!("the size is fixed; {use_now}"));
     }
 
+    // Producers may have stopped, so this does not wait for a trend.
+    let lacking = limits.min.saturating_sub(disks.used_by.len() - disks.full);
+    if disks.full > 0 && lacking > 0 && situation.size < limits.max {
+        let reason =
+            format!("{} bookies are full, and the pool needs {} that take writes", disks.full, limits.min);
+        return situation.add_towards(situation.size + lacking, reason);
+    }
     let growth =
         trend.note_disk_use(situation.now, disks.used_by.clone(), limits.forecast() / FORECAST_FACTOR);
     let projected = disks.used + growth.unwrap_or(0.0) * limits.forecast().as_secs_f64();

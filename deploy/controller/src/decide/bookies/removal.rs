@@ -39,7 +39,8 @@ pub(super) fn resume(situation: &Situation<'_>, trend: &mut Trend, disks: &Disks
         return Some(clean_up(situation, server, *kind));
     }
     let last = group.running().next_back()?;
-    if health::written_off(group, situation.figures).any(|server| server == last) {
+    let has_joined = last.bookie.as_ref().is_some_and(|id| situation.figures.known.contains(id));
+    if !has_joined && health::written_off(group, situation.figures).any(|server| server == last) {
         // If the bookie joins just now, the next round finds it stopped and needed.
         let reason = format!("{}, and this bookie has never joined", situation.excess_reason());
         return Some(Verdict::act(Action::Stop(last.clone()), reason));

@@ -99,7 +99,7 @@ impl Machines {
     fn group(&self) -> Group {
         let server = |index| {
             let bookie = (self.layer == Layer::Bookies).then(|| self.cluster.bookie_id(index));
-            Some(Server { name: self.name(index), bookie, state: self.state(index)? })
+            Some(Server { name: self.name(index), bookie, broker: None, state: self.state(index)? })
         };
         let servers = (0..self.count).filter_map(server).collect();
         Group { layer: self.layer, pool: PoolName::default(), limits: self.limits(), servers, volumes: None }
