@@ -224,11 +224,15 @@ class Scenarios:
             on.broker().admin("topics create-subscription t -s s")
             on.process.terminate()
             on.process.wait()
+            # A bookie cannot tell that its disks were replaced by an older snapshot.
+            bookie = on.folder / "data/bookie-0"
+            snapshot = shutil.copytree(bookie, on.folder / "snapshot")
             on.broker().send("t", ["lost"] * 3)
             on.admin("topics unload t")
             on.process.kill()
             on.process.wait()
-            max(on.folder.glob("data/bookie-0/journal/journal-*")).unlink()
+            shutil.rmtree(bookie)
+            snapshot.rename(bookie)
             on.broker().send("t", ["kept"])
             self.assertEqual(on.client.subscribe("t", "s").receive(SOON * 1000).data(), b"kept")
             on.admin("topics unload t")
