@@ -29,7 +29,7 @@ async fn with_failed_compaction() -> (World, Handle) {
     let mut producer = Peer::producing(&topic).await;
     producer.send_with("value", keyed("key"));
     producer.receipt().await;
-    let quorums = Some(Quorums { ensemble: 3, write: 4, ack: 2 });
+    let quorums = Some(Quorums { ensemble: 4, write: 4, ack: 2 });
     topic.set_policies(TopicPolicies { quorums, ..policies });
     until_failures(&world, 1).await;
     (world, topic)
