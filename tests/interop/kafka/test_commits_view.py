@@ -130,10 +130,15 @@ class View(unittest.TestCase):
         consumer.subscribe(["orders"])
         take(consumer, 3)
         consumer.commit(asynchronous=False)
-        read = f"--topic {VIEW} --from-beginning --timeout-ms 3000 --formatter org.apache.kafka.tools.consumer"
-        # On a busy machine, the tool may reach its timeout before its first fetch, and print nothing.
-        self.assertRegex(wait_for(lambda: on.tool("console-consumer", f"{read}.OffsetsMessageFormatter")), r'"group":"billing","topic":"orders","partition":0.*"offset":3')
-        self.assertRegex(wait_for(lambda: on.tool("console-consumer", f"{read}.GroupMetadataMessageFormatter")), r'"group":"billing".*"clientId":"till"')
+
+        def read(formatter):
+            """On a busy machine, the tool may reach its timeout before its first fetch, and print nothing."""
+            flags = f"--topic {VIEW} --from-beginning --formatter org.apache.kafka.tools.consumer.{formatter}"
+            outputs = (on.tool("console-consumer", f"{flags} --timeout-ms {seconds}000") for seconds in (3, 15, 60))
+            return next(filter(None, outputs), "")
+
+        self.assertRegex(read("OffsetsMessageFormatter"), r'"group":"billing","topic":"orders","partition":0.*"offset":3')
+        self.assertRegex(read("GroupMetadataMessageFormatter"), r'"group":"billing".*"clientId":"till"')
 
     def test_burrow_shows_the_lag_of_a_group(self):
         on = self.enterContext(Site()).broker()
