@@ -38,7 +38,7 @@ pub struct GroupReport {
     pub max: usize,
     /// Whether the group needs more than its limits allow.
     pub is_short: bool,
-    /// What the controller does or waits for, and why.
+    /// A sentence that gives the state of the group, and the reason for it.
     pub explanation: String,
 }
 

@@ -48,14 +48,14 @@ pub(crate) enum Outcome {
     Wait,
 }
 
-/// What happens to a group in this round, with the reason as a clause that can follow "because".
+/// The outcome of a round for one group, with the reason as a clause that can follow "because".
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Verdict {
     pub(crate) outcome: Outcome,
     pub(crate) reason: String,
 }
 
-/// What the rules know about one group in one round.
+/// The inputs of the rules for one group in one round.
 struct Situation<'a> {
     now: Duration,
     group: &'a Group,

@@ -33,7 +33,7 @@ pub struct ControlLoop {
     pub clock: SharedClock,
 }
 
-/// What a step of the rollout has done, or waits for.
+/// The result of a step of the rollout: a change, or the reason to wait.
 struct Progress {
     description: String,
     /// Whether the next pod is a bookie that is not safe to stop.

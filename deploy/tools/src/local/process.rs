@@ -79,8 +79,8 @@ pub(super) fn check_system() -> Result<()> {
 
 /// Returns whether a member runs. Its pid file is written if the command that started it was killed before it could do so.
 pub(super) fn adopt(directory: &Directory, name: Name) -> bool {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let mut pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let Ok(entries) = fs::read_dir("/proc") else { return false };
+    let mut pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     let Some(process) = pids.find_map(|pid| Process::with_pid(directory, name, pid)) else { return false };
     fs::write(directory.file(name, "pid"), format!("{}\n", process.pid())).is_ok()
 }

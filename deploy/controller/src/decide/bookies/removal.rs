@@ -13,7 +13,7 @@ use crate::decide::trend::Trend;
 use crate::decide::{Action, Situation, Verdict, health};
 use crate::figures::Drain;
 
-/// What the cluster knows about a stopped bookie.
+/// The state of a stopped bookie in the cluster's records.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Leftover {
     Needed,
