@@ -7,7 +7,7 @@ use crate::metadata::VersionedMetadata;
 use crate::placement::{self, Constraints, PlacementError};
 use crate::protocol::quorum::Quorum;
 use crate::reused_ids::{self, IdCheck};
-use crate::writer::Writer;
+use crate::writer::{ClosedLedger, Writer};
 use magnetar_common::metadata::{Expect, MetadataError, Op, Version};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::BookieId;
@@ -16,30 +16,48 @@ use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use magnetar_proto_bookkeeper::paths::ledger_path;
 use std::collections::BTreeMap;
 
-/// A ledger that is prepared but not yet created. The ledger exists once the operation from
+/// A ledger that is prepared but not yet created or reopened. The ledger is open once the operation from
 /// [`put`](Self::put) is applied.
 pub struct Draft {
     id: LedgerId,
     quorum: Quorum,
     record: LedgerMetadata,
-    /// Whether the bookies were checked and have no other ledger with this id.
-    is_new: bool,
+    /// The condition on the ledger's stored metadata.
+    expect: Expect,
+    /// The end of a ledger that is reopened.
+    end: Option<ClosedLedger>,
 }
 
 impl Draft {
+    pub(crate) fn reopened(
+        id: LedgerId,
+        quorum: Quorum,
+        closed: VersionedMetadata,
+        end: ClosedLedger,
+    ) -> Self {
+        let record = LedgerMetadata { state: LedgerState::Open, ..closed.metadata };
+        Draft { id, quorum, record, expect: Expect::Version(closed.version), end: Some(end) }
+    }
+
+    /// Returns whether the draft reopens a closed ledger.
+    pub fn is_reopening(&self) -> bool {
+        self.end.is_some()
+    }
+
+    /// Returns the payload bytes that the ledger already has.
+    pub fn length(&self) -> u64 {
+        self.end.map_or(0, |end| end.length)
+    }
+
     /// Returns the id of the ledger.
     pub fn id(&self) -> LedgerId {
         self.id
     }
 
-    /// Returns the metadata operation that creates the ledger. A conflict on its key means that the id is, or
-    /// may be, already in use.
+    /// Returns the metadata operation that opens the ledger. A conflict on its key means that a new id is, or may be,
+    /// already in use, or that a closed ledger has changed.
     pub fn put(&self) -> Op {
-        let key = ledger_path(self.id);
-        let value = self.record.encode();
-        // No key has version 0, so the operation always fails if the id was not checked with the bookies.
-        let expect = if self.is_new { Expect::Missing } else { Expect::Version(Version(0)) };
-        Op::Put { key, value, expect, lease: None }
+        Op::Put { key: ledger_path(self.id), value: self.record.encode(), expect: self.expect, lease: None }
     }
 }
 
@@ -66,7 +84,9 @@ impl Client {
             custom: options.custom,
             c_token: i64::try_from(random).ok(),
         };
-        Ok(Draft { id, quorum, record, is_new: eligible.is_some() })
+        // No key has version 0, so the operation always fails if the id was not checked with the bookies.
+        let expect = if eligible.is_some() { Expect::Missing } else { Expect::Version(Version(0)) };
+        Ok(Draft { id, quorum, record, expect, end: None })
     }
 
     /// Prepares a ledger like [`draft`](Self::draft), but with an id from [`reserve_id`](Self::reserve_id).
@@ -92,12 +112,13 @@ impl Client {
         }
     }
 
-    /// Returns the writer of a ledger that the caller created by applying [`Draft::put`]. `version` is the
+    /// Returns the writer of a ledger that the caller opened by applying [`Draft::put`]. `version` is the
     /// version that the transaction returned for the ledger's key.
     pub fn begin(&self, draft: Draft, version: Version) -> Writer {
         self.reused_ids().forget(draft.id);
         let current = VersionedMetadata { metadata: draft.record, version };
-        Writer::new(self.clone(), draft.id, draft.quorum, current)
+        let end = draft.end.unwrap_or(ClosedLedger { last_entry: None, length: 0 });
+        Writer::new(self.clone(), draft.id, draft.quorum, current, end)
     }
 
     /// Returns the metadata operation that deletes a ledger, like [`delete`](Self::delete). The operation

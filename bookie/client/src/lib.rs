@@ -26,6 +26,7 @@ mod pool;
 pub mod protocol;
 mod reader;
 mod recovery;
+mod reopening;
 mod replicas;
 pub mod replication;
 pub mod restore;

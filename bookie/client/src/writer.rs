@@ -88,12 +88,19 @@ enum Placement {
 }
 
 impl Writer {
-    pub(crate) fn new(client: Client, id: LedgerId, quorum: Quorum, current: VersionedMetadata) -> Self {
+    /// Creates a writer that appends after `end`.
+    pub(crate) fn new(
+        client: Client,
+        id: LedgerId,
+        quorum: Quorum,
+        current: VersionedMetadata,
+        end: ClosedLedger,
+    ) -> Self {
         let record = Arc::new(current.metadata);
         Self {
             sending: EnsembleSender::new(client.pool().clone(), id, &record, Flags::NONE),
-            view: Arc::new(View::new(Arc::clone(&record), None, 0)),
-            machine: WriterMachine::new(quorum),
+            view: Arc::new(View::new(Arc::clone(&record), end.last_entry, end.length)),
+            machine: WriterMachine::after(quorum, end.last_entry, end.length),
             bookie_changes: bookie_changes(&client),
             placement: Placement::Current(client.directory().now().arrivals()),
             near_bookies: client.near_bookies(&record),
@@ -105,7 +112,7 @@ impl Writer {
             fence_check: None,
             awaits_metadata: AwaitsMetadata::default(),
             postponed: None,
-            reported: None,
+            reported: end.last_entry,
         }
     }
 

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use magnetar_broker_log::cursor::ChainLimits;
-use magnetar_broker_log::managed_ledger::{MlConfig, Quorums};
+use magnetar_broker_log::managed_ledger::{LedgerGrowth, MlConfig, Quorums};
 use magnetar_broker_topic::dispatch::Limits as DispatchLimits;
 use magnetar_common::identity::sign_on::SignOnConfig;
 use magnetar_common::identity::{AuthConfig, CredentialsFrom};
@@ -152,6 +152,8 @@ pub struct BrokerConfig {
     pub ledger_bytes_max: u64,
     /// Maximum age of a ledger before the topic rolls over to a new ledger.
     pub ledger_age_max: Duration,
+    /// The limits of a ledger that grow with its topic's history, because the operator has not set them.
+    pub ledger_growth: LedgerGrowth,
     /// The limits of every subscription's dispatcher, where no policy overrides them. Only tests change them.
     pub dispatch_limits: DispatchLimits,
     /// The thresholds from which cursors write only their changes. Only tests change them.
@@ -201,6 +203,7 @@ impl Default for BrokerConfig {
             ledger_entries_max: 50_000,
             ledger_bytes_max: 2 * 1024 * 1024 * 1024,
             ledger_age_max: Duration::from_secs(4 * 60 * 60),
+            ledger_growth: LedgerGrowth::ALL,
             dispatch_limits: DispatchLimits::default(),
             cursor_chains: ChainLimits::default(),
             compaction_bytes: usize::MAX,
@@ -216,6 +219,7 @@ impl BrokerConfig {
             max_entries_per_ledger: self.ledger_entries_max,
             max_bytes_per_ledger: self.ledger_bytes_max,
             max_ledger_age: self.ledger_age_max,
+            growth: self.ledger_growth,
             cursor_chains: self.cursor_chains,
             ..MlConfig::default()
         }

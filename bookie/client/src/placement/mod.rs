@@ -190,6 +190,18 @@ pub(crate) fn is_as_good(
     })
 }
 
+/// Returns whether a new ledger could have each bookie of `ensemble`, and none of them has recently failed or been slow.
+pub(crate) fn may_write_to(client: &Client, constraints: &Constraints, ensemble: &[BookieId]) -> bool {
+    let topology = client.topology().now();
+    let bookies = client.directory().now();
+    let is_suitable = |(id, info): &(&BookieId, &ServiceInfo)| {
+        ensemble.contains(id)
+            && constraints.isolation.tier(&topology, id, &info.pool).is_some()
+            && !client.pool().is_distrusted(id)
+    };
+    bookies.writable().filter(is_suitable).count() == ensemble.len()
+}
+
 fn slots_of(client: &Client, ensemble: &[BookieId], is_wanted: impl Fn(usize) -> bool) -> Vec<Slot> {
     let slot = |(slot, bookie): (usize, &BookieId)| {
         if is_wanted(slot) { Slot::Wanted } else { Slot::Kept(location(client, bookie, None)) }

@@ -140,7 +140,12 @@ pub struct WriterMachine {
 impl WriterMachine {
     /// Creates the writer of a new, empty ledger.
     pub fn new(quorum: Quorum) -> Self {
-        Self { recovered_from: None, ..Self::resume(quorum, None, 0) }
+        Self::after(quorum, None, 0)
+    }
+
+    /// Creates the writer of a ledger whose entries up to `confirmed` are acknowledged, and take `length` bytes.
+    pub fn after(quorum: Quorum, confirmed: Option<EntryId>, length: u64) -> Self {
+        Self { recovered_from: None, ..Self::resume(quorum, confirmed, length) }
     }
 
     /// Creates the writer that a recovery uses. It continues after the entry `confirmed`, at which the ledger

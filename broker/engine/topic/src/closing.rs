@@ -9,7 +9,7 @@ use futures::{StreamExt, stream};
 use magnetar_broker_log::cursor::StoredCursor;
 use magnetar_broker_log::cursor::{CursorError, CursorStore};
 use magnetar_broker_log::failure_log::FailureLog;
-use magnetar_broker_log::managed_ledger::{Conditions, ManagedLedger};
+use magnetar_broker_log::managed_ledger::{Conditions, LastLedgerUse, ManagedLedger};
 use magnetar_common::clock::SharedClock;
 use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_common::metadata::Op;
@@ -45,7 +45,7 @@ const CURSOR_CLOSE_CONCURRENCY: usize = 16;
 /// A granted request to close the topic, with the channel on which its completion is reported.
 pub(crate) enum CloseRequest {
     /// The topic closes and then disconnects its clients itself.
-    Closed(Reply<()>),
+    Closed(LastLedgerUse, Reply<()>),
     /// The topic is deleted, after its deletion mark is written if one is given.
     Deleted(Option<Box<Op>>, Reply<()>),
     /// The topic closes, and the caller redirects its clients to the next owner.
@@ -97,8 +97,10 @@ impl Topic {
                 CloseReason::Delete { .. } | CloseReason::Inactive { .. } => {
                     CloseRequest::Deleted(mark, reply)
                 }
-                CloseReason::Unload | CloseReason::Unused | CloseReason::Shutdown => {
-                    CloseRequest::Closed(reply)
+                // Operators unload a topic in order to finish its ledger, for example before they offload it.
+                CloseReason::Unload => CloseRequest::Closed(LastLedgerUse::Finished, reply),
+                CloseReason::Unused | CloseReason::Shutdown => {
+                    CloseRequest::Closed(LastLedgerUse::Resumable, reply)
                 }
             }),
             Err(refused) => {
@@ -135,7 +137,7 @@ impl Topic {
         // again.
         match ending {
             Some(CloseRequest::HandedOver(reply)) => {
-                self.close_storage(closing_since).await;
+                self.close_storage(closing_since, LastLedgerUse::Resumable).await;
                 let _ = reply.send(Ok(departed));
             }
             Some(CloseRequest::Deleted(mark, reply)) => {
@@ -149,7 +151,7 @@ impl Topic {
                     None => Ok(()),
                 };
                 if let Err(error) = marked {
-                    self.close_storage(closing_since).await;
+                    self.close_storage(closing_since, LastLedgerUse::Finished).await;
                     let _ = reply.send(Err(error));
                     return;
                 }
@@ -163,13 +165,13 @@ impl Topic {
             // Clients are disconnected only after the storage is closed, because a client that reconnected
             // earlier would have to wait anyway. Some clients also miss a command that immediately follows
             // the response to SUBSCRIBE.
-            Some(CloseRequest::Closed(reply)) => {
-                self.close_storage(closing_since).await;
+            Some(CloseRequest::Closed(later, reply)) => {
+                self.close_storage(closing_since, later).await;
                 drop(departed);
                 let _ = reply.send(Ok(()));
             }
             None => {
-                self.close_storage(closing_since).await;
+                self.close_storage(closing_since, LastLedgerUse::Finished).await;
                 drop(departed);
             }
         }
@@ -203,7 +205,7 @@ impl Topic {
 
     /// Closes the cursors and the ledger. Failures are only logged: the next load recovers the ledger, and
     /// clients repeat unconfirmed acknowledgements.
-    async fn close_storage(mut self: Box<Self>, closing_since: Duration) {
+    async fn close_storage(mut self: Box<Self>, closing_since: Duration, later: LastLedgerUse) {
         let (upkeep, mut parts) = self.upkeep_parts();
         let read_by_all = parts
             .apply_decision()
@@ -238,7 +240,7 @@ impl Topic {
         };
         let transactions =
             OptionFuture::from(state.transactions.map(|transactions| transactions.close(closing_since)));
-        let ledgers = async { if has_failed { Ok(()) } else { ml.close_read(read_by_all).await } };
+        let ledgers = async { if has_failed { Ok(()) } else { ml.close_read(read_by_all, later).await } };
         let rest = async {
             let (deduplication, compaction, transactions, ledgers) =
                 join4(deduplication, compaction, transactions, ledgers).await;

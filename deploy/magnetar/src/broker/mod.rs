@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::Context;
+use magnetar_broker_log::managed_ledger::LedgerGrowth;
 use magnetar_broker_metadata::config::{BrokerConfig, Membership, TlsPorts};
 use magnetar_broker_server::{Broker, Protocols, Stores};
 use magnetar_common::Environment;
@@ -42,8 +43,8 @@ pub(crate) struct Config {
     pub(crate) ensemble: u32,
     pub(crate) write_quorum: u32,
     pub(crate) ack_quorum: u32,
-    pub(crate) ledger_entries_max: u64,
-    pub(crate) ledger_age_max: Duration,
+    pub(crate) ledger_entries_max: Option<u64>,
+    pub(crate) ledger_age_max: Option<Duration>,
     pub(crate) idle_topics: Duration,
     pub(crate) buffers: BufferSizes,
     pub(crate) tls: Option<TlsPorts>,
@@ -134,6 +135,7 @@ impl Role {
             None if config.bind.is_unspecified() => address::routing_to(endpoints).await?.to_string(),
             None => config.bind.to_string(),
         };
+        let defaults = config.buffers.broker_config();
         let broker = BrokerConfig {
             cluster: config.cluster,
             membership: Membership::Cluster { lease: config.lease },
@@ -147,8 +149,12 @@ impl Role {
             ensemble: config.ensemble,
             write_quorum: config.write_quorum,
             ack_quorum: config.ack_quorum,
-            ledger_entries_max: config.ledger_entries_max,
-            ledger_age_max: config.ledger_age_max,
+            ledger_entries_max: config.ledger_entries_max.unwrap_or(defaults.ledger_entries_max),
+            ledger_age_max: config.ledger_age_max.unwrap_or(defaults.ledger_age_max),
+            ledger_growth: LedgerGrowth {
+                entries: config.ledger_entries_max.is_none(),
+                age: config.ledger_age_max.is_none(),
+            },
             idle_topics: Some(config.idle_topics),
             tls: config.tls,
             auth: config.security.auth,
@@ -159,7 +165,7 @@ impl Role {
             sign_on: config.logins.sign_on,
             peer_tls: config.security.peer_tls.clone(),
             peer_credentials: config.own_credentials,
-            ..config.buffers.broker_config()
+            ..defaults
         };
         let client = magnetar_ledger::ClientConfig { tls: config.security.peer_tls, ..Default::default() };
         let ledgers = magnetar_ledger::Client::new(store.clone(), env.clone(), client);

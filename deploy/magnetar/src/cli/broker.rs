@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use magnetar_broker_metadata::config::BrokerConfig;
 use magnetar_common::address::{Host, ServiceUrl};
 use magnetar_common::identity::CredentialsFrom;
 use magnetar_common::pools::PoolName;
@@ -67,13 +66,12 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 2)]
     ack_quorum: u32,
     /// Number of entries after which a topic rolls over to a new ledger; consumed data is deleted a whole
-    /// ledger at a time
-    #[arg(long, default_value_t = BrokerConfig::default().ledger_entries_max,
-          value_parser = clap::value_parser!(u64).range(1..), value_name = "COUNT")]
-    ledger_entries_max: u64,
-    /// Ledger age after which a topic rolls over to a new ledger (ms, s, m, h)
-    #[arg(long, default_value = "4h", value_parser = magnetar_tools::units::positive_duration, value_name = "TIME")]
-    ledger_age_max: Duration,
+    /// ledger at a time [default: 50000, and more for a topic with many ledgers]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..), value_name = "COUNT")]
+    ledger_entries_max: Option<u64>,
+    /// Ledger age after which a topic rolls over to a new ledger (ms, s, m, h) [default: 4h, and more for a small ledger]
+    #[arg(long, value_parser = magnetar_tools::units::positive_duration, value_name = "TIME")]
+    ledger_age_max: Option<Duration>,
     /// Approximate time after which a topic without clients is unloaded from memory (ms, s, m, h)
     #[arg(long, default_value = "5m", value_parser = magnetar_tools::units::positive_duration, value_name = "TIME")]
     idle_topics: Duration,

@@ -42,7 +42,7 @@ impl ManagedLedger {
         let ledgers = self.ledgers();
         let bytes = match ledgers.get(id).map(|info| info.state) {
             Some(super::LedgerState::Closed { size, .. }) => size,
-            Some(_) => self.tail.open_bytes(),
+            Some(_) => self.open_bytes(),
             None => 0,
         };
         bytes.checked_div(ledgers.confirmed_count(id)).unwrap_or(0)
@@ -57,7 +57,7 @@ impl ManagedLedger {
                 super::LedgerState::Closed { size, .. } => size,
                 // During a rollover this includes the bytes queued for the next ledger. The error lasts only
                 // until the ledger is closed.
-                _ if entries > 0 => self.tail.open_bytes(),
+                _ if entries > 0 => self.open_bytes(),
                 _ => 0,
             };
             Extent { id, entries, bytes }

@@ -55,6 +55,7 @@ impl ManagedLedger {
 
     pub(super) fn capture_quiet(&self) -> Capture {
         let mut record = Record { unused: None, ..self.info.record().clone() };
+        record.list.set_resumable(None);
         let mut open = None;
         if let Tail::Writing { writer, .. } = &self.tail {
             let entries = entries_of(writer);

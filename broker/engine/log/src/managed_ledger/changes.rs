@@ -16,6 +16,7 @@ pub trait LogChanges {
     fn try_open_ledger(&mut self) -> Result<bool, MlError>;
 
     /// Returns whether no ledger is open, and otherwise closes it after any rollover. The caller must not append meanwhile.
+    /// The next append goes to a new ledger.
     fn try_close_ledger(&mut self) -> Result<bool, MlError>;
 
     /// Captures the log if all appends are confirmed and no rollover or write of the record is in progress.
@@ -51,6 +52,7 @@ impl LogChanges for ManagedLedger {
         if self.creating.is_some() || self.prepared.is_some() {
             return Ok(false);
         }
+        self.info.record_mut().list.set_resumable(None);
         self.seal_without_rollover();
         Ok(matches!(self.tail, Tail::Idle))
     }

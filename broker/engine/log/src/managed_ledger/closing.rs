@@ -7,6 +7,7 @@ use super::changes::LogChanges;
 use super::error::MlError;
 use super::ledger_list::LedgerState;
 use super::mark_delete::MarkDelete;
+use super::resuming::LastLedgerUse;
 use super::shell::ManagedLedger;
 use super::tail::Tail;
 use super::trim::{self, LastLedger};
@@ -20,17 +21,25 @@ impl ManagedLedger {
     /// Fails if the managed ledger has failed before or during the close. The next owner then recovers the
     /// ledger, and no confirmed entry is lost.
     pub async fn close(self) -> Result<(), MlError> {
-        self.close_read(None).await
+        self.close_read(None, LastLedgerUse::Finished).await
     }
 
     /// Closes like [`Self::close`], but deletes the current ledger if it is the only one, fully consumed and
     /// not retained. `slowest` is the lowest durable mark-delete position. `None` keeps the ledger for
     /// readers without a durable cursor.
-    pub async fn close_read(mut self, slowest: Option<MarkDelete>) -> Result<(), MlError> {
+    pub async fn close_read(
+        mut self,
+        slowest: Option<MarkDelete>,
+        later: LastLedgerUse,
+    ) -> Result<(), MlError> {
         self.stopping = true;
         self.offloader = None;
+        if later == LastLedgerUse::Finished && self.ledgers().resumable().is_some() {
+            self.info.change(|record| record.list.set_resumable(None));
+        }
         self.quiesce().await?;
-        if !self.close_in_one_transaction(slowest).await? {
+        if !self.close_in_one_transaction(slowest, later).await? {
+            // Without an open ledger this writes nothing, so a ledger that an earlier owner has closed stays resumable.
             self.stop().await?;
             self.settle().await?;
         }
@@ -60,7 +69,11 @@ impl ManagedLedger {
 
     /// Closes the current ledger and records its end in one transaction, or deletes the ledger if it is empty
     /// or consumed. Returns false if the caller must close it step by step instead.
-    async fn close_in_one_transaction(&mut self, slowest: Option<MarkDelete>) -> Result<bool, MlError> {
+    async fn close_in_one_transaction(
+        &mut self,
+        slowest: Option<MarkDelete>,
+        later: LastLedgerUse,
+    ) -> Result<bool, MlError> {
         let Tail::Writing { writer, .. } = &self.tail else { return Ok(false) };
         let Some((closed, close)) = writer.closing() else { return Ok(false) };
         let id = writer.id();
@@ -84,7 +97,13 @@ impl ManagedLedger {
                 if is_last && list.len() == 1 && slowest.is_some_and(|slowest| released(slowest) == [id]) {
                     (self.info.last_put(|record| record.list.remove(id)), Client::deletion(id))
                 } else {
-                    (self.info.last_put(|record| record.list.set_state(id, state)), close)
+                    let resumable =
+                        self.lifetime_if_resumable().filter(|_| is_last && later == LastLedgerUse::Resumable);
+                    let put = self.info.last_put(|record| {
+                        record.list.set_state(id, state);
+                        record.list.set_resumable(resumable);
+                    });
+                    (put, close)
                 }
             }
         };

@@ -79,6 +79,19 @@ impl<T: Default> SharedSetting<T> {
     }
 }
 
+/// The limits of a ledger that grow with its topic's history, so that the number of ledgers does not.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LedgerGrowth {
+    /// Whether a topic with many ledgers puts more entries into each.
+    pub entries: bool,
+    /// Whether a small ledger may outlive the age limit.
+    pub age: bool,
+}
+
+impl LedgerGrowth {
+    pub const ALL: Self = Self { entries: true, age: true };
+}
+
 /// The settings of a managed ledger.
 #[derive(Clone, Debug)]
 pub struct MlConfig {
@@ -93,6 +106,8 @@ pub struct MlConfig {
     pub max_bytes_per_ledger: u64,
     /// Age at which a non-empty ledger is rolled over. The default is 4 hours.
     pub max_ledger_age: Duration,
+    /// The limits above that may grow. By default none does.
+    pub growth: LedgerGrowth,
     /// The retention policy for consumed entries.
     pub retention: Retention,
     /// The password of the ledgers. The default is empty, as in Pulsar.
@@ -111,6 +126,7 @@ impl Default for MlConfig {
             max_entries_per_ledger: 50_000,
             max_bytes_per_ledger: 2 << 30,
             max_ledger_age: Duration::from_secs(4 * 60 * 60),
+            growth: LedgerGrowth::default(),
             retention: Retention::NONE,
             password: Bytes::new(),
             isolation: SharedSetting::default(),

@@ -63,7 +63,7 @@ impl ManagedLedger {
 
     /// Returns the total size of all stored entries in bytes, including unconfirmed ones.
     pub fn size_bytes(&self) -> u64 {
-        self.ledgers().iter().map(|(_, info)| info.closed_size()).sum::<u64>() + self.tail.open_bytes()
+        self.ledgers().iter().map(|(_, info)| info.closed_size()).sum::<u64>() + self.open_bytes()
     }
 
     /// Sets the retention policy, which takes effect at the next trim.
@@ -194,12 +194,8 @@ impl ManagedLedger {
     pub fn tidy_deadline(&self, slowest: Option<MarkDelete>, read_by_all: bool) -> Option<Duration> {
         let now = self.env.clock.now();
         let now_ms = self.env.clock.unix_ms();
-        let old = match &self.tail {
-            Tail::Writing { writer, opened_at } if entries_of(writer) > 0 => {
-                Some(*opened_at + self.config.max_ledger_age)
-            }
-            _ => None,
-        };
+        let usage = self.tail.usage(now).filter(|usage| usage.entries > 0);
+        let old = usage.map(|usage| now + self.rollover_limits(usage).age.saturating_sub(usage.age));
         let last = if read_by_all { LastLedger::MayDelete } else { LastLedger::Keep };
         let release = trim::next_release(self.ledgers(), slowest, self.config.retention, last);
         let release = release.map(|at_ms| now + Duration::from_millis(at_ms.saturating_sub(now_ms)));

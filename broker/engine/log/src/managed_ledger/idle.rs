@@ -10,6 +10,7 @@ use magnetar_proto_base::ids::Position;
 
 use super::config::MlConfig;
 use super::mark_delete::MarkDelete;
+use super::rollover::tolerated_delay;
 use super::shell::ManagedLedger;
 use super::tail::Tail;
 
@@ -40,11 +41,16 @@ impl ManagedLedger {
     /// Returns the time at which the current ledger is closed if nothing more is appended, or `None` if it is
     /// empty or not fully consumed.
     pub(super) fn idle_until(&self, slowest: MarkDelete) -> Option<Duration> {
-        let Tail::Writing { writer, opened_at } = &self.tail else { return None };
+        let Tail::Writing { writer, .. } = &self.tail else { return None };
         let last = Position::new(writer.id(), writer.last_add_pushed()?);
         let idle = self.idle.filter(|idle| idle.last == last && slowest.covers(last))?;
-        let age = idle.since.saturating_sub(*opened_at);
-        Some(idle.since + idle_timeout(writer.length(), age, &self.config))
+        let usage = self.tail.usage(idle.since)?;
+        let mut timeout = idle_timeout(usage.bytes, usage.age, &self.config);
+        if self.config.growth.age && usage.is_small() {
+            // Closing frees nothing while the retention keeps the ledger.
+            timeout = timeout.max(tolerated_delay(self.config.retention)?);
+        }
+        Some(idle.since.saturating_add(timeout))
     }
 
     /// Closes the current ledger if all durable cursors have passed it and it has been idle long enough.

@@ -10,7 +10,7 @@ use prost::Message;
 
 use super::error::MlError;
 use super::indexing::Indexes;
-use super::ledger_list::{LedgerInfo, LedgerList, LedgerState};
+use super::ledger_list::{LedgerInfo, LedgerList, LedgerState, Resumable};
 use super::mark_delete::MarkDelete;
 use super::tally::Tally;
 
@@ -33,6 +33,10 @@ const EXPIRED_PROPERTY: &str = "magnetar.expired";
 /// The property that stores an [`Unused`] as `since closed owner`. It is valid only if that owner wrote the
 /// record, because brokers that do not know the property copy it unchanged.
 const UNUSED_PROPERTY: &str = "magnetar.unused";
+
+/// The property that stores a [`Resumable`] as `created until owner`. Like [`UNUSED_PROPERTY`], it is valid only if
+/// that owner wrote the record.
+const RESUMABLE_PROPERTY: &str = "magnetar.resumable";
 
 /// The property of a closed ledger that stores its [`Indexes`].
 const INDEXES_PROPERTY: &str = "magnetar.indexes";
@@ -92,7 +96,10 @@ impl Record {
         let unused = self.unused.map(|Unused { since_ms, closed_ms }| {
             key_value(UNUSED_PROPERTY, &format!("{since_ms} {closed_ms} {}", self.owner))
         });
-        let own = [last_deleted, began, next_index, expired, unused, incarnation];
+        let resumable = self.list.resumable().map(|Resumable { created_ms, until_ms }| {
+            key_value(RESUMABLE_PROPERTY, &format!("{created_ms} {until_ms} {}", self.owner))
+        });
+        let own = [last_deleted, began, next_index, expired, unused, resumable, incarnation];
         let properties = self.properties.iter().map(|(key, value)| key_value(key, value));
         let ledgers = self.list.shared((start, Bound::Unbounded));
         wire::ManagedLedgerInfo {
@@ -161,7 +168,12 @@ impl Record {
             })?);
         }
         let owner = info.magnetar_owner.unwrap_or(0);
-        let unused = properties.remove(UNUSED_PROPERTY).and_then(|text| parse_unused(&text, owner));
+        let mut times_of =
+            |property: &str| properties.remove(property).and_then(|text| parse_times(&text, owner));
+        let unused = times_of(UNUSED_PROPERTY).map(|[since_ms, closed_ms]| Unused { since_ms, closed_ms });
+        list.set_resumable(
+            times_of(RESUMABLE_PROPERTY).map(|[created_ms, until_ms]| Resumable { created_ms, until_ms }),
+        );
         let incarnation = properties
             .remove(INCARNATION_PROPERTY)
             .map(|text| {
@@ -221,10 +233,11 @@ fn decode_ledger(wire: managed_ledger_info::LedgerInfo) -> Result<(LedgerId, Led
     ))
 }
 
-fn parse_unused(text: &str, owner: u64) -> Option<Unused> {
+/// Parses two times that are followed by the id of the owner that wrote them. Returns `None` if that is not `owner`.
+fn parse_times(text: &str, owner: u64) -> Option<[u64; 2]> {
     let mut numbers = text.split(' ').map(|word| word.parse().ok());
-    let unused = Unused { since_ms: numbers.next()??, closed_ms: numbers.next()?? };
-    (numbers.next()? == Some(owner)).then_some(unused)
+    let times = [numbers.next()??, numbers.next()??];
+    (numbers.next()? == Some(owner)).then_some(times)
 }
 
 pub fn parse_position(text: &str) -> Option<Position> {

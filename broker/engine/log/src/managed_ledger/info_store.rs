@@ -15,6 +15,7 @@ use super::checked_put::{CheckedPut, RETRY_DELAY, Versions};
 use super::deleting::transact_deleting;
 use super::error::MlError;
 use super::info::{Record, Unused};
+use super::ledger_list::LedgerState;
 use super::pages::{Encoded, Pages};
 use crate::offload::{BookieCopy, is_borrowed, is_released, needs_backup, tombstone};
 
@@ -133,6 +134,13 @@ impl InfoStore {
             }
             record.list.push_open(draft.id());
         });
+    }
+
+    /// Lists the last ledger as open again, and schedules a write that also reopens the ledger.
+    pub(super) fn reopen_ledger(&mut self, draft: &Draft) {
+        assert!(self.created.is_none(), "one ledger is opened at a time");
+        self.created = Some(draft.put());
+        self.change(|record| record.list.set_state(draft.id(), LedgerState::Open));
     }
 
     /// Removes ledgers from the list and schedules a write that also deletes them. Returns the generation,

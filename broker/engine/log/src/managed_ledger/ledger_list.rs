@@ -11,7 +11,8 @@ use super::indexing::Indexes;
 use super::mark_delete::MarkDelete;
 use super::tally::Tally;
 
-/// The state of one ledger of a topic. It only moves forwards, from open through sealed to closed.
+/// The state of one ledger of a topic. It moves from open through sealed to closed. Only the last ledger can be opened
+/// again, after its topic was unloaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LedgerState {
     /// The ledger accepts appends, or did until its owner stopped. Its end is unknown until it is closed or
@@ -23,7 +24,7 @@ pub enum LedgerState {
         /// Number of entries appended.
         entries: u64,
     },
-    /// The ledger is closed and immutable.
+    /// The ledger is closed, and its entries are final.
     Closed {
         /// Number of entries in the ledger.
         entries: u64,
@@ -111,6 +112,16 @@ pub struct LedgerList {
     /// still count when navigating between positions. The position only moves forwards, and becomes `None`
     /// once its ledger is deleted.
     expired: Option<Position>,
+    /// The permission to reopen the last ledger. Only the ledger's writer gives it, and it ends when that ledger changes its
+    /// state or is no longer the last.
+    resumable: Option<Resumable>,
+}
+
+/// The lifetime of a closed ledger that may get further entries. Both times are in ms since the Unix epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Resumable {
+    pub(crate) created_ms: u64,
+    pub(crate) until_ms: u64,
 }
 
 impl LedgerList {
@@ -131,7 +142,7 @@ impl LedgerList {
     /// Creates a list in which only the entries of closed ledgers are confirmed.
     pub fn new(ledgers: BTreeMap<LedgerId, LedgerInfo>) -> Self {
         let ledgers = ledgers.into_iter().map(|(id, info)| (id, Arc::new(info))).collect();
-        let mut list = Self { ledgers, last_confirmed: None, began_ms: 0, next_index: None, expired: None };
+        let mut list = Self { ledgers, ..Self::default() };
         list.last_confirmed = list.ledgers.iter().rev().find_map(|(id, info)| match info.state {
             LedgerState::Closed { entries, .. } => {
                 entries.checked_sub(1).map(|last| Position::new(*id, EntryId(last)))
@@ -165,6 +176,21 @@ impl LedgerList {
     pub(super) fn expire(&mut self, last: Position) {
         if self.ledgers.contains_key(&last.ledger_id) {
             self.expired = self.expired.max(Some(last));
+        }
+    }
+
+    /// Returns the lifetime of the last ledger, if that may get further entries although it is closed.
+    pub(crate) fn resumable(&self) -> Option<Resumable> {
+        self.resumable
+    }
+
+    pub(super) fn set_resumable(&mut self, resumable: Option<Resumable>) {
+        self.resumable = resumable;
+    }
+
+    fn end_resumability_of(&mut self, id: LedgerId) {
+        if self.ledgers.keys().next_back() == Some(&id) {
+            self.resumable = None;
         }
     }
 
@@ -311,6 +337,7 @@ impl LedgerList {
     pub fn push_open(&mut self, id: LedgerId) {
         assert!(self.may_follow(id), "a new ledger must have a higher id than all earlier ledgers");
         self.ledgers.insert(id, Arc::new(LedgerInfo::open()));
+        self.resumable = None;
     }
 
     /// Sets the state of a ledger.
@@ -319,6 +346,7 @@ impl LedgerList {
     ///
     /// Panics if the ledger would end before a confirmed entry.
     pub fn set_state(&mut self, id: LedgerId, state: LedgerState) {
+        self.end_resumability_of(id);
         let confirmed = self.confirmed_in(id);
         if let Some(info) = self.get_mut(id) {
             info.state = state;
@@ -329,6 +357,7 @@ impl LedgerList {
 
     /// Removes a ledger from the list.
     pub fn remove(&mut self, id: LedgerId) {
+        self.end_resumability_of(id);
         let is_first = self.ledgers.keys().next() == Some(&id);
         if let Some(LedgerState::Closed { closed_at_ms, .. }) =
             self.ledgers.remove(&id).map(|info| info.state)

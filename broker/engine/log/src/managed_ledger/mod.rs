@@ -32,6 +32,7 @@ mod pages;
 mod quota;
 mod reader;
 mod restore;
+mod resuming;
 mod rollover;
 mod shell;
 mod stored;
@@ -45,6 +46,8 @@ mod handover_tests;
 mod offload_tests;
 #[cfg(test)]
 mod ownership_tests;
+#[cfg(test)]
+mod resuming_tests;
 #[cfg(any(test, feature = "testing"))]
 pub mod test_cluster;
 #[cfg(any(test, feature = "testing"))]
@@ -55,7 +58,7 @@ mod tests;
 pub use capture::Capture;
 pub use changes::LogChanges;
 pub(crate) use checked_put::CheckedPut;
-pub use config::{MlConfig, MlEnv, Quorums, Retention, SharedSetting};
+pub use config::{LedgerGrowth, MlConfig, MlEnv, Quorums, Retention, SharedSetting};
 pub(crate) use deleting::transact_deleting;
 pub use empty::empty_log_writes;
 pub use error::{AppendErrorKind, AppendRefused, MlError};
@@ -73,6 +76,7 @@ pub use pages::PAGES;
 pub use quota::{LogQuota, closed_bytes_on_bookies, offloaded_bytes, retained_bytes_on_bookies};
 pub use reader::MlReader;
 pub use restore::{COMPACTED_TOPIC, ImageSource, RESTORED_END_PROPERTY, RETENTION_PAUSE_PROPERTY, Restored};
+pub use resuming::LastLedgerUse;
 pub use shell::{ManagedLedger, MlEvent};
 pub use stored::{StoredLedgers, incarnation_of};
 pub use tally::Tally;

@@ -11,6 +11,7 @@ use super::info::Record;
 use super::info_store::InfoStore;
 use super::ledger_list::LedgerState;
 use super::pages::{Encoded, PageChanges, Pages};
+use super::resuming::is_resumable;
 use super::shell::ManagedLedger;
 use super::tally::Tally;
 
@@ -99,8 +100,8 @@ impl ManagedLedger {
     /// so it may run concurrently with other reads.
     ///
     /// With `for_writing`, `open_found` also creates a ledger for appends, unless the managed ledger is
-    /// terminated or there are too few bookies. In that case [`Self::make_writable`] creates the ledger
-    /// later.
+    /// terminated, there are too few bookies or the last ledger may be resumed. In that case
+    /// [`Self::make_writable`] opens the ledger later.
     #[magnetar_common::boxed]
     pub async fn look(env: &MlEnv, name: &str, for_writing: bool) -> Result<Found, MlError> {
         let record = env.metadata.get(&layout::managed_ledger(name)).await?;
@@ -108,7 +109,8 @@ impl ManagedLedger {
         // is therefore higher than the id of every ledger that the list ever had, including deleted ones. A
         // cursor may point into a deleted ledger, and would treat the entries of a ledger with a lower id as
         // consumed.
-        let id = if for_writing {
+        let may_resume = |value: &Value| is_resumable(name, &value.bytes, env.clock.unix_ms());
+        let id = if for_writing && !record.as_ref().is_some_and(may_resume) {
             env.ledgers.reserve_id().await.inspect_err(|error| log_create_failure(name, error)).ok()
         } else {
             None

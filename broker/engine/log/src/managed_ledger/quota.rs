@@ -100,7 +100,7 @@ impl LogQuota for ManagedLedger {
     fn bytes_on_bookies(&self) -> u64 {
         let copies = u64::from(self.config.quorums.write);
         let open = self.ledgers().iter().rev().find_map(|(_, info)| recorded_copies(info));
-        closed_bytes_on_bookies(self.ledgers(), copies) + self.tail.open_bytes() * open.unwrap_or(copies)
+        closed_bytes_on_bookies(self.ledgers(), copies) + self.open_bytes() * open.unwrap_or(copies)
     }
 
     fn apply_quota(&mut self, ledger: LedgerId, quota_bytes: Option<u64>) -> u64 {

@@ -11,7 +11,7 @@ use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::error::MlError;
-use super::ledger_list::{LedgerInfo, LedgerList};
+use super::ledger_list::{LedgerInfo, LedgerList, LedgerState};
 use crate::offload::{BookieCopy, ObjectError, ObjectRef, Shape, Tier, is_complete, is_released};
 
 /// Maximum number of closed ledgers whose readers are cached. This usually covers all subscriptions of a
@@ -76,7 +76,9 @@ impl Shared {
     /// Publishes a changed ledger list to the readers. Called when a ledger is added, closed or removed, not
     /// for each entry.
     pub(super) fn set_view(&self, list: LedgerList, open: Vec<Reader>) {
-        self.cache().retain(|reader| list.get(reader.id()).is_some_and(|info| !is_released(info)));
+        // A ledger that is open again may get further ensembles, which its cached reader would not know.
+        let is_current = |info: &LedgerInfo| !is_released(info) && info.state != LedgerState::Open;
+        self.cache().retain(|reader| list.get(reader.id()).is_some_and(is_current));
         *self.view() = View { list: Arc::new(list), open };
     }
 

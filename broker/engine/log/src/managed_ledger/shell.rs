@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::channel::mpsc;
-use futures::future::{BoxFuture, FutureExt};
+use futures::future::BoxFuture;
 use magnetar_ledger::{ClosedLedger, Draft, LedgerError, Writer};
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
@@ -18,13 +18,12 @@ use super::config::{MlConfig, MlEnv};
 use super::error::{AppendErrorKind, AppendRefused, MlError};
 use super::idle::Idle;
 use super::info_store::{InfoStore, Recorded};
-use super::ledger_list::{LedgerList, LedgerState};
+use super::ledger_list::{LedgerList, LedgerState, Resumable};
 use super::mark_delete::MarkDelete;
 use super::offloading::{self, Offloader};
 use super::quota::LedgerLimit;
 use super::reader::{MlReader, Shared};
-use super::rollover::{self, LedgerUsage};
-use super::tail::{self, NextLedger, Tail, TailEvent};
+use super::tail::{NextLedger, Tail, TailEvent};
 use crate::failure_log::FailureLog;
 
 /// Backoff after a new ledger could not be created for a rollover. Meanwhile the current ledger grows beyond
@@ -80,8 +79,10 @@ pub struct ManagedLedger {
     missing_ledgers: mpsc::Receiver<LedgerId>,
     /// The pending choice of an id and of bookies for the next ledger.
     pub(super) creating: Option<BoxFuture<'static, Result<Draft, LedgerError>>>,
-    /// The next ledger, until the write that lists and creates it is durable.
+    /// The next ledger, until the write that lists and opens it is durable.
     pub(super) prepared: Option<Box<Draft>>,
+    /// The lifetime of `prepared`, if that is the last ledger being reopened.
+    pub(super) resumed: Option<Resumable>,
     create_not_before: Duration,
     /// The record generation that deletes ledgers, until it is durable. Only one deletion is in progress at a
     /// time.
@@ -133,6 +134,7 @@ impl ManagedLedger {
             missing_ledgers,
             creating: None,
             prepared: None,
+            resumed: None,
             create_not_before: Duration::ZERO,
             pending_deletion: None,
             trim_missed: false,
@@ -281,6 +283,7 @@ impl ManagedLedger {
             Step::Tail(TailEvent::Confirmed(up_to)) => self.confirm(up_to),
             Step::Tail(TailEvent::Closed(id, closed)) => self.on_closed(id, closed),
             Step::Tail(TailEvent::Failed(error)) => self.fail(error.into()),
+            Step::Drafted(Ok(draft)) if draft.is_reopening() => self.on_reopening_drafted(draft),
             Step::Drafted(Ok(draft)) => self.on_drafted(draft),
             Step::Drafted(Err(error)) => self.on_create_failed(error),
             Step::Recorded(Ok(recorded)) => self.on_recorded(recorded),
@@ -320,13 +323,9 @@ impl ManagedLedger {
     }
 
     pub(super) fn roll_over_if_due(&mut self) {
-        let Tail::Writing { writer, opened_at } = &mut self.tail else { return };
         let now = self.env.clock.now();
-        let usage = LedgerUsage {
-            entries: tail::entries_of(writer),
-            bytes: writer.length(),
-            age: now.saturating_sub(*opened_at),
-        };
+        let Some(usage) = self.tail.usage(now) else { return };
+        let Tail::Writing { writer, .. } = &mut self.tail else { return };
         let is_in_pool = self.config.isolation.read(|isolation| writer.is_in_pool_of(isolation));
         let makes_way = usage.entries > 0 && (!is_in_pool || writer.should_make_way(now));
         let id = writer.id();
@@ -334,7 +333,7 @@ impl ManagedLedger {
         // stop growing.
         let has_expired = self.ledgers().expired().is_some_and(|last| last.ledger_id == id);
         let is_too_large = self.check_ledger_limit();
-        if (has_expired || makes_way || is_too_large || rollover::is_due(usage, &self.config))
+        if (has_expired || makes_way || is_too_large || self.has_reached_limit(usage))
             && self.prepared.is_none()
             && !self.stopping
             && now >= self.create_not_before
@@ -345,9 +344,7 @@ impl ManagedLedger {
 
     pub(super) fn create_ledger(&mut self) {
         if self.creating.is_none() && self.failed.is_none() {
-            let client = self.env.ledgers.clone();
-            let options = self.config.ledger_options(&self.name, None);
-            self.creating = Some(async move { client.new_draft(options).await }.boxed());
+            self.creating = Some(self.draft_next_ledger());
         }
     }
 
@@ -415,7 +412,8 @@ impl ManagedLedger {
             }
             _ => {
                 self.assert_closed_before(writer.id());
-                self.tail = Tail::Writing { writer, opened_at: self.env.clock.now() };
+                let earlier_age = self.take_earlier_age();
+                self.tail = Tail::Writing { writer, opened_at: self.env.clock.now(), earlier_age };
                 self.events.push_back(MlEvent::Writable);
             }
         }
@@ -471,7 +469,7 @@ impl ManagedLedger {
                 Err(refused) => return self.fail(refused.error.into()),
             }
         }
-        self.tail = Tail::Writing { writer, opened_at: self.env.clock.now() };
+        self.tail = Tail::Writing { writer, opened_at: self.env.clock.now(), earlier_age: Duration::ZERO };
     }
 
     /// Returns the state of a ledger, or `None` if it is not in the list.

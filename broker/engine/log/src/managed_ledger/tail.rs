@@ -14,13 +14,19 @@ use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
 use super::append_queue::AppendQueue;
 use super::error::AppendErrorKind;
+use super::rollover::LedgerUsage;
 
 /// The state of the ledger that receives appends.
 pub(super) enum Tail {
     /// No ledger is open for appends.
     Idle,
     /// Appends go to this ledger.
-    Writing { writer: Writer, opened_at: Duration },
+    Writing {
+        writer: Writer,
+        opened_at: Duration,
+        /// The age that the ledger had at `opened_at`, which is not zero if it was resumed.
+        earlier_age: Duration,
+    },
     /// `old` receives no more appends. New entries are queued until all entries of `old` are confirmed,
     /// because a later entry must not survive a crash that loses an earlier one.
     Draining { old: Writer, next: Option<NextLedger> },
@@ -74,6 +80,13 @@ impl Tail {
                 Err((AppendErrorKind::NotWritable, entry))
             }
         }
+    }
+
+    /// Returns the size and age of the ledger that takes appends directly.
+    pub(super) fn usage(&self, now: Duration) -> Option<LedgerUsage> {
+        let Self::Writing { writer, opened_at, earlier_age } = self else { return None };
+        let age = *earlier_age + now.saturating_sub(*opened_at);
+        Some(LedgerUsage { entries: entries_of(writer), bytes: writer.length(), age })
     }
 
     /// Returns the ledger that the next append goes to.

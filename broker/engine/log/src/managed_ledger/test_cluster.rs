@@ -53,6 +53,10 @@ impl Cluster {
         self.env.ledgers.metadata(id).await.is_ok()
     }
 
+    pub async fn stop_bookie(&mut self, number: usize) {
+        self.bookies.stop(number).await;
+    }
+
     pub async fn stop(self) {
         self.bookies.stop_all().await;
     }

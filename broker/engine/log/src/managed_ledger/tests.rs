@@ -321,7 +321,7 @@ async fn closing_a_topic_deletes_its_consumed_ledger() {
         let last = *append(&mut ml, 0..5).await.last().unwrap();
         ml.trim(Some(last.into()));
         ml.settle().await.unwrap();
-        ml.close_read(Some(last.into()).filter(|_| read)).await.unwrap();
+        ml.close_read(Some(last.into()).filter(|_| read), LastLedgerUse::Finished).await.unwrap();
         assert_eq!(cluster.ledger_exists(last.ledger_id).await, stays);
         assert_eq!(cluster.open(MlConfig::default()).await.last_confirmed(), Some(last));
     }

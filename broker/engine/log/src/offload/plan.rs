@@ -7,6 +7,10 @@ use magnetar_proto_base::ids::LedgerId;
 use super::object::{is_complete, is_released};
 use crate::managed_ledger::{LedgerList, LedgerState};
 
+/// Time after its closing for which the upload of a resumable ledger waits for further entries. An uploaded ledger cannot
+/// be resumed, so a topic that is written once a week would otherwise get a ledger each time.
+const RESUMABLE_DELAY: Duration = Duration::from_secs(8 * 24 * 60 * 60);
+
 /// The rules for moving a topic's closed ledgers to an object store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OffloadPolicy {
@@ -62,12 +66,19 @@ pub(crate) fn plan(list: &LedgerList, policy: &OffloadPolicy, requested: Option<
     };
     let mut plan = Plan::default();
     let mut newer_bytes = 0;
+    let mut resumable_until_ms = list.resumable().map(|resumable| resumable.until_ms);
     for (id, info) in list.iter().rev() {
+        let resumable_until_ms = resumable_until_ms.take();
         let LedgerState::Closed { entries: 1.., size, closed_at_ms } = info.state else { continue };
         let (step, due_ms) = if !is_complete(info) {
             let is_large = policy.threshold_bytes.is_some_and(|bytes| newer_bytes + size > bytes);
-            let is_due = is_large || requested.is_some_and(|before| id < before);
-            (&mut plan.upload, if is_due { Some(0) } else { after(closed_at_ms, policy.threshold_age) })
+            let by_policy = if is_large { Some(0) } else { after(closed_at_ms, policy.threshold_age) };
+            let finished_ms = resumable_until_ms.min(after(closed_at_ms, Some(RESUMABLE_DELAY))).unwrap_or(0);
+            let is_requested = requested.is_some_and(|before| id < before);
+            (
+                &mut plan.upload,
+                if is_requested { Some(0) } else { by_policy.map(|at_ms| at_ms.max(finished_ms)) },
+            )
         } else if is_released(info) {
             (&mut plan.release, None)
         } else {

@@ -27,6 +27,7 @@ mod queue_expiry;
 mod queue_losses;
 mod queue_options;
 mod queues;
+mod quiet_topics;
 mod rates;
 mod reserved_keys;
 mod scattered;

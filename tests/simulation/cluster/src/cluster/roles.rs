@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use magnetar_bookie::JournalDevice;
 use magnetar_bookie::simulated::ThreadlessBookie;
+use magnetar_broker_log::managed_ledger::LedgerGrowth;
 use magnetar_broker_metadata::config::{BrokerConfig, Membership};
 use magnetar_broker_server::{AmqpPorts, Broker, Protocols, RocketMqSettings, RocketMqTiming, Stores};
 use magnetar_broker_server::{KafkaConfig, KafkaPort, OpenWirePorts};
@@ -100,6 +101,11 @@ fn broker_config(server: &Server, plan: &ClusterPlan) -> Result<BrokerConfig, Bo
         idle_topics: plan.idle_topics,
         ledger_entries_max: plan.ledger_entries_max,
         ledger_age_max: plan.ledger_age_max,
+        // As on the command line, only the default limits grow.
+        ledger_growth: LedgerGrowth {
+            entries: plan.ledger_entries_max == defaults.ledger_entries_max,
+            age: plan.ledger_age_max == defaults.ledger_age_max,
+        },
         ..defaults
     })
 }
