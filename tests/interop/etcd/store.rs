@@ -172,6 +172,31 @@ async fn concurrent_requests_are_combined_and_keep_their_own_outcomes() -> Resul
 }
 
 #[tokio::test]
+async fn writes_under_a_lease_are_combined_and_an_ended_lease_fails_only_its_own() -> Result<()> {
+    let Some(etcd) = etcd()? else { return Ok(()) };
+    let store = store(&etcd.address()).await;
+    let alive = store.grant_lease(TTL).await?;
+    let ended = store.grant_lease(TTL).await?;
+    let ended_id = ended.id();
+    ended.revoke().await;
+    let keys = Vec::from_iter((0..300).map(|number| format!("/keys/{number}")));
+    let requests_before = etcd.metric("grpc_server_started_total");
+
+    let claims = keys.iter().map(|key| store.put_ephemeral(key, bytes("a"), Expect::Missing, alive.id()));
+    assert!(join_all(claims).await.iter().all(|outcome| outcome.is_ok()));
+    assert!(etcd.metric("grpc_server_started_total") - requests_before < 100.0);
+
+    let leases = [alive.id(), ended_id].into_iter().cycle();
+    let writes =
+        keys.iter().zip(leases).map(|(key, lease)| store.put_ephemeral(key, bytes("b"), Expect::Any, lease));
+    for (number, outcome) in join_all(writes).await.into_iter().enumerate() {
+        assert_eq!(outcome.err(), (number % 2 == 1).then_some(MetadataError::LeaseLost));
+    }
+    ran("combined writes under leases");
+    Ok(())
+}
+
+#[tokio::test]
 async fn concurrent_listings_are_combined_and_complete() -> Result<()> {
     let Some(etcd) = etcd()? else { return Ok(()) };
     let store = store(&etcd.address()).await;

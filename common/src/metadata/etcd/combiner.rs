@@ -77,13 +77,12 @@ impl Part {
         }
     }
 
-    /// Returns `None` for a transaction that is large, or whose lease could make etcd reject all parts.
+    /// Returns `None` for a transaction that is large.
     pub(super) fn write(ops: &[Op], request: &Txn) -> Option<Self> {
         let mut keys = Vec::new();
         let mut bytes = 0;
         for op in ops {
             match op {
-                Op::Put { lease: Some(_), .. } => return None,
                 Op::Put { value, .. } => bytes += value.len(),
                 Op::Delete { .. } | Op::Check { .. } => {}
             }
@@ -219,8 +218,9 @@ async fn send_group(link: Link, retry: Retry, group: Vec<Waiting>, _permit: Opti
                 }
             }
         }
-        // Nothing was written, and the reason may lie with a single part, such as a key without permission.
-        Err(MetadataError::Refused(_)) => {
+        // Nothing was written, and the reason may lie with a single part, such as a key without permission or an
+        // expired lease.
+        Err(MetadataError::Refused(_) | MetadataError::LeaseLost) => {
             for reply in replies.into_iter().flatten() {
                 let _ = reply.send(Ok(Sending::Alone { _permit: None }));
             }
@@ -256,7 +256,7 @@ pub(super) fn wrong_response() -> MetadataError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metadata::{Expect, LeaseId};
+    use crate::metadata::Expect;
 
     fn put(key: &str) -> Op {
         Op::Put { key: key.into(), value: "value".into(), expect: Expect::Any, lease: None }
@@ -306,8 +306,5 @@ mod tests {
     fn a_transaction_stays_within_the_limits_of_etcd() {
         assert_eq!(group_sizes((0..130).map(|n| vec![put(&format!("/{n}"))])), [64, 64, 2]);
         assert_eq!(group_sizes((0..5).map(|n| vec![put(&format!("/{n}{}", "k".repeat(10_000)))])), [4, 1]);
-        let leased =
-            Op::Put { key: "/a".into(), value: "".into(), expect: Expect::Any, lease: Some(LeaseId(1)) };
-        assert!(Part::write(&[leased], &Txn::new()).is_none());
     }
 }
