@@ -7,6 +7,7 @@ use crate::error::LedgerError;
 use crate::ids::LedgerIdAllocator;
 use crate::info::{self, DiskSpace};
 use crate::last_segment::LastSegment;
+use crate::ledger_end::LedgerEnd;
 use crate::locality::Locality;
 use crate::metadata;
 use crate::placement::{FreeSpaceCache, PlacementPolicy, Replacements, TopologyWatch};
@@ -187,10 +188,16 @@ impl Client {
     /// same last entry. After an error the ledger is not closed, and recovery can be retried.
     #[magnetar_common::boxed]
     pub async fn recover(&self, id: LedgerId, password: &[u8]) -> Result<Reader, LedgerError> {
+        self.find_end(id, password).await?.close().await
+    }
+
+    /// Recovers a ledger like [`Self::recover`], but leaves the last step to the caller, who can close or delete the
+    /// ledger in its own transaction. If the caller does neither, the ledger can be recovered again.
+    #[magnetar_common::boxed]
+    pub async fn find_end(&self, id: LedgerId, password: &[u8]) -> Result<LedgerEnd, LedgerError> {
         let versioned = metadata::read(self.metadata_store(), id).await?;
         check_password(id, &versioned.metadata, password)?;
-        let closed = recovery::recover(self, id, versioned).await?;
-        Reader::from_metadata(self.clone(), id, closed)
+        recovery::find_end(self, id, versioned).await
     }
 
     /// Deletes a ledger's metadata. The bookies garbage-collect its entries later. Returns

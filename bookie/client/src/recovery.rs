@@ -3,9 +3,10 @@
 use crate::client::{Client, quorum_of};
 use crate::error::LedgerError;
 use crate::last_segment::LastSegment;
+use crate::ledger_end::LedgerEnd;
 use crate::metadata::{self, VersionedMetadata};
 use crate::placement::{self, Constraints, Trust};
-use crate::protocol::fencing::Answer;
+use crate::protocol::fencing::{Answer, FoundEntry};
 use crate::protocol::quorum::Slots;
 use crate::protocol::record;
 use crate::protocol::recovery::{Action, Recovered, RecoveryFailure, RecoveryMachine};
@@ -34,20 +35,19 @@ const WINDOW_ENTRIES: u64 = 64;
 /// from a snapshot has forgotten entries that it had confirmed, and another replica may still have them.
 const ABSENCE_DELAY: Duration = Duration::from_secs(1);
 
-/// Fences the ledger, finds its last entry and closes the ledger at that entry. Returns the final metadata.
-pub(crate) async fn recover(
+/// Fences the ledger and finds its last entry. The ledger stays in recovery, unless a bookie had to be replaced.
+pub(crate) async fn find_end(
     client: &Client,
     id: LedgerId,
     current: VersionedMetadata,
-) -> Result<LedgerMetadata, LedgerError> {
+) -> Result<LedgerEnd, LedgerError> {
     let begin = |record: &LedgerMetadata| Ok(record::begin_recovery(record));
     let current = metadata::update(client.metadata_store(), id, current, begin).await?;
-    if matches!(current.metadata.state, LedgerState::Closed { .. }) {
-        return Ok(current.metadata);
+    if let LedgerState::Closed { last_entry, length } = current.metadata.state {
+        return Ok(LedgerEnd::new(client.clone(), id, current, last_entry, length, None));
     }
     let mut attempt = RecoveryAttempt::new(client, id, &current.metadata);
     let Recovered { last_entry, length } = attempt.run(&current.metadata).await?;
-    let (start, ensemble) = current.metadata.last_segment();
     restore::check_may_close(client, id, &current.metadata, last_entry).await?;
     let length = match (last_entry, length) {
         (None, _) => 0,
@@ -61,8 +61,25 @@ pub(crate) async fn recover(
         }
     };
     crash_points::reached(CrashPoint::LedgerRecovered).await;
-    tracing::info!(ledger = %id, last_entry = last_entry.map(|entry| entry.0), "recovered and closed a ledger");
-    let state = LedgerState::Closed { last_entry, length };
+    tracing::info!(ledger = %id, last_entry = last_entry.map(|entry| entry.0), "recovered a ledger");
+    let stored = if attempt.segments.is_empty() {
+        current
+    } else {
+        close(client, id, current, LedgerState::Closed { last_entry, length }, &attempt.segments).await?
+    };
+    Ok(LedgerEnd::new(client.clone(), id, stored, last_entry, length, attempt.newest))
+}
+
+/// Closes a ledger that is in recovery, and adds the ensembles that the recovery wrote to. Returns the final metadata,
+/// which may be that of a concurrent recovery.
+pub(crate) async fn close(
+    client: &Client,
+    id: LedgerId,
+    current: VersionedMetadata,
+    state: LedgerState,
+    segments: &BTreeMap<EntryId, Vec<BookieId>>,
+) -> Result<VersionedMetadata, LedgerError> {
+    let (start, ensemble) = current.metadata.last_segment();
     let close = |record: &LedgerMetadata| {
         // In restore mode, a bookie may have added segments for entries that this attempt could not see.
         if record.state == LedgerState::InRecovery && record.last_segment().0 != start {
@@ -73,13 +90,12 @@ pub(crate) async fn recover(
             ledger: id,
             reason: error.to_string(),
         };
-        record::close_recovered(record, state, &attempt.segments).map_err(damaged)
+        record::close_recovered(record, state, segments).map_err(damaged)
     };
     let before = ensemble.to_vec();
-    let closed = metadata::update(client.metadata_store(), id, current, close).await?.metadata;
-    let suspects = BTreeSet::from_iter(
-        attempt.segments.into_values().flatten().filter(|bookie| !before.contains(bookie)),
-    );
+    let closed = metadata::update(client.metadata_store(), id, current, close).await?;
+    let suspects =
+        BTreeSet::from_iter(segments.values().flatten().filter(|bookie| !before.contains(bookie)).cloned());
     if !suspects.is_empty() {
         have_checked(client, id, &suspects).await;
     }
@@ -112,6 +128,8 @@ struct RecoveryAttempt<'a> {
     /// The bookies that this attempt has replaced. None is chosen again, or two bookies that are down but still
     /// registered would replace each other forever.
     replaced: Vec<BookieId>,
+    /// The highest entry that a bookie has returned. It is not read again.
+    newest: Option<FoundEntry>,
 }
 
 impl<'a> RecoveryAttempt<'a> {
@@ -124,6 +142,7 @@ impl<'a> RecoveryAttempt<'a> {
             sending,
             segments: BTreeMap::new(),
             replaced: Vec::new(),
+            newest: None,
         }
     }
 
@@ -133,6 +152,7 @@ impl<'a> RecoveryAttempt<'a> {
         let last_segment = LastSegment::fencing(self.client, self.id, record)?;
         let (start, _) = record.last_segment();
         let mut machine = RecoveryMachine::new(quorum_of(self.id, record)?, start, WINDOW_ENTRIES);
+        machine.expect_end(start);
         let mut answers = FuturesUnordered::new();
         let mut asked = BTreeMap::<Option<EntryId>, usize>::new();
         let clock = &self.client.env().clock;
@@ -147,7 +167,14 @@ impl<'a> RecoveryAttempt<'a> {
                     Action::Ask { slot, entry } => {
                         *asked.entry(entry).or_default() += 1;
                         let last_segment = &last_segment;
-                        answers.push(async move { (slot, entry, last_segment.read_from(slot, entry).await) });
+                        let known = self.newest.clone().filter(|newest| Some(newest.id) == entry);
+                        answers.push(async move {
+                            let answer = match known {
+                                Some(known) => Ok(Answer::Entry(known)),
+                                None => last_segment.read_from(slot, entry).await,
+                            };
+                            (slot, entry, answer)
+                        });
                     }
                     Action::Send { slot, entry } => {
                         assert!(
@@ -194,7 +221,16 @@ impl<'a> RecoveryAttempt<'a> {
             if let Some(left) = asked.remove(&entry).filter(|count| *count > 1) {
                 asked.insert(entry, left - 1);
             }
-            match answer? {
+            let answer = answer?;
+            if let Answer::Entry(found) = &answer {
+                if entry.is_none() {
+                    machine.expect_end(found.id.next());
+                }
+                if self.newest.as_ref().is_none_or(|newest| newest.id < found.id) {
+                    self.newest = Some(found.clone());
+                }
+            }
+            match answer {
                 Answer::Absent if entry.is_some() => {
                     absences.push((slot, entry, clock.now() + ABSENCE_DELAY))
                 }

@@ -83,6 +83,8 @@ pub struct RecoveryMachine {
     /// `1 <= window <= window_max` always holds.
     window: u64,
     window_max: u64,
+    /// The first entry that is expected to be absent; see [`Self::expect_end`].
+    expected_end: Option<EntryId>,
     phase: Phase,
     actions: VecDeque<Action>,
 }
@@ -112,7 +114,16 @@ impl RecoveryMachine {
         let phase = Phase::Fencing(fencing::FenceMachine::new(quorum, last_segment_start));
         let actions = (0..quorum.ensemble()).map(|slot| Action::Ask { slot, entry: None }).collect();
         let window_max = window.max(1);
-        Self { quorum, window: window_max.min(FIRST_WINDOW), window_max, phase, actions }
+        let window = window_max.min(FIRST_WINDOW);
+        Self { quorum, window, window_max, expected_end: None, phase, actions }
+    }
+
+    /// Postpones the probes behind `end` until that entry has been found. Of several calls, the highest entry counts.
+    ///
+    /// This only saves requests. The newest entry that a bookie reports does not prove that it has no later one, so the
+    /// probes alone decide where the ledger ends.
+    pub fn expect_end(&mut self, end: EntryId) {
+        self.expected_end = self.expected_end.max(Some(end));
     }
 
     /// Records the response to an `Ask` action, or its failure. The caller must report each request exactly
@@ -193,7 +204,7 @@ impl RecoveryMachine {
         if let Some(recovered) = copying.recovered() {
             return self.end(Ok(recovered));
         }
-        copying.fill_probe_window(self.quorum, self.window, &mut self.actions);
+        copying.fill_probe_window(self.quorum, self.window, self.expected_end, &mut self.actions);
         while let Some(action) = copying.writer.poll_action() {
             self.actions.push_back(match action {
                 writer::Action::Send { slot, entry } => Action::Send { slot, entry },
@@ -256,13 +267,23 @@ impl Copying {
     }
 
     /// Starts probes for the entries in the window that are not being probed yet.
-    fn fill_probe_window(&mut self, quorum: Quorum, window: u64, actions: &mut VecDeque<Action>) {
+    fn fill_probe_window(
+        &mut self,
+        quorum: Quorum,
+        window: u64,
+        expected_end: Option<EntryId>,
+        actions: &mut VecDeque<Action>,
+    ) {
         if self.ended {
             return;
         }
         let confirmed = self.writer.last_add_confirmed().map_or(0, |confirmed| confirmed.0 + 1);
         let from = self.front().0 + self.probes.len() as u64;
-        for entry in (from..confirmed + window).map(EntryId) {
+        let mut end = confirmed + window;
+        if let Some(expected) = expected_end.filter(|expected| self.front() <= *expected) {
+            end = end.min(expected.0 + 1);
+        }
+        for entry in (from..end).map(EntryId) {
             self.probes.push_back(fencing::ProbeMachine::new(quorum, entry));
             let asks = quorum.write_set(entry).map(|slot| Action::Ask { slot, entry: Some(entry) });
             actions.extend(asks);
@@ -326,6 +347,27 @@ mod tests {
         absent(&mut machine, 5);
         let end = Recovered { last_entry: Some(EntryId(4)), length: None };
         assert_eq!(machine.outcome(), Some(Ok(end)));
+    }
+
+    #[test]
+    fn entries_behind_the_expected_end_are_probed_only_if_the_ledger_goes_on() {
+        let probed = |machine: &mut RecoveryMachine| {
+            let of_first_bookie = |action| match action {
+                Action::Ask { slot: 0, entry: Some(entry) } => Some(entry.0),
+                _ => None,
+            };
+            Vec::from_iter(actions(machine).into_iter().filter_map(of_first_bookie))
+        };
+        let mut machine = RecoveryMachine::new(Quorum::new(3, 3, 2).expect("valid"), EntryId::ZERO, WINDOW);
+        machine.expect_end(EntryId(6));
+        for slot in 0..2 {
+            machine.on_answer(slot, None, entry(5, Some(4)));
+        }
+        assert_eq!(probed(&mut machine), [5, 6]);
+        machine.on_answer(0, Some(EntryId(5)), entry(5, Some(4)));
+        assert!(probed(&mut machine).is_empty());
+        machine.on_answer(2, Some(EntryId(6)), entry(6, Some(4)));
+        assert_eq!(probed(&mut machine), [7, 8]);
     }
 
     #[test]

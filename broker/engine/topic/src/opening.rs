@@ -176,9 +176,9 @@ pub async fn open_if(
             record = read.map_err(|error| not_ready("read the record of the topic's readers", &error))?;
         }
         let unopened = |error| not_ready("open the managed ledger", &error);
-        let found = found.map_err(unopened)?;
+        let mut found = found.map_err(unopened)?;
         if !cursors.is_empty() {
-            let holds = conditions.hold(&env.managed_ledgers.metadata).await;
+            let holds = found.check(&conditions, &env.managed_ledgers.metadata).await;
             if !holds.map_err(|error| not_ready("check that this broker may load the topic", &error))? {
                 return Err(TopicError::NotFound);
             }

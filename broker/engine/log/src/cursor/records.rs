@@ -113,6 +113,15 @@ pub(super) async fn newest_snapshot(reader: &Reader, name: &str) -> Result<Optio
     codec::decode(&newest).map(Some).map_err(corrupt)
 }
 
+/// Returns the state in an entry that holds all of it. For any other entry, [`newest_snapshot`] finds the state or the error.
+pub(super) fn whole_snapshot(entry: Bytes) -> Option<Snapshot> {
+    let Ok(Piece::Whole(record)) = parts::parse(entry) else { return None };
+    if record.is_empty() || changes::number_of(&record).ok()? > 0 {
+        return None;
+    }
+    codec::decode(&record).ok()
+}
+
 /// Returns the newest complete record up to the entry `end`, with its last entry. A record that a crash cut short is
 /// skipped, because it was never confirmed. Returns `None` if an operator has accepted the loss of that record.
 async fn newest_record(

@@ -143,9 +143,9 @@ impl CursorStore {
                     head
                 }
             };
-            let snapshot = store.recover_snapshot(head).await?;
-            match store.write_final_head(snapshot.clone()).await {
-                Ok(()) => return Ok(TakenOver { store, snapshot }),
+            let state = store.recover_snapshot(head).await?;
+            match store.write_recovered(state).await {
+                Ok(snapshot) => return Ok(TakenOver { store, snapshot }),
                 // The previous owner is still running and has started a new cursor ledger, which may hold a
                 // newer state.
                 Err(CursorError::Fenced(_)) if attempt < TAKE_OVER_ATTEMPTS => attempt += 1,

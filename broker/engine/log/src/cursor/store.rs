@@ -12,7 +12,7 @@ use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_common::metadata::{Expect, MetadataError, Op, Value, Version, version_of_put};
 use magnetar_common::{layout, topic_name};
-use magnetar_ledger::{Draft, LedgerError, Writer};
+use magnetar_ledger::{Draft, LedgerEnd, LedgerError, Writer};
 use magnetar_proto_base::ids::LedgerId;
 use parking_lot::Mutex;
 
@@ -95,6 +95,19 @@ impl StoredCursor {
         let head = Head::decode(&self.head.bytes).map_err(|error| error.for_cursor(&self.name))?;
         let inline = head.snapshot.filter(|_| head.ledger.is_none() && head.final_record.is_none());
         Ok(inline.map(|snapshot| Cursor::restore(&snapshot, ledgers)))
+    }
+}
+
+/// The last state that the previous owner of a cursor has persisted.
+pub(super) struct RecoveredState {
+    snapshot: Snapshot,
+    /// The deletion of the cursor ledger, if that was left in recovery. It must be applied with the next write of the head.
+    ledger_deletion: Option<Op>,
+}
+
+impl From<Snapshot> for RecoveredState {
+    fn from(snapshot: Snapshot) -> Self {
+        RecoveredState { snapshot, ledger_deletion: None }
     }
 }
 
@@ -591,27 +604,35 @@ impl CursorStore {
         Ok(head)
     }
 
-    pub(super) async fn recover_snapshot(&mut self, head: Head) -> Result<Snapshot, CursorError> {
+    pub(super) async fn recover_snapshot(&mut self, head: Head) -> Result<RecoveredState, CursorError> {
         self.properties = head.properties;
         self.recovered_unused_since_ms = head.unused_since_ms;
         self.recovered_written_ms = head.last_active_ms;
         if let Some(record) = head.final_record {
             // The owner that wrote the record appends nothing more, so its ledger needs no recovery.
-            return codec::decode(&record).map_err(|error| self.corrupt(error));
+            return codec::decode(&record).map(RecoveredState::from).map_err(|error| self.corrupt(error));
         }
         let recorded = match head.ledger {
             None => None,
             Some(id) => self.last_record(id).await?,
         };
-        recorded.or(head.snapshot).ok_or_else(|| self.corrupt(DecodeError::MissingMarkDelete))
+        let in_head = head.snapshot.map(RecoveredState::from);
+        recorded.or(in_head).ok_or_else(|| self.corrupt(DecodeError::MissingMarkDelete))
     }
 
     /// Recovers the cursor ledger and returns its newest snapshot.
     ///
     /// Returns `None` if the ledger is empty or deleted. The caller then falls back to the older position in
     /// the head, and messages acknowledged since then are redelivered.
-    async fn last_record(&self, id: LedgerId) -> Result<Option<Snapshot>, CursorError> {
-        let reader = match self.env.ledgers.recover(id, &self.config.password).await {
+    async fn last_record(&self, id: LedgerId) -> Result<Option<RecoveredState>, CursorError> {
+        let closed = match self.env.ledgers.find_end(id, &self.config.password).await {
+            Ok(end) => match self.state_for_head(&end) {
+                Some(state) => return Ok(Some(state)),
+                None => end.close().await,
+            },
+            Err(error) => Err(error),
+        };
+        let reader = match closed {
             Ok(reader) => reader,
             Err(LedgerError::NoSuchLedger(_)) => {
                 tracing::warn!(cursor = self.name, ledger = %id, "the cursor ledger does not exist; falling back to the position in the metadata store, \
@@ -620,12 +641,42 @@ impl CursorStore {
             }
             Err(error) => return Err(error.into()),
         };
-        records::newest_snapshot(&reader, &self.name).await
+        Ok(records::newest_snapshot(&reader, &self.name).await?.map(RecoveredState::from))
+    }
+
+    /// Returns the state in the ledger's last entry if it can move into the head. Such a ledger is deleted unclosed.
+    fn state_for_head(&self, end: &LedgerEnd) -> Option<RecoveredState> {
+        let entry = end.known_last_payload().filter(|entry| entry.len() <= MAX_INLINE_BYTES)?;
+        let snapshot = records::whole_snapshot(entry).filter(|snapshot| self.fits_head(snapshot))?;
+        Some(RecoveredState { snapshot, ledger_deletion: Some(end.deletion()) })
+    }
+
+    /// Writes the head after a recovery, and returns the state. Fails with `Fenced` if the recovery must be repeated,
+    /// because the head or the metadata of its ledger has changed.
+    pub(super) async fn write_recovered(&mut self, state: RecoveredState) -> Result<Snapshot, CursorError> {
+        let RecoveredState { snapshot, ledger_deletion } = state;
+        let Some(deletion) = ledger_deletion else {
+            self.write_final_head(snapshot.clone()).await?;
+            return Ok(snapshot);
+        };
+        let value = self.head(None, snapshot.clone()).encode();
+        let expect = Expect::Version(self.version);
+        let ops = vec![Op::Put { key: self.key.clone(), value, expect, lease: None }, deletion];
+        let versions = match transact_deleting(&self.env.metadata, ops, self.next_ledger.as_slice()).await {
+            Err(MetadataError::Conflict { .. } | MetadataError::NotFound { .. }) => {
+                return Err(CursorError::Fenced(self.name.clone()));
+            }
+            written => written?,
+        };
+        self.version = version_of_put(versions.first())?;
+        self.ledger = None;
+        self.next_ledger = None;
+        Ok(snapshot)
     }
 
     /// Writes the head. If the state fits, it is stored in the head and the cursor ledger is deleted. The
     /// head is written even if nothing has changed, because its new version fences the previous owner.
-    pub(super) async fn write_final_head(&mut self, snapshot: Snapshot) -> Result<(), CursorError> {
+    async fn write_final_head(&mut self, snapshot: Snapshot) -> Result<(), CursorError> {
         if !self.fits_head(&snapshot) && (self.ledger.is_some() || self.has_final_record) {
             return self.rewrite_head(snapshot).await;
         }

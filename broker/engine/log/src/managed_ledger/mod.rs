@@ -45,6 +45,8 @@ mod handover_tests;
 mod offload_tests;
 #[cfg(test)]
 mod ownership_tests;
+#[cfg(test)]
+mod recovery_tests;
 #[cfg(any(test, feature = "testing"))]
 pub mod test_cluster;
 #[cfg(any(test, feature = "testing"))]

@@ -2,7 +2,7 @@
 
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata, Value, Version, version_of_put};
-use magnetar_ledger::{Client, Draft, LedgerError};
+use magnetar_ledger::{Draft, LedgerError};
 use magnetar_proto_base::ids::LedgerId;
 
 use super::config::{MlConfig, MlEnv};
@@ -72,6 +72,22 @@ enum Use {
 pub struct Found {
     pub(super) record: Option<Value>,
     id: Option<LedgerId>,
+    /// Whether the conditions were seen to hold after the record was read.
+    is_checked: bool,
+}
+
+impl Found {
+    /// Returns whether the conditions [hold](Conditions::hold). If they do, the takeover fences the ledgers of this record
+    /// without asking again, so it must get the same conditions.
+    #[magnetar_common::boxed]
+    pub async fn check(
+        &mut self,
+        conditions: &Conditions,
+        metadata: &SharedMetadata,
+    ) -> Result<bool, MetadataError> {
+        self.is_checked = conditions.hold(metadata).await?;
+        Ok(self.is_checked)
+    }
 }
 
 impl ManagedLedger {
@@ -113,7 +129,7 @@ impl ManagedLedger {
         } else {
             None
         };
-        Ok(Found { record, id })
+        Ok(Found { record, id, is_checked: false })
     }
 
     /// Opens like [`open`](Self::open), using the metadata that [`look`](Self::look) has read. Reads the
@@ -168,7 +184,7 @@ impl ManagedLedger {
 /// Recovers the open ledgers and writes the record as the new owner. Returns the record, and the ledger
 /// created for appends with its metadata version. Returns `None` if a condition does not hold.
 ///
-/// One transaction writes the list, deletes the empty ledgers that were removed from it, and creates the new
+/// One transaction writes the list, closes the recovered ledgers or deletes the empty ones, and creates the new
 /// ledger. A crash therefore leaves neither an orphan nor a listed ledger that does not exist.
 async fn take_over(
     env: &MlEnv,
@@ -186,7 +202,7 @@ async fn take_over(
             let Some(to_create) = &conditions.to_create else { return Ok(None) };
             checks.extend_from_slice(to_create);
         }
-        let Recovered { mut record, pages, unused_pages, empty } =
+        let Recovered { mut record, pages, unused_pages, endings } =
             match recover(env, name, config, &found, conditions, intended).await {
                 Ok(Some(recovered)) => recovered,
                 Ok(None) => return Ok(None),
@@ -220,9 +236,8 @@ async fn take_over(
         let unused = record.unused.take();
         let Encoded { record: value, pages, changes } = pages.encode(name, &record);
         let put = Op::Put { key: key.clone(), value, expect, lease: None };
-        let deletions = empty.into_iter().map(Client::deletion);
         let ops =
-            [put].into_iter().chain(checks.clone()).chain(deletions).chain(draft.as_ref().map(Draft::put));
+            [put].into_iter().chain(checks.clone()).chain(endings).chain(draft.as_ref().map(Draft::put));
         let ops = ops.collect();
         let written = async {
             changes.write(&env.metadata, &Op::Check { key: key.clone(), expect }).await?;
@@ -263,8 +278,8 @@ struct Recovered {
     record: Record,
     pages: Pages,
     unused_pages: PageChanges,
-    /// The empty ledgers that were removed from the record.
-    empty: Vec<LedgerId>,
+    /// The operations that close or delete the recovered ledgers. They must be applied together with the record.
+    endings: Vec<Op>,
 }
 
 /// Returns `None` if a condition does not hold. No ledger is fenced in that case.
@@ -290,14 +305,14 @@ async fn recover(
     if pages.may_have_unused(found.record.as_ref().map_or(0, |value| value.bytes.len())) {
         unused_pages = pages.unused(&env.metadata, name).await?;
     }
-    let mut empty = Vec::new();
+    let mut endings = Vec::new();
     if intended == Use::Serving && record.list.iter().any(|(_, info)| info.state == LedgerState::Open) {
-        if !conditions.hold(&env.metadata).await? {
+        if !found.is_checked && !conditions.hold(&env.metadata).await? {
             return Ok(None);
         }
-        empty = recover_open_ledgers(env, config, &mut record).await?;
+        endings = recover_open_ledgers(env, config, &mut record).await?;
     }
-    Ok(Some(Recovered { record, pages, unused_pages, empty }))
+    Ok(Some(Recovered { record, pages, unused_pages, endings }))
 }
 
 /// Prepares the metadata of a new ledger for appends. Returns `None` if no ledger can be created now.
@@ -314,37 +329,39 @@ fn log_create_failure(managed_ledger: &str, error: &LedgerError) {
 }
 
 /// Recovers the open ledgers, oldest first. A crashed owner may have left two: the full ledger and its
-/// successor. Removes the empty ones from the list and returns their ids.
+/// successor. Removes the empty ones from the list. Returns the operations that delete those and close the others.
 async fn recover_open_ledgers(
     env: &MlEnv,
     config: &MlConfig,
     record: &mut Record,
-) -> Result<Vec<LedgerId>, MlError> {
+) -> Result<Vec<Op>, MlError> {
     let open: Vec<LedgerId> =
         record.list.iter().filter(|(_, info)| info.state == LedgerState::Open).map(|(id, _)| id).collect();
-    let mut empty = Vec::new();
+    let mut endings = Vec::new();
     for id in open {
-        let reader = env.ledgers.recover(id, &config.password).await?;
-        match reader.last_entry() {
+        let end = env.ledgers.find_end(id, &config.password).await?;
+        match end.last_entry() {
             None => {
                 record.list.remove(id);
-                empty.push(id);
+                endings.push(end.deletion());
             }
             Some(last) => {
                 let state = LedgerState::Closed {
                     entries: last.0 + 1,
-                    size: reader.length(),
+                    size: end.length(),
                     closed_at_ms: env.clock.unix_ms(),
                 };
                 record.list.set_state(id, state);
+                endings.extend(end.closing());
                 record.list.confirm(magnetar_proto_base::ids::Position::new(id, last));
                 // After a failed read, the ledger is counted when its tally is first needed.
-                let read = reader.read(last, last, 1).await.unwrap_or_default();
-                if let Some(tally) = read.first().and_then(|(_, stored)| Tally::of_last(stored)) {
+                if let Ok(Some(stored)) = end.last_payload().await
+                    && let Some(tally) = Tally::of_last(&stored)
+                {
                     record.list.set_tally(id, tally);
                 }
             }
         }
     }
-    Ok(empty)
+    Ok(endings)
 }
