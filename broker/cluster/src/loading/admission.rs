@@ -65,7 +65,7 @@ impl TopicRegistry {
             }
             return Ok(record.partitions);
         }
-        if self.store.topic_exists(topic).await? || self.get(topic).is_some() {
+        if self.get(topic).is_some() || self.store.topic_exists(topic).await? {
             return Ok(0);
         }
         if !(create && self.may_create(&policies)) {

@@ -24,14 +24,15 @@ use tokio::sync::{Mutex, MutexGuard, watch};
 
 use super::boundaries::Boundaries;
 use super::directory::Directory;
+use super::locate::{SEARCH_WAIT_MAX, Searches};
 use super::peers::Peers;
 use super::probe::Probe;
 use super::table::{Bundle, State, Table};
 use crate::balance::{BrokerRecord, Condition, Placement};
 use crate::loading::TopicRegistry;
 
-/// Number of locks that all bundles share. It is large enough that bundles rarely contend.
-const BUNDLE_LOCKS: usize = 64;
+/// Number of locks that all bundles share. It also limits the concurrent claims after a broker has died.
+const BUNDLE_LOCKS: usize = 512;
 
 /// The settings with which a broker joins a cluster.
 #[derive(Clone, Debug)]
@@ -65,6 +66,7 @@ pub struct Cluster {
     pub(super) lapsed: parking_lot::Mutex<BTreeSet<Bundle>>,
     pub(super) directory: Directory,
     pub(super) probe: Probe,
+    pub(super) searches: Searches,
     pub(super) placement: parking_lot::Mutex<Placement>,
     /// The pools of all namespaces, with the count of policy changes before they were read.
     pub(super) known_choices: parking_lot::Mutex<Option<(u64, Arc<PoolChoices>)>>,
@@ -87,7 +89,7 @@ pub struct Cluster {
     pub(super) stopped: Signal,
     topics: OnceLock<Weak<TopicRegistry>>,
     peers: OnceLock<Arc<dyn Peers>>,
-    locks: [Mutex<()>; BUNDLE_LOCKS],
+    locks: Vec<Mutex<()>>,
 }
 
 impl Cluster {
@@ -109,6 +111,7 @@ impl Cluster {
             lapsed: parking_lot::Mutex::default(),
             directory: Directory::follow(Arc::clone(&metadata), Arc::clone(&clock)).await?,
             probe: Probe::new(Arc::clone(&environment.network), Arc::clone(&clock)),
+            searches: Searches::new(Arc::clone(&clock), SEARCH_WAIT_MAX),
             placement: parking_lot::Mutex::default(),
             known_choices: parking_lot::Mutex::default(),
             session: watch::Sender::new(None),
@@ -121,7 +124,7 @@ impl Cluster {
             stopped: Signal::new(),
             topics: OnceLock::new(),
             peers: OnceLock::new(),
-            locks: std::array::from_fn(|_| Mutex::new(())),
+            locks: (0..BUNDLE_LOCKS).map(|_| Mutex::new(())).collect(),
             name: settings.name,
             lease: settings.lease,
             reported: parking_lot::Mutex::new(settings.record.clone()),

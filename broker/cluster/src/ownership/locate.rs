@@ -17,6 +17,7 @@ use super::cluster::Cluster;
 use super::pools::unserved_error;
 use super::probe::Response;
 use super::record::BundleOwner;
+use super::shared_calls::SharedCalls;
 use super::table::{Bundle, State};
 use crate::balance::{BrokerRecord, Candidate, Eligibility, Placement};
 use crate::lookup::{Located, LookupOptions, Owner, Ownership};
@@ -29,12 +30,28 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 const HANDOVER_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Interval at which a waiting lookup is retried even without a watch event.
 const LOOKUP_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum time that a shared search waits for a change. After it, each of its lookups checks its own timeout.
+const SEARCH_DURATION: Duration = Duration::from_secs(1);
+/// Maximum time that a lookup waits for the search of another one.
+pub(super) const SEARCH_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Number of ownership records per read.
 const PAGE_SIZE: usize = 1_000;
 
+/// The searches for the owners of bundles that have no usable one.
+pub(super) type Searches = SharedCalls<Search, Result<LookupStep, StoreError>>;
+
+/// Everything that the answer to a lookup depends on.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) struct Search {
+    bundle: Bundle,
+    authoritative: bool,
+    listener: Option<String>,
+}
+
 /// The outcome of one attempt to find a bundle's owner.
-enum LookupStep {
+#[derive(Clone)]
+pub(super) enum LookupStep {
     Found(Located),
     /// The bundle has no usable owner yet, for the given reason. The lookup waits for a change.
     Wait(&'static str),
@@ -129,22 +146,66 @@ impl Cluster {
         is_heartbeat(topic) && (of(self.id()) || !self.directory.now().keys().any(|id| of(id)))
     }
 
+    /// Each lookup reads the owner by itself, so that its answer is not older than its request. If there is no usable
+    /// owner, the lookups of a bundle wait for one, or assign one, together.
     #[magnetar_common::boxed]
     async fn find(&self, topic: &TopicName, options: LookupOptions<'_>) -> Result<Located, StoreError> {
         let end = self.clock.now() + LOOKUP_TIMEOUT;
+        if let Some(LookupStep::Found(located)) = self.try_owner(topic, options).await? {
+            return Ok(located);
+        }
         loop {
-            let mut held = self.table.changes();
-            let mut owners = self.owners.subscribe();
-            let waits_for = match self.try_locate(topic, options).await? {
-                LookupStep::Found(located) => return Ok(located),
+            let search = Search {
+                bundle: self.bundle_of(topic).await?,
+                authoritative: options.authoritative,
+                listener: options.listener.map(str::to_owned),
+            };
+            let until = end.min(self.clock.now() + SEARCH_DURATION);
+            let step = self.searches.run(&search, self.search(topic, options, until)).await?;
+            // The search may have been for another topic, which a split has put into another bundle.
+            let is_same_bundle = self.bundle_of(topic).await? == search.bundle;
+            let waits_for = match step {
+                LookupStep::Found(located) if is_same_bundle => return Ok(located),
                 LookupStep::Wait(reason) => reason,
-                LookupStep::Retry if self.clock.now() < end => continue,
-                LookupStep::Retry => "its owner keeps changing",
+                LookupStep::Found(_) | LookupStep::Retry => "its owner keeps changing",
             };
             if self.clock.now() >= end {
                 return Err(StoreError::Unplaced(format!(
                     "no broker serves the bundle of {topic} yet ({waits_for}); look it up again"
                 )));
+            }
+        }
+    }
+
+    async fn bundle_of(&self, topic: &TopicName) -> Result<Bundle, StoreError> {
+        let namespace = topic.namespace();
+        let hash = topic.bundle_hash();
+        let range = match self.table.range(namespace, hash) {
+            Some(range) => range,
+            None => self.boundaries.get(namespace).await?.bundles.of_hash(hash),
+        };
+        Ok((namespace.clone(), range))
+    }
+
+    /// Tries to find or assign the topic's owner until the given time, and returns the outcome of the last attempt.
+    #[magnetar_common::boxed]
+    async fn search(
+        &self,
+        topic: &TopicName,
+        options: LookupOptions<'_>,
+        until: Duration,
+    ) -> Result<LookupStep, StoreError> {
+        loop {
+            let mut held = self.table.changes();
+            let mut owners = self.owners.subscribe();
+            let step = match self.try_owner(topic, options).await? {
+                Some(step) => step,
+                None => self.place(topic, options).await?,
+            };
+            match step {
+                LookupStep::Wait(_) if self.clock.now() < until => {}
+                LookupStep::Retry if self.clock.now() < until => continue,
+                step => return Ok(step),
             }
             tokio::select! {
                 _ = held.changed() => {}
@@ -154,27 +215,39 @@ impl Cluster {
         }
     }
 
-    async fn try_locate(
+    /// Returns `None` if the topic's bundle has no owner.
+    async fn try_owner(
         &self,
         topic: &TopicName,
         options: LookupOptions<'_>,
-    ) -> Result<LookupStep, StoreError> {
+    ) -> Result<Option<LookupStep>, StoreError> {
         let namespace = topic.namespace();
         let hash = topic.bundle_hash();
-        match self.table.find(namespace, hash) {
+        let step = match self.table.find(namespace, hash) {
             Some(State::Serving) if self.is_in_session() => {
-                return Ok(LookupStep::Found(Located::Serves(self.record.owner(options.listener)?)));
+                LookupStep::Found(Located::Serves(self.record.owner(options.listener)?))
             }
-            Some(State::Serving) => return Ok(LookupStep::Wait("its owner is verifying its lease")),
-            Some(State::Releasing) => return Ok(LookupStep::Wait("its owner is handing it over")),
-            None => {}
-        }
-        let cut = self.boundaries.get(namespace).await?;
-        let bundle = (namespace.clone(), cut.bundles.of_hash(hash));
-        let key = layout::bundle_owner(&bundle.0, bundle.1);
-        let Some(found) = self.metadata.get(&key).await? else {
-            return self.place(bundle, &cut, options).await;
+            Some(State::Serving) => LookupStep::Wait("its owner is verifying its lease"),
+            Some(State::Releasing) => LookupStep::Wait("its owner is handing it over"),
+            None => {
+                let cut = self.boundaries.get(namespace).await?;
+                let bundle = (namespace.clone(), cut.bundles.of_hash(hash));
+                let key = layout::bundle_owner(&bundle.0, bundle.1);
+                let Some(found) = self.metadata.get(&key).await? else { return Ok(None) };
+                self.follow_record(&bundle, key, found, options).await?
+            }
         };
+        Ok(Some(step))
+    }
+
+    /// Handles a lookup for a bundle that has an ownership record, and that this broker does not hold.
+    async fn follow_record(
+        &self,
+        bundle: &Bundle,
+        key: String,
+        found: Value,
+        options: LookupOptions<'_>,
+    ) -> Result<LookupStep, StoreError> {
         let corrupt = |error: serde_json::Error| StoreError::Corrupt { key, reason: error.to_string() };
         let record: BundleOwner = serde_json::from_slice(&found.bytes).map_err(corrupt)?;
         let left_by_us = found.lease.is_some() && found.lease == *self.session.borrow();
@@ -187,7 +260,7 @@ impl Cluster {
             if self.draining.is_triggered() || !self.is_in_session() {
                 return Ok(LookupStep::Wait("its owner is draining or has no lease"));
             }
-            self.adopt(&bundle).await?;
+            self.adopt(bundle).await?;
             return Ok(LookupStep::Retry);
         }
         if self.probe.response_of(&record.native_url).await == Response::Refused {
@@ -232,17 +305,14 @@ impl Cluster {
 
     /// Handles a lookup for a bundle without an owner. The leader chooses a broker, and that broker claims
     /// the bundle. A broker that does not reach the leader chooses by itself.
-    async fn place(
-        &self,
-        bundle: Bundle,
-        cut: &VersionedBundles,
-        options: LookupOptions<'_>,
-    ) -> Result<LookupStep, StoreError> {
+    async fn place(&self, topic: &TopicName, options: LookupOptions<'_>) -> Result<LookupStep, StoreError> {
+        let cut = self.boundaries.get(topic.namespace()).await?;
+        let bundle = (topic.namespace().clone(), cut.bundles.of_hash(topic.bundle_hash()));
         if !self.draining.is_triggered() && !self.is_in_session() {
             return Ok(LookupStep::Wait("this broker is acquiring a new lease"));
         }
         if options.authoritative && !self.draining.is_triggered() && self.accepts(&bundle.0).await? {
-            self.claim(&bundle, cut).await?;
+            self.claim(&bundle, &cut).await?;
             return Ok(LookupStep::Retry);
         }
         let leader = self.current_leader().await?;
@@ -254,7 +324,7 @@ impl Cluster {
             let broker = record.redirect_addresses(options.listener)?;
             return Ok(LookupStep::Found(Located::Ask { broker, authoritative: false }));
         }
-        self.assign(bundle, cut, options).await
+        self.assign(bundle, &cut, options).await
     }
 
     async fn assign(

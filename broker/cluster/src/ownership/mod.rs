@@ -20,6 +20,7 @@ mod record;
 mod release;
 mod report;
 mod session;
+mod shared_calls;
 #[cfg(test)]
 mod slow_store;
 mod split;

@@ -11,6 +11,8 @@ use magnetar_common::clock::SharedClock;
 use magnetar_common::net::Network;
 use parking_lot::Mutex;
 
+use super::shared_calls::SharedCalls;
+
 /// How long a probe's result is cached.
 const RESULT_TTL: Duration = Duration::from_millis(500);
 /// Timeout for a probe during a lookup.
@@ -33,11 +35,13 @@ pub(super) struct Probe {
     network: Arc<dyn Network>,
     clock: SharedClock,
     known: Mutex<HashMap<String, (Duration, Response)>>,
+    attempts: SharedCalls<String, Response>,
 }
 
 impl Probe {
     pub(super) fn new(network: Arc<dyn Network>, clock: SharedClock) -> Self {
-        Self { network, clock, known: Mutex::default() }
+        let attempts = SharedCalls::new(Arc::clone(&clock), PROBE_TIMEOUT * 2);
+        Self { network, clock, known: Mutex::default(), attempts }
     }
 
     /// Returns the response to a recent or a new attempt.
@@ -47,6 +51,11 @@ impl Probe {
         {
             return *response;
         }
+        let url = broker_url.to_owned();
+        self.attempts.run(&url, self.refresh(broker_url)).await
+    }
+
+    async fn refresh(&self, broker_url: &str) -> Response {
         let response = self.connect(broker_url, PROBE_TIMEOUT).await;
         let mut known = self.known.lock();
         if known.len() >= CACHED_MAX {

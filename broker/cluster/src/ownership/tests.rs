@@ -1,18 +1,20 @@
 //! Tests bundle ownership with several brokers that share an in-memory store.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use magnetar_broker_log::managed_ledger::test_store::FailingStore;
 use magnetar_broker_metadata::namespace::{ClusterData, NamespaceStore, Policies, bootstrap, heartbeat_of};
 use magnetar_broker_topic::testing::World;
 use magnetar_broker_topic::{Handle, TopicError};
 use magnetar_common::bundles::{BundleRange, Bundles};
 use magnetar_common::clock::{ManualClock, SharedClock};
-use magnetar_common::metadata::{Expect, MemoryStore, MetadataStore, SharedMetadata};
+use magnetar_common::metadata::intercepting::{Interceptor, StoreFuture};
+use magnetar_common::metadata::{Expect, MemoryStore, MetadataStore, SharedMetadata, Value};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_common::{Environment, layout};
 use tokio::net::TcpListener;
@@ -185,6 +187,43 @@ async fn every_lookup_names_the_one_broker_that_serves_the_topic() {
     assert!(record.expect("get").expect("a record").lease.is_some(), "ownership ends with the lease");
 }
 
+/// A store that counts the reads of one key, and answers no read at once.
+struct CountingStore {
+    store: MemoryStore,
+    key: String,
+    reads: AtomicUsize,
+}
+
+impl Interceptor for CountingStore {
+    fn inner(&self) -> &dyn MetadataStore {
+        &self.store
+    }
+
+    fn on_get<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Option<Value>> {
+        self.reads.fetch_add(usize::from(key == self.key), Ordering::Relaxed);
+        Box::pin(async move {
+            tokio::task::yield_now().await;
+            self.store.get(key).await
+        })
+    }
+}
+
+#[tokio::test]
+async fn concurrent_lookups_of_a_bundle_without_an_owner_assign_it_once() {
+    // Each assignment reads the default resource quota.
+    let key = layout::resource_quota(None);
+    let store = Arc::new(CountingStore { store: store().await, key, reads: AtomicUsize::new(0) });
+    let environment = Environment { clock: ManualClock::new(), ..Environment::system() };
+    let a = broker_on(store.clone(), environment).await;
+    let name = topic("x");
+    a.cluster.boundaries.get(name.namespace()).await.expect("the namespace exists");
+    let lookups = (0..20).map(|_| a.cluster.locate(&name, LookupOptions::default()));
+    for located in join_all(lookups).await {
+        assert!(matches!(located, Ok(Located::Serves(_))), "{located:?}");
+    }
+    assert_eq!(store.reads.load(Ordering::Relaxed), 1);
+}
+
 /// Regression test: each broker wrote the load of all its bundles every five seconds, which filled etcd
 /// within days.
 #[tokio::test]
@@ -323,7 +362,7 @@ async fn a_lost_bundle_is_given_up_even_if_another_bundle_cannot_be_reclaimed_at
     })
     .await;
 
-    store.left.store(0, std::sync::atomic::Ordering::Release);
+    store.left.store(0, Ordering::Release);
     let lease = a.cluster.session.borrow().expect("a lease");
     memory.expire(lease);
     let theirs = memory.grant_lease(Duration::from_secs(600)).await.expect("granted");
@@ -332,7 +371,7 @@ async fn a_lost_bundle_is_given_up_even_if_another_bundle_cannot_be_reclaimed_at
     until("the release has begun", async || a.cluster.table.state(&held[0]) == Some(table::State::Releasing))
         .await;
 
-    store.left.store(usize::MAX, std::sync::atomic::Ordering::Release);
+    store.left.store(usize::MAX, Ordering::Release);
     loads.add_permits(1);
     assert!(loading.await.is_err());
     until("another lease", async || a.cluster.session.borrow().is_some_and(|now| now != lease)).await;
@@ -430,7 +469,7 @@ async fn a_bundle_is_served_without_a_lookup_if_the_response_to_its_claim_was_lo
     let a = broker_on(store.clone(), Environment::system()).await;
     let name = topic("x");
     let cut = a.cluster.boundaries.get(name.namespace()).await.expect("the namespace exists");
-    store.left.store(0, std::sync::atomic::Ordering::Release);
+    store.left.store(0, Ordering::Release);
     let claimed = a.cluster.acquire(name.namespace(), cut.bundles.of_hash(name.bundle_hash())).await;
     assert!(claimed.is_err());
     until("the bundle is served", async || a.cluster.is_owned(&name)).await;
