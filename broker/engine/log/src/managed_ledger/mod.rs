@@ -48,6 +48,8 @@ mod offload_tests;
 mod ownership_tests;
 #[cfg(test)]
 mod resuming_tests;
+#[cfg(test)]
+mod recovery_tests;
 #[cfg(any(test, feature = "testing"))]
 pub mod test_cluster;
 #[cfg(any(test, feature = "testing"))]
