@@ -112,6 +112,8 @@ async fn children_and_scans_are_sorted_and_complete(store: SharedMetadata) {
         all.extend(page.into_iter().map(|(key, _)| key));
     }
     assert_eq!(all, ["/d/a", "/d/a-b", "/d/a.c/x", "/d/a/x", "/d/a/y/z", "/d/b"]);
+    assert_eq!(store.count("/d/").await, Ok(6));
+    assert_eq!(store.count("/none/").await, Ok(0));
 }
 
 async fn a_transaction_is_all_or_nothing(store: SharedMetadata) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 
-use super::{Lease, MetadataStore, Op, Result, Value, Version, Watch};
+use super::{Lease, MetadataStore, Op, Result, Space, Value, Version, Watch};
 use crate::restore_mode::DetectedRestores;
 
 pub type StoreFuture<'a, T> = BoxFuture<'a, Result<T>>;
@@ -60,6 +60,14 @@ impl<T: Interceptor> MetadataStore for T {
         limit: usize,
     ) -> StoreFuture<'a, Vec<(String, Value)>> {
         self.on_scan(prefix, after, limit)
+    }
+
+    fn count<'a>(&'a self, prefix: &'a str) -> StoreFuture<'a, u64> {
+        self.inner().count(prefix)
+    }
+
+    fn space(&self) -> StoreFuture<'_, Option<Space>> {
+        self.inner().space()
     }
 
     fn transact(&self, ops: Vec<Op>) -> StoreFuture<'_, Vec<Option<Version>>> {

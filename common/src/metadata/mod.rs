@@ -12,6 +12,7 @@ mod lease;
 mod memory;
 mod ops;
 mod silence;
+mod space;
 mod tree;
 mod watch;
 
@@ -25,6 +26,7 @@ pub use lease::{Lease, LeaseId};
 pub use memory::MemoryStore;
 pub use ops::{Expect, Op, Value, Version};
 pub use silence::SilenceWatch;
+pub use space::Space;
 pub use watch::{Watch, WatchEvent};
 
 use bytes::Bytes;
@@ -38,6 +40,9 @@ pub type SharedMetadata = Arc<dyn MetadataStore>;
 
 /// The result of a metadata operation.
 pub type Result<T> = std::result::Result<T, MetadataError>;
+
+/// Number of records per read with which [`MetadataStore::count`] counts by default.
+const COUNT_PAGE_RECORDS: usize = 1_024;
 
 /// A consistent, versioned map from paths to bytes.
 ///
@@ -59,6 +64,27 @@ pub trait MetadataStore: Send + Sync + 'static {
         start_after: Option<&'a str>,
         limit: usize,
     ) -> BoxFuture<'a, Result<Vec<(String, Value)>>>;
+
+    /// Returns the number of keys that start with `prefix`. A key that is created or deleted meanwhile may be counted or not.
+    fn count<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<u64>> {
+        Box::pin(async move {
+            let mut count = 0;
+            let mut last: Option<String> = None;
+            loop {
+                let mut page = self.scan(prefix, last.as_deref(), COUNT_PAGE_RECORDS).await?;
+                count += page.len() as u64;
+                if page.len() < COUNT_PAGE_RECORDS {
+                    return Ok(count);
+                }
+                last = page.pop().map(|(key, _)| key);
+            }
+        })
+    }
+
+    /// Returns how much of its quota the store uses, or `None` if it has no quota.
+    fn space(&self) -> BoxFuture<'_, Result<Option<Space>>> {
+        Box::pin(async { Ok(None) })
+    }
 
     /// Applies all operations atomically, or none of them. No key may occur twice.
     ///

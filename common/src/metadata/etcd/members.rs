@@ -37,7 +37,7 @@ pub(super) struct Members {
 
 /// The index of one etcd member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Member(usize);
+pub(super) struct Member(pub(super) usize);
 
 impl Members {
     /// Creates a lazy channel to each member without connecting. Must be called in a tokio runtime.

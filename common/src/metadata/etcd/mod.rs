@@ -13,6 +13,7 @@ mod login;
 mod members;
 mod progress;
 mod range;
+mod size;
 mod space;
 mod tls;
 mod transaction;
@@ -25,7 +26,7 @@ use super::lease::Lease;
 use super::ops::{Op, Value, Version};
 use super::tree::check_key;
 use super::watch::Watch;
-use super::{MetadataError, MetadataStore, Result};
+use super::{MetadataError, MetadataStore, Result, Space};
 use crate::clock::SharedClock;
 use crate::net::tls::TlsClientConfig;
 use crate::shutdown::Signal;
@@ -35,6 +36,7 @@ use failure::Retry;
 use futures::future::BoxFuture;
 use link::Link;
 use progress::Watches;
+use size::SizeReader;
 use std::time::Duration;
 use transaction::Plan;
 
@@ -48,6 +50,7 @@ pub struct EtcdStore {
     reads: Combiner,
     writes: Combiner,
     watches: Watches,
+    size: SizeReader,
     closed: Signal,
     /// The runtime that runs the tasks of watches and leases, regardless of which runtime the caller uses.
     runtime: tokio::runtime::Handle,
@@ -69,6 +72,7 @@ impl EtcdStore {
         tls_files: Option<TlsClientConfig>,
         clock: SharedClock,
     ) -> Result<Self> {
+        let size = SizeReader::new(config.endpoints.clone(), tls_files.clone());
         let link = Link::connect(config, members::Members::new(config, tls_files)?, clock).await?;
         let closed = Signal::new();
         let runtime = tokio::runtime::Handle::current();
@@ -85,7 +89,7 @@ impl EtcdStore {
         });
         let reads = Combiner::start(link.clone(), Retry::Always);
         let writes = Combiner::start(link.clone(), Retry::IfNotApplied);
-        Ok(Self { link, reads, writes, watches, closed, runtime })
+        Ok(Self { link, reads, writes, watches, size, closed, runtime })
     }
 
     fn start_watch(&self, scope: watch::Scope) -> Watch {
@@ -163,6 +167,14 @@ impl MetadataStore for EtcdStore {
         limit: usize,
     ) -> BoxFuture<'a, Result<Vec<(String, Value)>>> {
         Box::pin(range::scan(&self.link, &self.reads, prefix, start_after, limit))
+    }
+
+    fn count<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<u64>> {
+        Box::pin(size::count(&self.link, prefix))
+    }
+
+    fn space(&self) -> BoxFuture<'_, Result<Option<Space>>> {
+        Box::pin(self.size.read(&self.link))
     }
 
     fn transact(&self, ops: Vec<Op>) -> BoxFuture<'_, Result<Vec<Option<Version>>>> {

@@ -16,8 +16,8 @@ const NAMES_PAGE: usize = 1000;
 /// Number of keys per page when values are listed. It is small enough for the maximum response size, and
 /// large enough to keep round trips few.
 const VALUES_PAGE: usize = 128;
-/// Maximum number of attempts at a listing whose revision is compacted while it is read. etcd compacts at
-/// most every few minutes.
+/// Maximum number of attempts at a listing whose revision is compacted while it is read. The shipped etcd
+/// keeps a revision for at least a minute.
 const LIST_ATTEMPTS_MAX: usize = 3;
 
 /// Converts an etcd key-value pair into a [`Value`].
