@@ -115,7 +115,8 @@ spec:
             - --peer-client-cert-auth
             - --peer-crl-file=/etc/magnetar/etcd-tls/revoked.crl
             - --auto-compaction-mode=periodic
-            - --auto-compaction-retention=1h
+            # etcd holds up to twice this much history, which is 1.2 GB at 7,000 writes of 1 KB per second.
+            - --auto-compaction-retention=1m
             # The quota is half of the volume below; the rest holds the log and snapshots. At the quota, etcd rejects all writes.
             - --quota-backend-bytes=4294967296
           env:

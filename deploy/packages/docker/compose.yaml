@@ -13,7 +13,7 @@ x-etcd-settings: &etcd-settings
   ETCD_INITIAL_CLUSTER: etcd-1=https://etcd-1:2380,etcd-2=https://etcd-2:2380,etcd-3=https://etcd-3:2380
   # Auto-compaction is required: otherwise etcd keeps every revision and rejects writes once its quota is used up.
   ETCD_AUTO_COMPACTION_MODE: periodic
-  ETCD_AUTO_COMPACTION_RETENTION: 1h
+  ETCD_AUTO_COMPACTION_RETENTION: 1m
   ETCD_QUOTA_BACKEND_BYTES: "4294967296"
   ETCD_CERT_FILE: /credentials/tls.crt
   ETCD_KEY_FILE: /credentials/tls.key

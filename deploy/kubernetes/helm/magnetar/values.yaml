@@ -282,7 +282,8 @@ etcd:
   # Flags of etcd, without their dashes.
   settings:
     auto-compaction-mode: periodic
-    auto-compaction-retention: 1h
+    # etcd holds up to twice this much history, which is 1.2 GB at 7,000 writes of 1 KB per second.
+    auto-compaction-retention: 1m
     # The quota is half of the volume; the rest holds the log and snapshots. At the quota, etcd rejects all writes.
     quota-backend-bytes: 4294967296
   resources:
