@@ -24,6 +24,20 @@ groups:
         annotations:
           summary: "Broker {{ $labels.instance }} cannot read from the metadata store"
           description: "No topic can be opened or moved, and no ledger can be created. Check etcd and the network to it."
+      - alert: MagnetarMetadataStoreFilling
+        # The size rises and falls with etcd's compactions.
+        expr: max(max_over_time(magnetar_metadata_used_bytes[5m]) / magnetar_metadata_quota_bytes) >= 0.7
+        labels: {severity: warning}
+        annotations:
+          summary: "etcd uses over 70 % of its quota"
+          description: "New topics are refused from 80 % on. Delete topics, compact etcd more often, or raise its quota."
+      - alert: MagnetarMetadataSpaceUnknown
+        expr: magnetar_metadata_space_known == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Broker {{ $labels.instance }} cannot read etcd's size and quota"
+          description: "It accepts new topics until etcd refuses all writes. To see the cause, run: magnetar doctor"
       - alert: MagnetarBrokerUnfit
         expr: magnetar_broker_lacks == 1
         for: 1m

@@ -133,6 +133,12 @@ impl PolicySource for PolicyCache {
         let topic = topic.clone();
         async move { Ok(cache.of(&topic).await?) }.boxed()
     }
+
+    fn admit_subscription(&self, topic: &TopicName) -> BoxFuture<'static, Result<(), PolicyError>> {
+        let store = self.store.clone();
+        let topic = topic.clone();
+        async move { Ok(store.check_addition_to(&topic).await?) }.boxed()
+    }
 }
 
 impl From<StoreError> for PolicyError {

@@ -16,6 +16,7 @@ use magnetar_broker_maintenance::deletion::{ResumeDeletions, ResumeUserDeletions
 use magnetar_broker_maintenance::idle::UnloadIdleTopics;
 use magnetar_broker_maintenance::inventory::group_lag::ReportOffsets;
 use magnetar_broker_maintenance::inventory::history::RecordHistory;
+use magnetar_broker_maintenance::metadata_space::MeasureMetadataSpace;
 use magnetar_broker_maintenance::object_sweep::SweepObjects;
 use magnetar_broker_maintenance::readers::RegisterOlderReaders;
 use magnetar_broker_maintenance::secrets::SealSecrets;
@@ -61,6 +62,7 @@ pub(crate) fn start(service: &Arc<BrokerService>, replicators: Arc<dyn Replicato
     jobs::spawn(node, stop, register_older_readers(service));
     jobs::spawn(node, stop, FollowBookiePools::default());
     jobs::spawn(node, stop, ReserveBookieGroups::default());
+    jobs::spawn(node, stop, MeasureMetadataSpace);
     jobs::spawn(node, stop, DivideDisks::new(inventory));
     jobs::spawn(node, stop, FollowDiskShares::new(node, &storage.quotas));
     jobs::spawn(node, stop, MeasureStorage::new(storage));

@@ -161,7 +161,11 @@ impl Broker {
         write_initial_metadata(&config, &metadata, &advertised).await?;
 
         let entries = Arc::<EntryStore>::default();
-        let policies = Arc::new(PolicyCache::new(policy_store(&config, &metadata)));
+        let accounts = Accounts::new(config.memory_bytes);
+        let store = policy_store(&config, &metadata)
+            .with_metadata_quotas(accounts.clone(), Arc::clone(&environment.clock));
+        store.measure_space().await;
+        let policies = Arc::new(PolicyCache::new(store));
         let (unused, reported) = mpsc::unbounded_channel();
         let groups = Arc::<ResourceGroups>::default();
         let meters = Arc::<Meters>::default();
@@ -191,7 +195,7 @@ impl Broker {
             policies: policies.clone(),
             tail_budget: Arc::new(TailBudget::new(config.tail_cache_bytes)),
             read_budget: Arc::new(TailBudget::new(config.read_ahead_bytes)),
-            accounts: Accounts::new(config.memory_bytes),
+            accounts,
             compactions: Arc::new(Semaphore::new(CONCURRENT_COMPACTIONS_MAX)),
             dead_letters: entries.clone(),
             coordinators: Some(entries.clone()),

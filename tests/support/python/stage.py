@@ -86,19 +86,43 @@ class Stage(contextlib.ExitStack):
         assert process.told, (self.folder / "log").read_text()
         return process
 
-    def etcd(self):
+    def etcd(self, further_flags=""):
         """Starts one, and gives the flag that names it."""
         clients, peers = (f"http://127.0.0.1:{self.closed_port()}" for _ in range(2))
-        flags = f"--listen-client-urls {clients} --advertise-client-urls {clients} --listen-peer-urls {peers}"
+        flags = f"--listen-client-urls {clients} --advertise-client-urls {clients} --listen-peer-urls {peers} {further_flags}"
         self.etcd_process = self.spawn(flags, os.environ["MAGNETAR_ETCD"], subprocess.DEVNULL)
         self.etcd_url = clients
         flag = f"--metadata etcd:{clients}"
         wait_for(lambda: "holds no cluster" in self.attempt(f"bookie under-replicated {flag}").stderr)
         return flag
 
+    def call_etcd(self, path, **body):
+        with urllib.request.urlopen(f"{self.etcd_url}/v3/{path}", json.dumps(body).encode(), SOON) as response:
+            return json.load(response)
+
     def put_in_etcd(self, key, value):
-        record = {"key": base64.b64encode(key.encode()).decode(), "value": base64.b64encode(value).decode()}
-        urllib.request.urlopen(f"{self.etcd_url}/v3/kv/put", json.dumps(record).encode()).close()
+        self.call_etcd("kv/put", key=base64.b64encode(key.encode()).decode(), value=base64.b64encode(value).decode())
+
+    def measure_etcd(self):
+        """Returns the bytes that etcd has in use."""
+        # etcd reports the pages that a write has freed only after further commits. Calculating a hash commits.
+        for _ in range(2):
+            self.put_in_etcd("/filler", b"x")
+            self.call_etcd("maintenance/hash")
+        return int(self.call_etcd("maintenance/status")["dbSizeInUse"])
+
+    def fill_etcd(self, used_bytes):
+        """Overwrites some keys until etcd's history makes it use a little more than these bytes."""
+        # Large values would leave gaps in etcd's file, which would reach the quota first.
+        value = base64.b64encode(bytes(1 << 10)).decode()
+        puts = [{"requestPut": {"key": base64.b64encode(b"/filler/%d" % number).decode(), "value": value}} for number in range(100)]
+        while (missing := used_bytes - self.measure_etcd()) > 0:
+            for _ in range(1 + int(missing) // (200 << 10)):
+                self.call_etcd("kv/txn", success=puts)
+
+    def compact_etcd(self):
+        self.call_etcd("kv/compaction", revision=self.call_etcd("maintenance/status")["header"]["revision"], physical=True)
+        self.measure_etcd()
 
     def bookie(self, etcd, name, flags="", disks=("ledgers",), **options):
         """Starts a bookie, whose directories are named after it. A restarted one gets the same ports."""

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use magnetar_broker_cluster::fitness::{Lack, Stance};
 use magnetar_broker_cluster::node::Node;
+use magnetar_broker_metadata::namespace::SpaceState;
 use magnetar_broker_topic::meters::{BOUNDS_MICROS, Latencies};
 use magnetar_common::layout;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeMetric, MetricEncoder, NoLabelSet};
@@ -84,6 +85,37 @@ pub(super) async fn probe(node: &Node) -> Probe {
     Probe { is_up, took: node.clock.now() - started }
 }
 
+/// Registers nothing for a store without a quota, and no size that is unknown.
+fn register_space(registry: &mut Registry, state: &SpaceState) {
+    let mut register = |name: &str, help: &str, value: u64| {
+        let gauge = Gauge::<i64>::default();
+        gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
+        registry.register(name, help, gauge);
+    };
+    let is_known = match state {
+        SpaceState::Unlimited => return,
+        SpaceState::Unknown(_) => false,
+        SpaceState::Known(space) => {
+            register(
+                "magnetar_metadata_used_bytes",
+                "Size of etcd's records and their history",
+                space.used_bytes,
+            );
+            register(
+                "magnetar_metadata_quota_bytes",
+                "Size at which etcd refuses all writes",
+                space.quota_bytes,
+            );
+            true
+        }
+    };
+    register(
+        "magnetar_metadata_space_known",
+        "1 if etcd's size and quota could be read, otherwise 0",
+        is_known.into(),
+    );
+}
+
 pub(super) fn register(registry: &mut Registry, node: &Node, probe: Probe) {
     let up = Gauge::<i64>::default();
     let seconds = Gauge::<f64, AtomicU64>::default();
@@ -95,6 +127,7 @@ pub(super) fn register(registry: &mut Registry, node: &Node, probe: Probe) {
         up,
     );
     registry.register("magnetar_metadata_read_seconds", "Duration of that read", seconds);
+    register_space(registry, &node.store.space());
 
     let lacks = Family::<LackLabels, Gauge>::default();
     for lack in node.fitness_report().lacks {

@@ -9,6 +9,7 @@ mod backlogs;
 pub(crate) mod consumers;
 mod demands;
 pub mod history;
+mod metadata_space;
 pub(crate) mod object_stores;
 pub(crate) mod overview;
 mod partitioned;

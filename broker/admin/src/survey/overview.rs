@@ -90,10 +90,17 @@ async fn overview(
         crate::topics::transactions::alerts(&service),
         crate::cluster::sizing::alerts(&service),
     );
-    let (summary, storage, replicas, stores, (demands, restore, mut further, of_transactions, of_sizing)) =
-        join5(summary, storage, service.replicas.recent(), stores, further).await;
+    let storage = join(storage, super::metadata_space::alert(&service));
+    let (
+        summary,
+        (storage, of_space),
+        replicas,
+        stores,
+        (demands, restore, mut further, of_transactions, of_sizing),
+    ) = join5(summary, storage, service.replicas.recent(), stores, further).await;
     further.extend(of_transactions);
     further.extend(of_sizing);
+    further.extend(of_space.filter(|_| storage.error.is_none()));
     let Collected { is_partial, body: summary } = summary?;
     Ok(Collected {
         is_partial,

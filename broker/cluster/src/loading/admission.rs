@@ -129,10 +129,9 @@ impl TopicRegistry {
             }
         } else if is_counted {
             // A partition is created by its first use.
-            if let Err(refusal) = self.check_memory_for(topic)
-                && !self.store.topic_exists(topic).await?
-            {
-                return Err(refusal.into());
+            if !self.store.topic_exists(topic).await? {
+                self.check_memory_for(topic)?;
+                self.store.check_addition_to(topic).await?;
             }
             return Ok(Some(checks));
         } else if is_partitioned {
@@ -159,7 +158,9 @@ impl TopicRegistry {
         // Non-persistent topics do not count against the namespace's limit, and they never collide with scalable ones.
         if topic.domain() == Domain::Persistent {
             checks.push(Op::Check { key: layout::scalable_topic(topic), expect: Expect::Missing });
-            if !is_counted {
+            if is_counted {
+                self.store.check_addition_to(topic).await?;
+            } else {
                 self.store.check_topic_limit_for(topic, 1).await?;
             }
         }

@@ -8,6 +8,7 @@ pub mod deletion;
 pub mod idle;
 pub mod inventory;
 pub mod losses;
+pub mod metadata_space;
 pub mod object_sweep;
 pub mod readers;
 pub mod secrets;

@@ -157,7 +157,11 @@ impl NamespaceStore {
         }
         self.check_regular(topic).await?;
         self.check_no_surplus_partition(topic, metadata.partitions).await?;
-        self.check_topic_limit_for(topic, metadata.partitions).await?;
+        if let Err(refusal) = self.check_topic_limit_for(topic, metadata.partitions).await {
+            // Applications declare their topics at every start, and expect to learn that they exist.
+            let exists = matches!(refusal, StoreError::Invalid(_)) && self.partitions(topic).await?.is_some();
+            return Err(if exists { StoreError::Exists(describe(topic)) } else { refusal });
+        }
         let mut record = metadata.clone();
         // A restored topic has a number from another cluster's counter, so each cluster has a range of its own. The number
         // has at most 52 bits, which JSON tools keep exact.

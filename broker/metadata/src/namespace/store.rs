@@ -4,18 +4,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use magnetar_broker_log::managed_ledger::Quorums;
+use magnetar_broker_topic::accounts::Accounts;
+use magnetar_common::clock::SharedClock;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, check_part, decode};
 use parking_lot::Mutex;
 
 use super::broker_settings::BrokerSettings;
+use super::capacity::SpaceState;
 use super::error::StoreError;
 use super::internal_topics::is_internal;
 use super::marks::Target;
 use super::policies::{ClusterData, Policies, TenantInfo};
 use super::pools::{check_names_no_pool, keep_pools};
 use super::records::{PolicyChanges, Records};
+use super::topic_usage::TopicUsage;
 
 /// A cached value, with the policy change count at which it was read.
 type Cached<T> = Arc<Mutex<Option<(u64, Arc<T>)>>>;
@@ -30,6 +34,8 @@ pub struct NamespaceStore {
     pub(super) started_with: Arc<BTreeMap<String, String>>,
     /// The quorums of the broker's flags, which a cap on replicas lowers too.
     pub(super) default_quorums: Option<Quorums>,
+    pub(super) space: Arc<Mutex<SpaceState>>,
+    pub(super) topic_usage: Option<Arc<TopicUsage>>,
     cluster: Option<Arc<str>>,
 }
 
@@ -73,6 +79,11 @@ impl NamespaceStore {
         NamespaceStore { default_quorums: Some(quorums), ..self }
     }
 
+    /// Makes topics and subscriptions count against the metadata quotas of these accounts.
+    pub fn with_metadata_quotas(self, accounts: Accounts, clock: SharedClock) -> Self {
+        NamespaceStore { topic_usage: Some(Arc::new(TopicUsage::new(accounts, clock))), ..self }
+    }
+
     /// Returns the name of this broker's cluster.
     pub fn own_cluster(&self) -> Option<&str> {
         self.cluster.as_deref()
@@ -86,6 +97,8 @@ impl NamespaceStore {
             group_names: Arc::default(),
             started_with: Arc::default(),
             default_quorums: None,
+            space: Arc::default(),
+            topic_usage: None,
             cluster: None,
         }
     }
@@ -152,7 +165,9 @@ impl NamespaceStore {
         check(name, "tenant name")?;
         check_names_no_pool(&info.others)?;
         self.check_clusters(&info.allowed_clusters).await?;
-        self.records.create(&layout::tenant(name), info, &describe_tenant(name)).await
+        let key = layout::tenant(name);
+        self.check_space_unless_exists(name, &key).await?;
+        self.records.create(&key, info, &describe_tenant(name)).await
     }
 
     /// Replaces a tenant's record, except for its pools.
@@ -225,9 +240,9 @@ impl NamespaceStore {
                 return Err(StoreError::Invalid(reason));
             }
         }
-        self.records
-            .create_in(&tenant, &layout::namespace(name), policies, &describe_namespace(name), &[])
-            .await
+        let key = layout::namespace(name);
+        self.check_space_unless_exists(name.tenant(), &key).await?;
+        self.records.create_in(&tenant, &key, policies, &describe_namespace(name), &[]).await
     }
 
     /// Updates a namespace's policies atomically, and returns the new policies. `change` may run several

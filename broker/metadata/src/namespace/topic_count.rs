@@ -14,6 +14,7 @@ use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, encode};
 use serde_json::Value;
 
 use super::SCHEMAS;
+use super::capacity::Growth;
 use super::error::StoreError;
 use super::internal_topics::is_internal;
 use super::store::NamespaceStore;
@@ -22,19 +23,22 @@ use super::topic_policies::TOPIC_POLICIES;
 use crate::scalable::Record;
 
 impl NamespaceStore {
-    /// Fails with `Invalid` if `more` additional topics would exceed the namespace's topic limit.
+    /// Fails with `Invalid` if `more` additional topics would exceed the namespace's topic limit, the tenant's metadata
+    /// quota or the space in etcd.
     #[magnetar_common::boxed]
     pub async fn check_room(&self, namespace: &NamespaceName, more: u32) -> Result<(), StoreError> {
-        self.check_topic_count(namespace, None, more).await
+        self.check_topic_count(namespace, None, more).await?;
+        self.check_capacity(namespace.tenant(), Growth::New, more).await
     }
 
-    /// Checks the namespace's topic limit for the creation of `topic`. Schemas and policies that are already
+    /// Works like [`Self::check_room`] for the creation of `topic`. Schemas and policies that are already
     /// stored under its name are not counted separately.
     pub async fn check_topic_limit_for(&self, topic: &TopicName, more: u32) -> Result<(), StoreError> {
         if is_internal(topic) {
             return Ok(());
         }
-        self.check_topic_count(topic.namespace(), Some(topic), more).await
+        self.check_topic_count(topic.namespace(), Some(topic), more).await?;
+        self.check_capacity(topic.namespace().tenant(), Growth::New, more).await
     }
 
     /// Checks the namespace's topic limit before the first schema or policy is stored under a name that has

@@ -14,7 +14,7 @@ use tokio::sync::{Notify, oneshot};
 use super::copies::{self, Copies};
 use super::record::{Record, decode, encode};
 use crate::namespace::areas::{Place, ROUTING};
-use crate::namespace::{NamespaceStore, StoreError};
+use crate::namespace::{Growth, NamespaceStore, StoreError};
 
 /// Maximum number of attempts to change a record that other clients change too.
 const ATTEMPTS_MAX: usize = 100;
@@ -309,6 +309,7 @@ impl RecordStore {
         let allowance = if record.can_withdraw_access(is_new) { WITHDRAWAL_ALLOWANCE_BYTES } else { 0 };
         let mut reserved = Reserved::default();
         if let Some(limit) = T::LIMIT.filter(|_| is_new) {
+            self.namespaces.check_space(namespace.tenant(), Growth::New)?;
             reserved.counts.push(account.try_count(limit, 1)?);
         }
         if after.stored_bytes > before.stored_bytes {

@@ -26,7 +26,7 @@ use prost::Message;
 
 use self::index::{Anchor, Indexes, Summary, Versions};
 use self::usage::SchemaUsage;
-use crate::namespace::{NamespaceStore, SCHEMAS, StoreError, is_missing, persistent_name};
+use crate::namespace::{Growth, NamespaceStore, SCHEMAS, StoreError, is_missing, persistent_name};
 
 /// Maximum number of schema versions per topic. It stops a client that keeps generating new schemas.
 const VERSIONS_MAX: usize = 10_000;
@@ -146,8 +146,11 @@ impl SchemaRegistry {
             }
             check_new(strategy, &self.compared(topic, &view, strategy).await?, schema)?;
             let next = view.versions.next;
-            if let Some(store) = self.limits.as_ref().filter(|_| next == 0) {
-                store.check_topic_limit_for_name(topic).await?;
+            if let Some(store) = &self.limits {
+                store.check_space(topic.namespace().tenant(), Growth::OfExistingTopic)?;
+                if next == 0 {
+                    store.check_topic_limit_for_name(topic).await?;
+                }
             }
             let record =
                 SchemaRecord { schema: schema.clone(), timestamp_ms: self.clock.unix_ms(), deleted: false };

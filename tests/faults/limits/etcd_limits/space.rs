@@ -52,6 +52,8 @@ async fn a_full_etcd_still_reads_deletes_and_keeps_leases() -> Result<()> {
     let lease = store.grant_lease(Duration::from_secs(5)).await?;
     store.put_ephemeral("/e", "1".into(), Expect::Missing, lease.id()).await?;
     store.put("/a", "1".into(), Expect::Missing).await?;
+    let space = store.space().await?.context("etcd has a quota")?;
+    assert_eq!((space.quota_bytes, space.used_percent()), (QUOTA_BYTES as u64, 0));
     fill(&mut raw).await?;
     let refused = store.put("/b", "1".into(), Expect::Missing).await;
     assert!(matches!(&refused, Err(MetadataError::Unavailable(text)) if text.contains(STEPS)), "{refused:?}");
@@ -91,7 +93,9 @@ async fn a_cluster_explains_how_to_fix_a_full_etcd_and_resumes_afterwards() -> R
     fill(&mut raw).await?;
     publishes();
     let refused = http::put(&topic("new"), None)?;
-    assert!(refused.status >= 500 && refused.body.contains(STEPS), "{refused:?}");
+    // Once the broker has measured etcd, it refuses the topic before it tries a write.
+    let is_write_refused = refused.status >= 500 && refused.body.contains(STEPS);
+    assert!(is_write_refused || refused.body.contains("etcd is nearly full"), "{refused:?}");
     for role in bookies.iter().chain([&broker.role]) {
         wait::until("the log explains how to free space", STEP_TIMEOUT, || {
             role.log().iter().any(|line| line.contains(STEPS)).then_some(())

@@ -27,6 +27,7 @@ from stage import BINARY, IS_FULL, ROOT, SOON, TOPICS, Stage, wait_for
 ALERTS = {rule["alert"].removeprefix("Magnetar"): rule for group in yaml.safe_load(RULES)["groups"] for rule in group["rules"]}
 QUICK = "--journal-segment 8MiB --journal-limit 16MiB --lost-bookie-delay 1 --session-timeout 3"
 TLS = "--tls-cert own.pem --tls-key own.pem --tls-client-ca ca.pem --broker-tls-port 0 --https-port 0"
+ETCD_QUOTA = 32 << 20
 # This machine's own disk can raise these alerts at any time. test_dashboards.py uses a file system in memory.
 OF_THE_MACHINE = {"DiskFilling", "StandaloneDiskFilling", "SlowJournal", "SlowPublishing"}
 # This name needs each escape of the text format that a topic's name can have.
@@ -304,7 +305,7 @@ class Cluster(Scenarios, unittest.TestCase):
 
     def setUp(self):
         self.on = on = self.enterContext(Stage())
-        self.etcd = on.etcd()
+        self.etcd = on.etcd(f"--quota-backend-bytes {ETCD_QUOTA}")
         self.bookies = [on.bookie(self.etcd, f"b{number}", QUICK) for number in range(3)]
         self.renew_certificates()
         on.broker(f"broker {self.etcd} {LISTENERS} --openwire-port 0 {TLS} --lease 120 --object-store store")
@@ -384,11 +385,17 @@ class Cluster(Scenarios, unittest.TestCase):
         self.on.run(f"bookie restore-mode end --force {self.etcd}")
         self.bookies[2] = self.on.bookie(self.etcd, "b2", QUICK)
 
-    @causes("MetadataStoreDown", "ReplicasUnknown", "ServerErrors", "BrokerUnfit")
+    @causes("MetadataStoreFilling")
+    def etcd_fills_up(self):
+        self.on.fill_etcd(ETCD_QUOTA * 0.72)
+        self.expect("MetadataStoreFilling")
+
+    @causes("MetadataStoreDown", "MetadataSpaceUnknown", "ReplicasUnknown", "ServerErrors", "BrokerUnfit")
     def etcd_dies(self):
         self.on.etcd_process.kill()
         self.expect("MetadataStoreDown", "ReplicasUnknown", "ServerErrors", meanwhile=self.requester(TOPICS))
         self.expect("BrokerUnfit", lack="metadata")
+        self.expect("MetadataSpaceUnknown")
 
     SCENARIOS = (
         the_only_broker_of_a_pool_stops,
@@ -404,6 +411,7 @@ class Cluster(Scenarios, unittest.TestCase):
         Scenarios.a_ledger_vanishes,
         Scenarios.certificates_are_not_renewed,
         Scenarios.the_brokers_vanish,
+        etcd_fills_up,
         a_bookie_dies,
         etcd_dies,
     )
@@ -413,7 +421,7 @@ class Cluster(Scenarios, unittest.TestCase):
 class Standalone(Scenarios, unittest.TestCase):
     # A standalone exports no metrics of its bookies, and its metadata store is a part of its process. Its bookies
     # all run, so a restore mode ends at once, and no other broker is fitter or in another pool.
-    IMPOSSIBLE = frozenset({"BookieReadOnly", "DiskFilling", "DiskFailed", "DamagedEntries", "SlowJournal", "MetadataStoreDown", "ReplicasUnknown", "RestoreMode", "BrokerUnfit", "NamespacesUnserved"})
+    IMPOSSIBLE = frozenset({"BookieReadOnly", "DiskFilling", "DiskFailed", "DamagedEntries", "SlowJournal", "MetadataStoreDown", "MetadataStoreFilling", "MetadataSpaceUnknown", "ReplicasUnknown", "RestoreMode", "BrokerUnfit", "NamespacesUnserved"})
 
     def setUp(self):
         self.on = self.enterContext(Stage())

@@ -30,6 +30,11 @@ fn etcds_user_needs_no_root_role() -> Result<()> {
 }
 
 #[test]
+fn new_topics_are_refused_before_etcd_or_a_tenants_quota_is_full() -> Result<()> {
+    run("network/etcd_space", etcd::program().map(drop))
+}
+
+#[test]
 fn brokers_outlast_a_stalled_member_of_etcd_and_an_outage_of_all() -> Result<()> {
     run_in_own_network("network/etcd")
 }

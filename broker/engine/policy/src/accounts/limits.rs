@@ -56,7 +56,7 @@ impl Limit {
             Limit::Connections => "connections to one broker",
             Limit::Groups => "consumer and producer groups on one broker",
             Limit::MetadataBytes => {
-                "bytes of schemas, exchanges, queues, bindings, users, rules and other definitions"
+                "bytes of topics, subscriptions, schemas, exchanges, queues, bindings, users, rules and other definitions"
             }
             other => other.name(),
         }

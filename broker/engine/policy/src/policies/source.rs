@@ -12,7 +12,7 @@ pub enum PolicyError {
     /// The policies are temporarily unavailable, and a retry may succeed.
     #[error("{0}")]
     Unavailable(String),
-    /// The stored policies are invalid, and an operator must change them before a retry can succeed.
+    /// The stored policies are invalid or a limit is reached, and an operator must act before a retry can succeed.
     #[error("{0}")]
     Unusable(String),
 }
@@ -21,6 +21,11 @@ pub enum PolicyError {
 pub trait PolicySource: Send + Sync + 'static {
     /// Reads the policies. On an error the caller must not act as if none were set.
     fn of(&self, topic: &TopicName) -> BoxFuture<'static, Result<TopicPolicies, PolicyError>>;
+
+    /// Fails with `Unusable` if the metadata store or the tenant's quota has no room for another durable subscription.
+    fn admit_subscription(&self, _topic: &TopicName) -> BoxFuture<'static, Result<(), PolicyError>> {
+        std::future::ready(Ok(())).boxed()
+    }
 }
 
 /// A policy source that returns the same policies for every topic. Tests and topics outside any namespace use

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use magnetar_broker_log::cursor::{AddedCursor, Cursor, CursorError};
 use magnetar_broker_log::managed_ledger::MarkDelete;
+use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::ids::LedgerId;
 
 use super::durability::{Durability, PendingWrite, RecordChange};
@@ -13,7 +14,9 @@ use super::subscribing::cursor_after;
 use super::{Subscriptions, saved};
 use crate::actor::Topic;
 use crate::error::TopicError;
+use crate::is_internal_cursor;
 use crate::operation::{Operation, Subject};
+use crate::policies::PolicyError;
 use crate::replication::is_replicator;
 use crate::request::{Name, SubscriptionType};
 use crate::retention::ReaderChange;
@@ -43,6 +46,9 @@ impl Operation {
     ) -> Result<AddedCursor, TopicError> {
         // A write that has begun holds up the topic's other operations until an outage has ended.
         self.check_owner().await?;
+        if !is_internal_cursor(name) && !is_replicator(name) {
+            self.admit_subscription().await?;
+        }
         let begin = self.step(|topic| Ok((topic.state.owner()?, topic.state.env.config.clone())));
         let (mut owner, config) = begin.await?;
         match owner.add_cursor(&config, name, cursor.snapshot(), properties).await {
@@ -56,6 +62,20 @@ impl Operation {
             }
             Err(error) => Err(TopicError::Metadata(error.to_string())),
         }
+    }
+
+    /// Fails if the metadata store or the tenant's metadata quota has no room for another cursor.
+    async fn admit_subscription(&self) -> Result<(), TopicError> {
+        let begin = self.step(|Topic { state, .. }| {
+            let topic =
+                state.name.parse::<TopicName>().map_err(|error| TopicError::Invalid(error.to_string()))?;
+            Ok(state.env.policies.admit_subscription(&topic))
+        });
+        let admission = begin.await?;
+        admission.await.map_err(|error| match error {
+            PolicyError::Unavailable(reason) => TopicError::Metadata(reason),
+            PolicyError::Unusable(reason) => TopicError::NotAllowed(reason),
+        })
     }
 
     /// Creates a durable subscription after `mark`. The caller has checked that there is none of this name.

@@ -1,5 +1,6 @@
 //! Tests the namespace store against the in-memory metadata store.
 
+mod capacity;
 mod store;
 
 use magnetar_common::layout;

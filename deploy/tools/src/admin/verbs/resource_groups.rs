@@ -28,7 +28,7 @@ pub const LIMITS: [(&str, &str, &str); 18] = [
     ("max-queues", "maxQueuesPerTenant", "Maximum number of AMQP queues per tenant; 0 or -1 restores the default"),
     ("max-exchanges", "maxExchangesPerTenant", "Maximum number of AMQP exchanges per tenant; 0 or -1 restores the default"),
     ("max-bindings", "maxBindingsPerTenant", "Maximum number of AMQP bindings per tenant; 0 or -1 restores the default"),
-    ("max-metadata-bytes", "maxMetadataBytesPerTenant", "Maximum size of a tenant's stored schemas, exchanges, queues, bindings and group settings; 0 or -1 restores the default"),
+    ("max-metadata-bytes", "maxMetadataBytesPerTenant", "Maximum size of a tenant's stored topics, subscriptions, schemas, exchanges, queues, bindings and group settings; 0 or -1 restores the default"),
     ("max-replicas", "maxReplicas", "Maximum ensemble size, and thus number of copies, of a tenant's new ledgers; 0 or -1 means no limit"),
     ("max-storage-bytes", "maxStorageBytes", "Maximum size of all copies of a tenant's messages on the bookies, such as 500G; 0 or -1 means no limit"),
 ];
