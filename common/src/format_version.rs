@@ -34,6 +34,8 @@ impl FormatVersion {
     pub const POOLS: Self = Self(6);
     /// The version in which brokers record the monthly usage of namespaces.
     pub const USAGE: Self = Self(6);
+    /// The version in which groups and transactions can have more than 16 coordinators.
+    pub const MORE_COORDINATORS: Self = Self(6);
     /// The newest version that this release supports.
     pub const NEWEST: Self = Self::WHOLE_JMS;
 

@@ -127,6 +127,7 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
         .merge(dynamic_configuration::routes())
         .merge(bookies::routes())
         .merge(members::routes())
+        .merge(cluster::coordinators::routes())
         .merge(cluster::pools::routes())
         .merge(cluster::sizing::routes())
         .merge(tenancy::pools::routes())

@@ -72,7 +72,10 @@ pub trait Groups: Send + Sync {
     ) -> BoxFuture<'_, Result<BTreeMap<String, ConsumerUsage>, GroupsError>>;
 
     /// Returns the topic whose owner coordinates the group with this full name.
-    fn state_topic_of(&self, group: &str) -> TopicName;
+    fn state_topic_of<'a>(&'a self, group: &'a str) -> BoxFuture<'a, Result<TopicName, GroupsError>>;
+
+    /// Returns whether a shard of this broker serves a group, for another broker's [`Self::state_topic_of`].
+    fn serves(&self, shard: u32, group: String) -> BoxFuture<'_, Result<bool, GroupsError>>;
 
     /// Durably applies or drops the offsets that a transaction has committed for a group of this broker. Afterwards
     /// the group can store nothing more for the transaction. Idempotent.
@@ -82,8 +85,8 @@ pub trait Groups: Send + Sync {
         decision: Decision,
     ) -> BoxFuture<'a, Result<(), TransactionError>>;
 
-    /// Returns the topics that store the groups. The owner of each one serves it for [`Self::export`] and [`Self::import`].
-    fn shards(&self) -> Vec<TopicName>;
+    /// Returns the topics that store the groups now. The owner of each one serves it for [`Self::export`] and [`Self::import`].
+    fn shards(&self) -> BoxFuture<'_, Result<Vec<TopicName>, StoreError>>;
 
     /// Returns the committed offsets in one shard for a backup: all of them, or those on the topics of one namespace. Each
     /// value holds some offsets of one group.
@@ -93,8 +96,9 @@ pub trait Groups: Send + Sync {
         namespace: Option<NamespaceName>,
     ) -> BoxFuture<'_, Result<Vec<serde_json::Value>, GroupsError>>;
 
-    /// Durably stores offsets that [`Self::export`] has returned for this shard. Offsets that exist already are kept.
-    fn import(&self, shard: u32, offsets: Vec<serde_json::Value>) -> BoxFuture<'_, Result<(), GroupsError>>;
+    /// Durably stores offsets that [`Self::export`] has returned. Their groups must belong to one shard of this broker.
+    /// Offsets that exist already are kept.
+    fn import(&self, offsets: Vec<serde_json::Value>) -> BoxFuture<'_, Result<(), GroupsError>>;
 
     /// Creates the topics of [`Self::shards`], unless they exist.
     fn create_shards(&self) -> BoxFuture<'_, Result<(), StoreError>>;

@@ -3,6 +3,7 @@
 use magnetar_broker_cluster::node::Node;
 use magnetar_broker_metadata::namespace::{Policies, SYSTEM_TENANT, StoreError, TenantInfo};
 use magnetar_common::bundles::Bundles;
+use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 use magnetar_proto_base::checksum::murmur3_32;
 use serde_json::{Map, json};
@@ -11,6 +12,9 @@ use serde_json::{Map, json};
 /// coordinator replays up to this much in addition to the compacted state.
 const COMPACTION_THRESHOLD_BYTES: u64 = 4 << 20;
 
+/// Maximum number of shards of a state topic. Retention, deletions and backups ask each shard that is in use.
+pub const SHARDS_MAX: u32 = 256;
+
 /// A partitioned topic in the system tenant that stores coordinator state. Each partition is one shard and
 /// has one coordinator.
 #[derive(Clone, Copy, Debug)]
@@ -18,18 +22,21 @@ pub struct StateTopic {
     /// The namespace's name without the tenant.
     pub namespace: &'static str,
     pub name: &'static str,
-    /// Number of shards. It determines where each key is stored, so it must never change.
-    pub shards: u32,
+    /// Number of shards until it is raised. It is a power of two, and must never change, because the search for each
+    /// name begins at one of these shards.
+    pub initial_shards: u32,
 }
 
 impl StateTopic {
     /// The topic that stores the Kafka groups of all tenants. Every protocol must keep its clients from writing to it.
     pub const KAFKA_GROUPS: StateTopic =
-        StateTopic { namespace: "kafka", name: "__consumer_offsets", shards: 16 };
+        StateTopic { namespace: "kafka", name: "__consumer_offsets", initial_shards: 16 };
 
     /// The topic of the transaction coordinators. Pulsar's clients find those by looking up its partitions.
     pub const TRANSACTIONS: StateTopic =
-        StateTopic { namespace: "system", name: "transaction_coordinator_assign", shards: 16 };
+        StateTopic { namespace: "system", name: "transaction_coordinator_assign", initial_shards: 16 };
+
+    pub const ALL: [StateTopic; 2] = [Self::KAFKA_GROUPS, Self::TRANSACTIONS];
 
     /// Returns whether the name is that of this topic, or of one of its shards.
     pub fn contains(&self, topic: &TopicName) -> bool {
@@ -48,9 +55,29 @@ impl StateTopic {
         self.topic_name().with_partition(shard)
     }
 
-    /// Returns the shard that stores the entity with this name, such as a group.
-    pub fn shard_of(&self, name: &str) -> u32 {
-        murmur3_32(name.as_bytes()) % self.shards
+    /// Reads the number of shards from the metadata store. It is a power of two.
+    #[magnetar_common::boxed]
+    pub async fn read_count(&self, node: &Node) -> Result<u32, StoreError> {
+        let partitions =
+            node.store.partitions(&self.topic_name()).await?.map_or(0, |record| record.partitions);
+        // Apache Pulsar may have created the topic with more partitions, which the previous release ignores.
+        if partitions <= self.initial_shards
+            || format_version::read(&node.metadata).await? < FormatVersion::MORE_COORDINATORS
+        {
+            return Ok(self.initial_shards);
+        }
+        Ok(1 << partitions.min(SHARDS_MAX).ilog2())
+    }
+
+    /// Checks that the topic may have `count` shards, and returns their current number.
+    pub async fn check_count(&self, node: &Node, count: u32) -> Result<u32, StoreError> {
+        let current = self.read_count(node).await?;
+        if !count.is_power_of_two() || !(current..=SHARDS_MAX).contains(&count) {
+            return Err(StoreError::Invalid(format!(
+                "the number of coordinators must be a power of two from {current} to {SHARDS_MAX}, and cannot be lowered"
+            )));
+        }
+        Ok(current)
     }
 
     /// Creates the tenant, the namespace and the topic, unless they exist. A shard is created by its first coordinator.
@@ -66,7 +93,7 @@ impl StateTopic {
         unless_exists(store.create_tenant(SYSTEM_TENANT, &tenant).await)?;
         let policies = Policies {
             replication_clusters: clusters,
-            bundles: Bundles::even(self.shards),
+            bundles: Bundles::even(self.initial_shards),
             ..Policies::default()
         };
         unless_exists(store.create_namespace(topic.namespace(), &policies).await)?;
@@ -76,8 +103,13 @@ impl StateTopic {
             ("retention_policies".into(), json!({"retentionTimeInMinutes": 0, "retentionSizeInMB": 0})),
             ("inactive_topic_policies".into(), json!({"deleteWhileInactive": false})),
         ]);
-        unless_exists(store.create_with_policies(&topic, self.shards, &own, self.shards).await)
+        unless_exists(store.create_with_policies(&topic, self.initial_shards, &own, SHARDS_MAX).await)
     }
+}
+
+/// Returns the shard, out of `count`, at which the state of a new name is created.
+pub(crate) fn shard_of(name: &str, count: u32) -> u32 {
+    murmur3_32(name.as_bytes()) % count
 }
 
 fn unless_exists(outcome: Result<(), StoreError>) -> Result<(), StoreError> {

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::transactions::{self, COORDINATORS, Request, Response};
+use magnetar_broker_core::transactions::{self, Request, Response};
 use magnetar_broker_topic::transactions::{Claim, Outcome, TransactionError, TransactionId};
 
 const TIMEOUT_MS: u64 = 30_000;
@@ -25,7 +25,7 @@ impl Commit {
         role: Option<String>,
         client: u64,
     ) -> Result<Commit, TransactionError> {
-        let coordinator = client / 2 % u64::from(COORDINATORS);
+        let coordinator = client / 2 % u64::from(service.transactions.count());
         let begin = Request::Begin { role: role.clone(), timeout_ms: TIMEOUT_MS };
         match call(Arc::clone(&service), coordinator, begin).await? {
             Response::Begun(id) => Ok(Commit { service, id, role, is_open: true }),

@@ -8,6 +8,7 @@ use magnetar_broker_cluster::jobs;
 use magnetar_broker_cluster::ownership::Cluster;
 use magnetar_broker_cluster::rates::ShareRates;
 use magnetar_broker_core::clients::SampleRates;
+use magnetar_broker_core::coordinator::GrowCoordinators;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::transactions;
 use magnetar_broker_kafka::KafkaProtocol;
@@ -76,6 +77,7 @@ pub(crate) fn start(service: &Arc<BrokerService>, replicators: Arc<dyn Replicato
 pub(crate) fn start_in_cluster(service: &Arc<BrokerService>, cluster: &Arc<Cluster>, stop: &Signal) {
     let node = &service.node;
     jobs::spawn(node, stop, BalanceBundles::of(Arc::clone(cluster)));
+    jobs::spawn(node, stop, GrowCoordinators(Arc::clone(cluster)));
     jobs::spawn_until(stop, assign_bundles(Arc::clone(node), Arc::clone(cluster)));
     jobs::spawn(node, stop, ShareRates { rates: Arc::clone(&service.rates), cluster: Arc::clone(cluster) });
     jobs::spawn(node, stop, ResumeOperations::new(service));

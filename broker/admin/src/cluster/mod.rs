@@ -8,6 +8,7 @@ pub(crate) mod broker_stats;
 pub(crate) mod brokers;
 pub(crate) mod clusters;
 pub(crate) mod connections;
+pub(crate) mod coordinators;
 pub(crate) mod dynamic_configuration;
 pub(crate) mod failure_domains;
 pub(crate) mod fitness;

@@ -10,7 +10,7 @@ use magnetar_broker_cluster::calls::{Endpoint, Route};
 use magnetar_broker_cluster::groups::{GROUP_USAGE, Groups, PURGE_GROUPS};
 use magnetar_broker_cluster::node::indexing;
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::{clients, transactions};
+use magnetar_broker_core::{clients, coordinator, transactions};
 use magnetar_broker_maintenance::inventory::group_lag;
 use magnetar_broker_maintenance::readers::groups;
 use magnetar_broker_maintenance::storage_quotas;
@@ -50,6 +50,7 @@ pub(crate) fn routes() -> Routes {
         .serve(controller::REQUEST, async |service: Broker, (topic, request)| {
             Ok(controller::serve(&service, &topic.parse::<TopicName>()?.scalable(), request).await?)
         })
+        .serve(coordinator::SERVES, coordinator_serves)
         .serve(group_lag::REPORT, async |service: Broker, report| {
             group_lag::receive(&service.inventory, report);
             Ok(())
@@ -79,6 +80,14 @@ fn kafka(service: &BrokerService) -> AdminResult<&dyn Groups> {
         .groups
         .of(kafka_groups::PROTOCOL)
         .ok_or_else(|| AdminError::not_found("the Kafka protocol handler"))
+}
+
+async fn coordinator_serves(service: Broker, question: coordinator::Question) -> AdminResult<bool> {
+    let coordinator::Question { topic, shard, name } = question;
+    if topic == transactions::STATE_TOPIC.name {
+        return Ok(service.transactions.serves(shard, name).await?);
+    }
+    Ok(kafka(&service)?.serves(shard, name).await?)
 }
 
 async fn usage(service: Broker, topics: Vec<String>) -> AdminResult<BTreeMap<String, ConsumerUsage>> {

@@ -111,7 +111,8 @@ pub(super) async fn at_coordinator<T: DeserializeOwned>(
     work: Work,
 ) -> AdminResult<T> {
     let groups = service.groups.of(kafka_groups::PROTOCOL).ok_or_else(kafka_is_off)?;
-    at_owner(service, &groups.state_topic_of(group), work).await
+    let topic = groups.state_topic_of(group).await?;
+    at_owner(service, &topic, work).await
 }
 
 pub(crate) async fn serve(service: Arc<BrokerService>, request: Request) -> AdminResult<Value> {

@@ -12,8 +12,9 @@ use axum::http::{Method, StatusCode};
 use axum::response::NoContent;
 use axum::{Extension, Json};
 use magnetar_broker_cluster::node::Node;
+use magnetar_broker_core::coordinator;
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::transactions::{self, COORDINATORS, Description, Overview, Request, Response};
+use magnetar_broker_core::transactions::{self, Description, Overview, Request, Response, STATE_TOPIC};
 use magnetar_broker_metadata::access::{Caller, Denied, Permission};
 use magnetar_broker_topic::Why;
 use magnetar_broker_topic::transactions::{
@@ -55,7 +56,7 @@ pub(crate) fn routes() -> Routes {
         .route("/slowTransactions/{age_ms}", get(Login, slow).query(&["coordinatorId"]))
         .route("/transactionMetadata/{coordinator}/{number}", get(Login, describe))
         .route("/abortTransaction/{coordinator}/{number}", post(AnyAdmin, abort).warning("No consumer receives the messages of the transaction."))
-        .route("/transactionCoordinator/replicas", post(Superuser, scale))
+        .route("/transactionCoordinator/replicas", post(Superuser, scale).warning("The number of coordinators cannot be lowered afterwards."))
         .route("/transactionBufferStats/{tenant}/{namespace}/{topic}", get(Lookup, topic_stats))
         .route(
             "/transactionInBufferStats/{tenant}/{namespace}/{topic}/{coordinator}/{number}",
@@ -182,11 +183,11 @@ async fn coordinators(service: Service) -> AdminResult<Json<Vec<Coordinator>>> {
 }
 
 /// Returns the coordinator that the request's query selects, if it selects one.
-fn selected(params: &Params) -> AdminResult<Option<u32>> {
+fn selected(params: &Params, count: u32) -> AdminResult<Option<u32>> {
     let parse = |text: &str| {
         text.parse()
             .ok()
-            .filter(|id| *id < COORDINATORS)
+            .filter(|id| *id < count)
             .ok_or_else(|| AdminError::not_found(format!("transaction coordinator {text:?}")))
     };
     params.get("coordinatorId").map(parse).transpose()
@@ -210,7 +211,8 @@ enum SelectedCoordinators {
 }
 
 async fn coordinator_stats(service: Service, params: Params) -> AdminResult<Json<SelectedCoordinators>> {
-    let only = selected(&params)?;
+    let count = STATE_TOPIC.read_count(&service).await?;
+    let only = selected(&params, count)?;
     let mut overviews = transactions::overviews(&service.transactions).await?;
     let mut stats = |id| {
         let Overview { active, oldest, next_number, .. } = overviews.remove(&id).unwrap_or_default();
@@ -224,16 +226,13 @@ async fn coordinator_stats(service: Service, params: Params) -> AdminResult<Json
     };
     Ok(Json(match only {
         Some(id) => SelectedCoordinators::One(stats(id)),
-        None => SelectedCoordinators::All((0..COORDINATORS).map(|id| (id.to_string(), stats(id))).collect()),
+        None => SelectedCoordinators::All((0..count).map(|id| (id.to_string(), stats(id))).collect()),
     }))
 }
 
-async fn scale(body: JsonBody<u32>) -> AdminResult<NoContent> {
-    if body.json()? != COORDINATORS {
-        return Err(AdminError::precondition(format!(
-            "the number of transaction coordinators is fixed at {COORDINATORS}"
-        )));
-    }
+async fn scale(service: Service, body: JsonBody<u32>) -> AdminResult<NoContent> {
+    let count = body.json()?;
+    coordinator::raise(&service, STATE_TOPIC, count).await?;
     Ok(NoContent)
 }
 
@@ -371,7 +370,7 @@ async fn slow(
     Last(age_ms): Last<u64>,
     params: Params,
 ) -> AdminResult<Json<BTreeMap<String, TransactionMetadata>>> {
-    let only = selected(&params)?;
+    let only = selected(&params, STATE_TOPIC.read_count(&service).await?)?;
     let overviews = transactions::overviews_of(&service.transactions, &listing_for(&service, &caller).await?)
         .await?
         .into_iter()

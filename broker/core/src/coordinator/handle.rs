@@ -1,13 +1,16 @@
 //! Provides the handle through which requests reach a running coordinator.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_broker_topic::RateQuota;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::shutdown::Signal;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use super::machine::StateMachine;
+use super::scope::Scope;
 
 /// Maximum time that a request is throttled. A request that would wait longer is rejected, because later
 /// requests on its connection, such as heartbeats, wait behind it.
@@ -24,6 +27,10 @@ pub enum Unavailable {
     Loading,
     #[error("the tenant has exceeded its publish rate limit; retry later")]
     Throttled,
+    #[error(
+        "the coordinator could not be found, because another one or the metadata store is unavailable; retry later"
+    )]
+    NotLocated,
 }
 
 pub(super) type Request<M> = Box<dyn FnOnce(&mut M) + Send>;
@@ -34,6 +41,10 @@ pub struct Coordinator<M: StateMachine> {
     /// The signal that fires when the shard has been replayed.
     pub(super) loaded: Signal,
     pub(super) shared: M::Shared,
+    /// The names that the coordinator serves. Only its task locks this.
+    pub(super) scope: Arc<Mutex<Scope>>,
+    /// The names that the requests through this handle are about.
+    pub(super) names: Arc<[String]>,
     pub(super) quota: RateQuota,
     pub(super) clock: SharedClock,
 }
@@ -44,6 +55,8 @@ impl<M: StateMachine> Clone for Coordinator<M> {
             requests: self.requests.clone(),
             loaded: self.loaded.clone(),
             shared: self.shared.clone(),
+            scope: Arc::clone(&self.scope),
+            names: Arc::clone(&self.names),
             quota: self.quota.clone(),
             clock: self.clock.clone(),
         }
@@ -53,6 +66,29 @@ impl<M: StateMachine> Clone for Coordinator<M> {
 impl<M: StateMachine> Coordinator<M> {
     pub fn shared(&self) -> &M::Shared {
         &self.shared
+    }
+
+    /// Makes each request through this handle fail unless the coordinator serves all these names when the request runs.
+    /// Every request about a name needs such a handle, and its shard must be the result of a search for the name.
+    pub(crate) fn for_names(self, names: Vec<String>) -> Self {
+        Coordinator { names: names.into(), ..self }
+    }
+
+    /// Returns whether the coordinator serves a name, now that the topic has at least `count` shards.
+    pub(super) async fn serves(&self, name: String, count: u32) -> Result<bool, Unavailable> {
+        let scope = Arc::clone(&self.scope);
+        self.ask(move |machine: &mut M, reply: oneshot::Sender<bool>| {
+            let mut scope = scope.lock();
+            scope.raise(count);
+            if scope.includes(machine, &name) {
+                // This answer promises nothing, so it waits for no write.
+                let _ = reply.send(true);
+            } else {
+                scope.pass_on(machine);
+                machine.outbox().answer(reply, false);
+            }
+        })
+        .await
     }
 
     /// Charges the records of each request through this handle to a quota. Each record counts as one message.
@@ -82,14 +118,19 @@ impl<M: StateMachine> Coordinator<M> {
     ) -> Result<T, Unavailable> {
         let (reply, answer) = oneshot::channel();
         let quota = self.quota.clone();
+        let scope = Arc::clone(&self.scope);
+        let names = Arc::clone(&self.names);
         let charged = move |machine: &mut M| {
+            if !names.iter().all(|name| scope.lock().includes(machine, name)) {
+                return;
+            }
             request(machine, reply);
             let outbox = machine.outbox();
             if !outbox.records.is_empty() {
                 quota.charge(outbox.records.len() as u64, outbox.record_bytes() as u64, outbox.now);
             }
         };
-        // If the coordinator has stopped, the reply is dropped with the request.
+        // If the coordinator has stopped or refuses a name, the reply is dropped with the request.
         let _ = self.requests.send(Box::new(charged)).await;
         answer.await.map_err(|_| Unavailable::NotCoordinator)
     }

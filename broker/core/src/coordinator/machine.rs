@@ -31,6 +31,13 @@ pub trait StateMachine: Sized + Send + 'static {
 
     fn shared(&self) -> Self::Shared;
 
+    /// Returns whether the machine has state for a name that would otherwise belong to a later shard. It may first delete
+    /// state that is of no use. After `false`, a replay of the records so far must give `false` too.
+    fn holds(&mut self, name: &str) -> bool;
+
+    /// Writes a record that changes nothing. The write fails if another broker has taken the shard over.
+    fn write_probe(&mut self);
+
     /// Applies a stored record. A value of `None` is a tombstone. An error stops the coordinator before it serves anything.
     fn restore(&mut self, key: Bytes, value: Option<Bytes>) -> Result<(), UnknownRecord>;
 

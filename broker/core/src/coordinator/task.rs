@@ -40,6 +40,7 @@ pub(super) async fn run<M: StateMachine>(
     topic: Handle,
     connection: ConnectionId,
     mut requests: mpsc::Receiver<Request<M>>,
+    read_scope: impl Future<Output = Result<(), LoadError>>,
     loaded: Signal,
     has_lease: impl Fn() -> bool,
     clock: SharedClock,
@@ -50,6 +51,8 @@ pub(super) async fn run<M: StateMachine>(
     let budget = ByteBudget::new(PENDING_BYTES_MAX);
     let mut producer = Producer::internal(topic.clone(), connection, keyed::FORMAT, budget, sender).await?;
     replay(&mut machine, &topic, &clock).await?;
+    // Only a read after the replay is sure to see every number of shards under which a predecessor has passed names on.
+    read_scope.await?;
     set_time(&mut machine, &clock);
     machine.finish_restore();
     loaded.trigger();

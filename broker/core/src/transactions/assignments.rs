@@ -8,7 +8,7 @@ use magnetar_broker_cluster::lookup::Owner;
 use magnetar_broker_metadata::namespace::StoreError;
 use tokio::sync::Mutex;
 
-use super::{COORDINATORS, STATE_TOPIC, Transactions};
+use super::{STATE_TOPIC, Transactions};
 
 /// Maximum age of a result. All watchers of a broker share it, so their number adds no lookups.
 const AGE_MAX: Duration = Duration::from_millis(400);
@@ -33,7 +33,7 @@ pub async fn assignments(transactions: &Transactions) -> Result<Arc<[Option<Owne
             .await
             .ok()?
     };
-    let owners: Arc<[_]> = join_all((0..COORDINATORS).map(owner)).await.into();
+    let owners: Arc<[_]> = join_all((0..transactions.count()).map(owner)).await.into();
     *cache = Some((transactions.node.clock.now(), Arc::clone(&owners)));
     Ok(owners)
 }

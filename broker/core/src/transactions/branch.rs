@@ -3,8 +3,6 @@
 use magnetar_broker_topic::transactions::Outcome;
 use serde::{Deserialize, Serialize};
 
-use super::STATE_TOPIC;
-
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct BranchName {
     pub namespace: String,
@@ -12,8 +10,9 @@ pub struct BranchName {
 }
 
 impl BranchName {
-    pub fn coordinator(&self) -> u64 {
-        STATE_TOPIC.shard_of(&format!("{}/{}", self.namespace, self.xid)).into()
+    /// Returns the name by which the branch's coordinator is found.
+    pub fn full(&self) -> String {
+        format!("{}/{}", self.namespace, self.xid)
     }
 }
 

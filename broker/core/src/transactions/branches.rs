@@ -18,6 +18,7 @@ use magnetar_broker_topic::transactions::{Outcome, TransactionError};
 
 use super::branch::{Actor, Branch, BranchName, BranchState, Member, Sends, Step};
 use super::outcomes::RETENTION_MS;
+use super::producers::namespace_of;
 use super::records::{Key, Verdict};
 use super::table::{Table, out_of_memory};
 use crate::guards;
@@ -60,6 +61,13 @@ fn parts_of(number: u64) -> RangeInclusive<PartKey> {
 impl Branches {
     fn get(&self, name: &BranchName) -> Option<&Branch> {
         self.by_name.get(name).map(|(branch, _)| branch)
+    }
+
+    /// Returns whether a branch has this [full name](BranchName::full).
+    pub(super) fn contains(&self, full_name: &str) -> bool {
+        let namespace = namespace_of(full_name);
+        let Some(xid) = full_name.get(namespace.len() + 1..) else { return false };
+        self.by_name.contains_key(&BranchName { namespace: namespace.to_owned(), xid: xid.to_owned() })
     }
 
     pub(super) fn owns(&self, number: u64) -> bool {

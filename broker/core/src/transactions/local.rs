@@ -12,8 +12,7 @@ use tokio::sync::oneshot;
 use super::branch::{Actor, Branch, BranchName, Step};
 use super::table::Table;
 use super::{
-    COORDINATORS, Origin, Overview, ProducerDescription, Protocol, Request, Response, Transactions,
-    check_cluster,
+    Origin, Overview, ProducerDescription, Protocol, Request, Response, Transactions, check_cluster,
 };
 use crate::coordinator::{Coordinator, StateMachine, Unavailable};
 
@@ -33,7 +32,7 @@ impl From<Unavailable> for TransactionError {
     fn from(reason: Unavailable) -> Self {
         match reason {
             Unavailable::NotCoordinator => TransactionError::NotCoordinator,
-            Unavailable::Loading | Unavailable::Throttled => {
+            Unavailable::Loading | Unavailable::Throttled | Unavailable::NotLocated => {
                 TransactionError::Unavailable(reason.to_string())
             }
         }
@@ -43,12 +42,25 @@ impl From<Unavailable> for TransactionError {
 impl Local {
     /// Returns the coordinator with this number once it has loaded its state.
     pub async fn get(transactions: &Arc<Transactions>, coordinator: u64) -> Result<Local, TransactionError> {
-        let shard = u32::try_from(coordinator).ok().filter(|shard| *shard < COORDINATORS);
-        let coordinator = transactions
-            .coordinators
-            .get(&transactions.node, shard.ok_or(TransactionError::NotFound)?)
-            .await?;
+        let shard = transactions.existing_shard(coordinator).await?;
+        let coordinator = transactions.coordinators.get(&transactions.node, shard).await?;
         Ok(Local { transactions: Arc::clone(transactions), coordinator })
+    }
+
+    /// Returns the coordinator for the requests of a named producer. Fails unless it runs on this broker.
+    #[magnetar_common::boxed]
+    pub async fn of_producer(
+        transactions: &Arc<Transactions>,
+        name: &str,
+    ) -> Result<Local, TransactionError> {
+        let coordinator =
+            transactions.coordinators.get_for(&transactions.node, vec![name.to_owned()]).await?;
+        Ok(Local { transactions: Arc::clone(transactions), coordinator })
+    }
+
+    /// Makes later requests fail unless the coordinator serves the name, if there is one.
+    pub(super) fn for_name(self, name: Option<String>) -> Local {
+        Local { coordinator: self.coordinator.for_names(Vec::from_iter(name)), ..self }
     }
 
     /// Returns the coordinators that are running on this broker, without starting any.

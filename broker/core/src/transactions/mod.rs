@@ -1,6 +1,6 @@
 //! Coordinates the transactions of all protocols.
 //!
-//! Sixteen coordinators share one state topic. A coordinator lists the participants of each transaction, makes its
+//! The coordinators share one state topic. A coordinator lists the participants of each transaction, makes its
 //! outcome durable, and then repeats the outcome to every participant until each has confirmed it. The protocol
 //! handlers call a coordinator of their own broker through [`Local`]; topics, groups and the admin API reach any
 //! coordinator through [`call`]. This module must never write to the metadata store for a transaction, and must
@@ -38,8 +38,8 @@ pub use self::local::Local;
 pub use self::producers::{Origin, Protocol};
 pub(crate) use self::routing::forget_namespace;
 pub use self::routing::{
-    PEER, PeerRequest, Request, Response, call, call_all, join, overviews, overviews_of, serve_peer, status,
-    topic_stats,
+    PEER, PeerRequest, Request, Response, call, call_all, call_for_name, join, overviews, overviews_of,
+    serve_peer, status, topic_stats,
 };
 use magnetar_common::shutdown::Signal;
 
@@ -48,8 +48,6 @@ use crate::coordinator::Coordinators;
 use crate::state_topic::StateTopic;
 
 pub const STATE_TOPIC: StateTopic = StateTopic::TRANSACTIONS;
-
-pub const COORDINATORS: u32 = STATE_TOPIC.shards;
 
 /// The entry in the `protocols` of a broker's record with which the broker announces that it knows transactions.
 pub const ANNOUNCEMENT: (&str, &str) = ("magnetar.transactions", "1");
@@ -74,6 +72,30 @@ impl Transactions {
             let coordinators = Coordinators::with_helpers(STATE_TOPIC, complete);
             Transactions { node: Arc::clone(node), groups, coordinators, assignments: Default::default() }
         })
+    }
+
+    /// Returns the number of coordinators as this broker knows it. To reach all of them, use [`StateTopic::read_count`].
+    pub fn count(&self) -> u32 {
+        self.coordinators.count()
+    }
+
+    /// Returns the number of the coordinator of a named producer or an XA branch.
+    #[magnetar_common::boxed]
+    pub async fn locate(&self, name: &str) -> Result<u32, TransactionError> {
+        Ok(self.coordinators.locate(&self.node, name).await?)
+    }
+
+    /// Returns whether a coordinator of this broker serves a name, for another broker's [`Self::locate`].
+    #[magnetar_common::boxed]
+    pub async fn serves(&self, shard: u32, name: String) -> Result<bool, TransactionError> {
+        Ok(self.coordinators.serves(&self.node, shard, name).await?)
+    }
+
+    /// Checks the number of a coordinator, which a client may have made up.
+    async fn existing_shard(&self, coordinator: u64) -> Result<u32, TransactionError> {
+        let shard = u32::try_from(coordinator).map_err(|_| TransactionError::NotFound)?;
+        let exists = self.coordinators.has_shard(&self.node, shard).await.map_err(routing::unavailable)?;
+        if exists { Ok(shard) } else { Err(TransactionError::NotFound) }
     }
 }
 

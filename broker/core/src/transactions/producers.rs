@@ -13,8 +13,9 @@ use magnetar_broker_topic::transactions::{Outcome, Participant, ProducerEpoch, T
 use serde::{Deserialize, Serialize};
 
 use super::records::{Header, Key, Verdict};
-use super::table::{NUMBER_BITS, Table, out_of_memory};
+use super::table::{COUNTER_BITS, NUMBER_BITS, Table, out_of_memory};
 use crate::coordinator::Outbox;
+use crate::state_topic::SHARDS_MAX;
 
 /// Default time without a transaction after which a producer is forgotten. Kafka has the same default.
 const EXPIRY_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
@@ -31,7 +32,13 @@ const NAMESPACE_BYTES_MAX: usize = 16 << 20;
 pub(super) const EPOCH_MAX: i16 = i16::MAX - 1;
 
 const PRODUCER_ID_FLAG: u64 = ProducerEpoch::ID_FLAG.cast_unsigned();
-const _: () = assert!((super::COORDINATORS as u64) << NUMBER_BITS <= PRODUCER_ID_FLAG);
+/// Number of shards that fit between a number and the flag of a producer id.
+const LOW_SHARDS: u64 = PRODUCER_ID_FLAG >> NUMBER_BITS;
+/// The bit that marks the producer ids of all higher shards. It is the top bit of the term, which stays clear until 2094.
+const HIGH_SHARD_FLAG: u64 = 1 << (NUMBER_BITS - 1);
+/// Number of the counter's bits in such an id. The rest of the shard's number takes the other ones.
+pub(super) const SHORT_COUNTER_BITS: u32 = 20;
+const _: () = assert!(SHARDS_MAX as u64 <= (LOW_SHARDS << (COUNTER_BITS - SHORT_COUNTER_BITS)));
 
 /// The version of Kafka's transaction protocol that a request uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -202,7 +209,13 @@ impl Producers {
 
 impl Table {
     fn new_producer_id(&mut self) -> ProducerEpoch {
-        let producer_id = PRODUCER_ID_FLAG | self.shard << NUMBER_BITS | self.take_number();
+        let number = match self.shard / LOW_SHARDS {
+            0 => self.take_number(),
+            high => {
+                HIGH_SHARD_FLAG | (high << SHORT_COUNTER_BITS) | self.take_short_number(SHORT_COUNTER_BITS)
+            }
+        };
+        let producer_id = PRODUCER_ID_FLAG | ((self.shard % LOW_SHARDS) << NUMBER_BITS) | number;
         ProducerEpoch { producer_id: producer_id.cast_signed(), epoch: 0 }
     }
 

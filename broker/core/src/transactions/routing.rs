@@ -18,7 +18,7 @@ use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::{Deserialize, Serialize};
 
 use super::branch::{Actor, Branch, BranchName, Step};
-use super::{COORDINATORS, Description, Local, Overview, STATE_TOPIC, Transactions, timeout_limit};
+use super::{Description, Local, Overview, STATE_TOPIC, Transactions, timeout_limit};
 
 pub const PEER: Endpoint<PeerRequest, Result<Response, TransactionError>> =
     Endpoint::new(Route::Transactions);
@@ -75,6 +75,24 @@ pub enum Request {
     BranchesInDoubt(String),
 }
 
+impl Request {
+    /// Returns the full name of the producer or the XA branch that the request is about.
+    fn name(&self) -> Option<String> {
+        match self {
+            Request::Join(Claim::Producer { name, .. }, _) => Some(name.clone()),
+            Request::StepBranch(name, ..) | Request::ReadBranch(name, ..) => Some(name.full()),
+            _ => None,
+        }
+    }
+}
+
+/// The coordinator to which a request goes.
+#[derive(Clone, Copy)]
+enum Target<'a> {
+    Number(u64),
+    Name(&'a str),
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Response {
     Begun(TransactionId),
@@ -113,11 +131,13 @@ pub async fn join(
     claim: Claim,
     participant: Participant,
 ) -> Result<TransactionInfo, TransactionError> {
-    let coordinator = match &claim {
-        Claim::Id { id, .. } => id.coordinator,
-        Claim::Producer { name, .. } => STATE_TOPIC.shard_of(name).into(),
+    let target = match &claim {
+        Claim::Id { id, .. } => Target::Number(id.coordinator),
+        Claim::Producer { name, .. } => Target::Name(name),
     };
-    match call(transactions, coordinator, Request::Join(claim, participant.clone())).await? {
+    let request = Request::Join(claim.clone(), participant.clone());
+    let (_, response) = call_target(transactions, target, request).await?;
+    match response {
         Response::Joined(info) => {
             timeout_limit::check(&transactions.node, &participant, &info).await.map(|()| info)
         }
@@ -127,9 +147,12 @@ pub async fn join(
 
 #[magnetar_common::boxed]
 pub async fn status(transactions: &Arc<Transactions>, id: TransactionId) -> Result<Status, TransactionError> {
-    match call(transactions, id.coordinator, Request::Status(id.number)).await? {
-        Response::Status(status) => Ok(status),
-        other => Err(unexpected(&other)),
+    match call(transactions, id.coordinator, Request::Status(id.number)).await {
+        Ok(Response::Status(status)) => Ok(status),
+        Ok(other) => Err(unexpected(&other)),
+        // The topic was restored from a cluster with more coordinators. An unknown transaction counts as aborted.
+        Err(TransactionError::NotFound) => Ok(Status::Ended(Outcome::Aborted)),
+        Err(error) => Err(error),
     }
 }
 
@@ -186,7 +209,8 @@ pub async fn call_all(
         }
         call(transactions, shard.into(), request.clone()).await.map(|response| Some((shard, response)))
     };
-    Ok(try_join_all((0..COORDINATORS).map(ask)).await?.into_iter().flatten().collect())
+    let count = STATE_TOPIC.read_count(&transactions.node).await.map_err(unavailable)?;
+    Ok(try_join_all((0..count).map(ask)).await?.into_iter().flatten().collect())
 }
 
 /// Sends a request to a coordinator, and retries it for a few seconds while the coordinator is unavailable.
@@ -196,16 +220,28 @@ pub async fn call(
     coordinator: u64,
     request: Request,
 ) -> Result<Response, TransactionError> {
-    let shard = u32::try_from(coordinator)
-        .ok()
-        .filter(|shard| *shard < COORDINATORS)
-        .ok_or(TransactionError::NotFound)?;
-    let topic = STATE_TOPIC.shard_topic(shard);
-    let request = PeerRequest::Coordinator(shard, request);
+    call_target(transactions, Target::Number(coordinator), request).await.map(|(_, response)| response)
+}
+
+/// Works like [`call`], for the coordinator of a named producer or an XA branch. Also returns that coordinator's number.
+#[magnetar_common::boxed]
+pub async fn call_for_name(
+    transactions: &Arc<Transactions>,
+    name: &str,
+    request: Request,
+) -> Result<(u64, Response), TransactionError> {
+    call_target(transactions, Target::Name(name), request).await
+}
+
+async fn call_target(
+    transactions: &Arc<Transactions>,
+    target: Target<'_>,
+    request: Request,
+) -> Result<(u64, Response), TransactionError> {
     let deadline = transactions.node.clock.now() + RETRY_TIMEOUT;
     let mut backoff = BACKOFF;
     loop {
-        match at_owner(transactions, &topic, &request).await {
+        match attempt(transactions, target, request.clone()).await {
             Err(error)
                 if error.is_transient() && transactions.node.clock.now() + backoff.delay() < deadline => {}
             result => return result,
@@ -218,6 +254,20 @@ pub async fn call(
     }
 }
 
+async fn attempt(
+    transactions: &Arc<Transactions>,
+    target: Target<'_>,
+    request: Request,
+) -> Result<(u64, Response), TransactionError> {
+    let shard = match target {
+        Target::Number(coordinator) => transactions.existing_shard(coordinator).await?,
+        Target::Name(name) => transactions.locate(name).await?,
+    };
+    let request = PeerRequest::Coordinator(shard, request);
+    let response = at_owner(transactions, &STATE_TOPIC.shard_topic(shard), &request).await?;
+    Ok((shard.into(), response))
+}
+
 /// Makes one attempt to record an outcome at a topic or a group. A deleted one confirms.
 pub(super) async fn end_at(
     transactions: &Arc<Transactions>,
@@ -228,7 +278,9 @@ pub(super) async fn end_at(
         Participant::Topic(topic) | Participant::Subscription { topic, .. } => {
             topic.parse().map_err(unavailable)?
         }
-        Participant::Group { protocol, name } => groups_of(transactions, protocol)?.state_topic_of(name),
+        Participant::Group { protocol, name } => {
+            groups_of(transactions, protocol)?.state_topic_of(name).await.map_err(unavailable)?
+        }
     };
     match at_owner(transactions, &topic, &PeerRequest::End(recipient.clone(), decision)).await {
         // Only the missing record counts, because a topic whose deletion has merely begun may still survive.
@@ -262,7 +314,8 @@ pub async fn serve_peer(
 ) -> Result<Response, TransactionError> {
     match request {
         PeerRequest::Coordinator(shard, request) => {
-            Local::get(transactions, shard.into()).await?.serve(request).await
+            let coordinator = Local::get(transactions, shard.into()).await?.for_name(request.name());
+            coordinator.serve(request).await
         }
         PeerRequest::TopicStats(topic) => {
             let handle = transactions
@@ -313,5 +366,6 @@ pub(crate) async fn forget_namespace(
         }
         Ok(())
     };
-    try_join_all((0..COORDINATORS).map(forget)).await.map(drop)
+    let count = STATE_TOPIC.read_count(&transactions.node).await?;
+    try_join_all((0..count).map(forget)).await.map(drop)
 }

@@ -30,7 +30,7 @@ use super::records::{Header, Key, Verdict, parse};
 use crate::coordinator::{Outbox, StateMachine, UnknownRecord};
 
 /// Number of low bits of a transaction's number that count within a term. The term takes the 32 bits above them.
-const COUNTER_BITS: u32 = 26;
+pub(super) const COUNTER_BITS: u32 = 26;
 pub(super) const NUMBER_BITS: u32 = COUNTER_BITS + 32;
 
 /// The time from which terms count seconds (the start of 2026), in ms since 1970. A term is never below the current
@@ -145,6 +145,14 @@ impl Table {
             self.save_term();
         }
         number
+    }
+
+    /// Works like [`Self::take_number`], but begins a new term if the counter needs more than `bits` bits.
+    pub(super) fn take_short_number(&mut self, bits: u32) -> u64 {
+        if self.next_number % (1 << COUNTER_BITS) >= (1 << bits) {
+            self.next_number = self.next_number.next_multiple_of(1 << COUNTER_BITS);
+        }
+        self.take_number()
     }
 
     pub(super) fn save_term(&mut self) {
@@ -543,6 +551,14 @@ impl StateMachine for Table {
 
     fn shared(&self) -> Completions {
         Arc::clone(&self.completions)
+    }
+
+    fn holds(&mut self, name: &str) -> bool {
+        self.producers.get(name).is_some() || self.branches.contains(name)
+    }
+
+    fn write_probe(&mut self) {
+        self.save_term();
     }
 
     fn restore(&mut self, key: Bytes, value: Option<Bytes>) -> Result<(), UnknownRecord> {

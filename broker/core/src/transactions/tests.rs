@@ -1,6 +1,6 @@
 //! Tests the coordinator's state machine, with a log that a crash can cut off after any record.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,10 +11,11 @@ use magnetar_broker_topic::transactions::{
 };
 
 use super::Protocol::{NewEpoch, SameEpoch};
-use super::producers::EPOCH_MAX;
+use super::producers::{EPOCH_MAX, SHORT_COUNTER_BITS};
 use super::table::{ACTIVE_PER_ROLE_MAX, SAVE_DELAY, Table};
 use super::{Origin, Protocol, outcomes};
 use crate::coordinator::StateMachine;
+use crate::state_topic::SHARDS_MAX;
 
 const NAME: &str = "shop/eu/copier";
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -312,5 +313,20 @@ fn commits_timeouts_and_initializations_are_repeatable_where_the_epoch_overflows
         let next = base.init(Some(producer)).unwrap();
         assert!(is_successor(next) && base.init(Some(producer)) == Ok(next));
         producer = next;
+    }
+}
+
+#[test]
+fn no_two_coordinators_give_out_the_same_producer_id() {
+    let mut ids = BTreeSet::new();
+    for shard in 0..SHARDS_MAX {
+        let mut coordinator = Coordinator::new();
+        coordinator.table.set_shard(shard);
+        for step in 0..3 {
+            let producer = coordinator.table.init_producer(&format!("{NAME}-{step}"), TERMS, None).unwrap();
+            assert!(producer.producer_id >= ProducerEpoch::ID_FLAG);
+            assert!(ids.insert(producer.producer_id), "shard {shard}");
+            coordinator.table.next_number += (1 << SHORT_COUNTER_BITS) - 1;
+        }
     }
 }

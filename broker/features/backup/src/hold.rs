@@ -9,7 +9,7 @@ use magnetar_broker_cluster::jobs::within;
 use magnetar_broker_cluster::lookup::Owner;
 use magnetar_broker_cluster::ownership::Directory;
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_core::transactions::{self, COORDINATORS, Request};
+use magnetar_broker_core::transactions::{self, Request, STATE_TOPIC};
 use serde::{Deserialize, Serialize};
 
 use super::error::BackupError;
@@ -97,9 +97,9 @@ pub(super) async fn without_commits<T>(
     work: impl Future<Output = Result<T, BackupError>>,
 ) -> Result<T, BackupError> {
     let token = service.random.next_u64();
+    let count = STATE_TOPIC.read_count(service).await?;
     let ask_all = |request: Request| {
-        (0..COORDINATORS)
-            .map(move |shard| transactions::call(&service.transactions, shard.into(), request.clone()))
+        (0..count).map(move |shard| transactions::call(&service.transactions, shard.into(), request.clone()))
     };
     // The coordinators that are not running start before the pause.
     try_join_all(ask_all(Request::Status(0))).await.map_err(BackupError::failed)?;
@@ -113,6 +113,9 @@ pub(super) async fn without_commits<T>(
         .ok_or_else(|| BackupError::failed("the topics of transactions were not captured in time"))??;
     for response in resumed {
         response.map_err(BackupError::failed)?;
+    }
+    if STATE_TOPIC.read_count(service).await? != count {
+        return Err(BackupError::failed("the number of transaction coordinators was raised meanwhile"));
     }
     Ok(result)
 }

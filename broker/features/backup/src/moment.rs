@@ -344,7 +344,8 @@ impl Copying<'_> {
                 };
                 self.job.retrying(attempt).await.map_err(|error| error.about(&topic))
             };
-            exported.insert(protocol.to_owned(), try_join_all((0..).zip(groups.shards()).map(export)).await?);
+            let shards = groups.shards().await?;
+            exported.insert(protocol.to_owned(), try_join_all((0..).zip(shards).map(export)).await?);
         }
         Ok(exported)
     }

@@ -6,6 +6,7 @@ use magnetar_broker_cluster::calls::{Endpoint, Route};
 use magnetar_broker_cluster::groups::Groups;
 use magnetar_broker_cluster::lookup::Owner;
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_core::state_topic::SHARDS_MAX;
 use magnetar_common::topic_name::TopicName;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -79,7 +80,7 @@ pub async fn serve_peer(service: &Arc<BrokerService>, request: PeerRequest) -> R
             Ok(offsets.map_err(BackupError::failed)?.into())
         }
         PeerRequest::ImportGroups { protocol, shard, offsets } => {
-            let stored = groups_with(service, &protocol, shard)?.import(shard, offsets).await;
+            let stored = groups_with(service, &protocol, shard)?.import(offsets).await;
             stored.map(|()| Value::Null).map_err(BackupError::failed)
         }
     }
@@ -90,7 +91,7 @@ pub(super) fn groups_with<'a>(
     protocol: &str,
     shard: u32,
 ) -> Result<&'a dyn Groups, BackupError> {
-    let groups = service.groups.of(protocol).filter(|groups| (shard as usize) < groups.shards().len());
+    let groups = service.groups.of(protocol).filter(|_| shard < SHARDS_MAX);
     groups.ok_or_else(|| {
         BackupError::Refused(format!("this release has no shard {shard} of {protocol} groups"))
     })

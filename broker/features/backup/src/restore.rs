@@ -411,11 +411,14 @@ async fn check_target(
 async fn import_groups(job: &Job, exported: GroupOffsets, selection: &Selection) -> Result<(), BackupError> {
     let service = &job.service;
     for (protocol, shards) in exported {
-        // A group with another name may belong to another shard.
+        // A group may belong to another shard here, or under another name.
         let mut by_topic = BTreeMap::<TopicName, Vec<Value>>::new();
         for offsets in shards.into_iter().flatten().filter_map(|offsets| selection.offsets_after(offsets)) {
-            let topic = groups_with(service, &protocol, 0)?
-                .state_topic_of(offsets["group"].as_str().unwrap_or_default());
+            let groups = groups_with(service, &protocol, 0)?;
+            let group = offsets["group"].as_str().unwrap_or_default();
+            let topic = job
+                .retrying(|| async { groups.state_topic_of(group).await.map_err(BackupError::failed) })
+                .await?;
             by_topic.entry(topic).or_default().push(offsets);
         }
         for (topic, mut left) in by_topic {

@@ -282,7 +282,7 @@ impl Context {
         operation: Operation,
     ) -> Result<(Coordinator, GroupName), KafkaError> {
         let group = self.group(name, operation).await?;
-        let coordinator = self.handler.kafka.coordinator(group.shard()).await?;
+        let coordinator = self.handler.kafka.coordinator_of(&group).await?;
         let quota = self.service.rates.publish_quota(&self.namespace).await;
         let quota = quota.map_err(|error| KafkaError::new(Code::CoordinatorLoadInProgress, error))?;
         Ok((coordinator.charged_to(quota), group))

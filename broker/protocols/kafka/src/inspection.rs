@@ -135,7 +135,7 @@ impl Reading {
             return Err(InspectionError::Refused(format!("{group:?} is not the full name of a group")));
         };
         // The topic is read after the coordinator's handle was obtained, so that a deletion in between is noticed.
-        let coordinator = kafka.coordinator(group.shard()).await.map_err(failure)?;
+        let coordinator = kafka.coordinator_of(&group).await.map_err(failure)?;
         let Some(topic) = kafka.describe(topic, Duration::ZERO).await? else {
             return Err(InspectionError::Refused(format!("topic {topic} does not exist")));
         };

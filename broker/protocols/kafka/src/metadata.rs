@@ -294,15 +294,19 @@ impl Context {
         const KEY_TYPE_GROUP: i8 = 0;
         const KEY_TYPE_TRANSACTION: i8 = 1;
         let (topic, prepared) = match kind {
-            KEY_TYPE_GROUP => (
-                shard_topic(self.group(key, Operation::Describe).await?.shard()),
-                self.handler.kafka.prepare_state_topic(crate::groups::STATE_TOPIC).await,
-            ),
+            KEY_TYPE_GROUP => {
+                let group = self.group(key, Operation::Describe).await?;
+                let shard =
+                    self.handler.kafka.shard_of(&group).await.map_err(|_| Code::CoordinatorNotAvailable)?;
+                (shard_topic(shard), self.handler.kafka.prepare_state_topic(crate::groups::STATE_TOPIC).await)
+            }
             KEY_TYPE_TRANSACTION => {
                 let state = transactions::STATE_TOPIC;
-                let shard = state.shard_of(&self.transactional_name(key, Operation::Describe).await?);
+                let name = self.transactional_name(key, Operation::Describe).await?;
                 // This is the only response of a starting producer that can carry the reason.
                 transactions::check_cluster(&self.service)?;
+                let shard = self.service.transactions.locate(&name).await;
+                let shard = shard.map_err(|error| KafkaError::new(Code::CoordinatorNotAvailable, error))?;
                 (state.shard_topic(shard), self.handler.kafka.prepare_state_topic(state).await)
             }
             _ => {

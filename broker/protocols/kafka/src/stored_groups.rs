@@ -14,10 +14,8 @@ use magnetar_broker_topic::{ConsumerUsage, GroupOffset};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto_kafka::Code;
 
-use super::state::{Kafka, State, TopicDescription};
-use crate::groups::{
-    CommittedOffset, Description, GroupName, HOLD_PARTITION, Partition, SHARDS, STATE_TOPIC,
-};
+use super::state::{Kafka, State, TopicDescription, shard_topic};
+use crate::groups::{CommittedOffset, Description, GroupName, HOLD_PARTITION, Partition, STATE_TOPIC};
 
 pub(crate) struct StoredGroups {
     pub(crate) service: Weak<BrokerService>,
@@ -71,8 +69,21 @@ impl Groups for StoredGroups {
         async move { self.kafka()?.serve_usage(topics).await }.boxed()
     }
 
-    fn state_topic_of(&self, group: &str) -> TopicName {
-        crate::state::shard_topic(STATE_TOPIC.shard_of(group))
+    fn state_topic_of<'a>(&'a self, group: &'a str) -> BoxFuture<'a, Result<TopicName, GroupsError>> {
+        async move {
+            let kafka = self.kafka()?;
+            let shard = self.state.coordinators.locate(&kafka.service.node, group).await;
+            shard.map(shard_topic).map_err(unavailable)
+        }
+        .boxed()
+    }
+
+    fn serves(&self, shard: u32, group: String) -> BoxFuture<'_, Result<bool, GroupsError>> {
+        async move {
+            let kafka = self.kafka()?;
+            self.state.coordinators.serves(&kafka.service.node, shard, group).await.map_err(unavailable)
+        }
+        .boxed()
     }
 
     fn end_transaction<'a>(
@@ -83,7 +94,7 @@ impl Groups for StoredGroups {
         let end = async move {
             let name = GroupName::parse(group).ok_or(Code::InvalidGroupId)?;
             let kafka = self.kafka().map_err(|_| Code::NotCoordinator)?;
-            kafka.coordinator(name.shard()).await?.end_transaction(name, decision).await
+            kafka.coordinator_of(&name).await?.end_transaction(name, decision).await
         };
         end.map(move |ended| {
             ended.map_err(|code| {
@@ -93,8 +104,13 @@ impl Groups for StoredGroups {
         .boxed()
     }
 
-    fn shards(&self) -> Vec<TopicName> {
-        (0..SHARDS).map(crate::state::shard_topic).collect()
+    fn shards(&self) -> BoxFuture<'_, Result<Vec<TopicName>, StoreError>> {
+        async move {
+            let kafka = self.kafka()?;
+            let count = STATE_TOPIC.read_count(&kafka.service).await?;
+            Ok(Vec::from_iter((0..count).map(shard_topic)))
+        }
+        .boxed()
     }
 
     fn export(
@@ -105,8 +121,8 @@ impl Groups for StoredGroups {
         async move { self.kafka()?.export_offsets(shard, namespace).await.map_err(unavailable) }.boxed()
     }
 
-    fn import(&self, shard: u32, offsets: Vec<serde_json::Value>) -> BoxFuture<'_, Result<(), GroupsError>> {
-        async move { self.kafka()?.import_offsets(shard, offsets).await.map_err(unavailable) }.boxed()
+    fn import(&self, offsets: Vec<serde_json::Value>) -> BoxFuture<'_, Result<(), GroupsError>> {
+        async move { self.kafka()?.import_offsets(offsets).await.map_err(unavailable) }.boxed()
     }
 
     fn create_shards(&self) -> BoxFuture<'_, Result<(), StoreError>> {

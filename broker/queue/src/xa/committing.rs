@@ -8,7 +8,7 @@ use bytes::Bytes;
 use magnetar_broker_core::transactions::{Branch, BranchState, Request, Response, Step};
 use magnetar_broker_metadata::namespace::internal_topics::is_internal;
 use magnetar_broker_topic::accounts::Purpose;
-use magnetar_broker_topic::transactions::{Claim, Outcome};
+use magnetar_broker_topic::transactions::{Claim, Outcome, TransactionId};
 use magnetar_common::topic_name::{Domain, TopicName};
 
 use super::sends::{Decoder, StoredSend};
@@ -67,13 +67,13 @@ impl XaBranch {
     ) -> Result<BranchState, XaError> {
         let mut attempts = 0;
         loop {
-            let branch = self.known_after(Step::Attempt { is_one_phase }).await?;
+            let (coordinator, branch) = self.located_after(Step::Attempt { is_one_phase }).await?;
             let is_ready = branch.state == BranchState::Prepared || (is_one_phase && branch.is_complete());
             if !is_ready {
                 return Ok(branch.state);
             }
             attempts += 1;
-            match Box::pin(self.write_and_commit(branch, is_heuristic)).await {
+            match Box::pin(self.write_and_commit(coordinator, branch, is_heuristic)).await {
                 Err(XaError::Unavailable(_)) if attempts < ATTEMPTS_MAX => {
                     self.layer.service.clock.sleep(RETRY_DELAY).await
                 }
@@ -82,11 +82,20 @@ impl XaBranch {
         }
     }
 
-    async fn write_and_commit(&self, branch: Branch, is_heuristic: bool) -> Result<BranchState, XaError> {
+    async fn write_and_commit(
+        &self,
+        coordinator: u64,
+        branch: Branch,
+        is_heuristic: bool,
+    ) -> Result<BranchState, XaError> {
         let attempt = branch.attempt;
         // A failure drops the transaction, so that it stops holding up readers. That cannot undo a commit.
         let open = attempt.map(|number| {
-            Commit::adopt(Arc::clone(&self.layer.service), self.id_of(number), branch.role.clone())
+            Commit::adopt(
+                Arc::clone(&self.layer.service),
+                TransactionId { coordinator, number },
+                branch.role.clone(),
+            )
         });
         let _charge =
             self.layer.account_of(&self.namespace).charge(Purpose::Queues, branch.size.bytes as usize);
@@ -115,7 +124,7 @@ impl XaBranch {
         let mut decoder = Decoder::default();
         for index in 0..parts {
             let request = Request::ReadBranch(self.name.clone(), self.actor.clone(), index);
-            let Response::Sends(part) = self.call(request).await? else { return Err(unexpected()) };
+            let (_, Response::Sends(part)) = self.call(request).await? else { return Err(unexpected()) };
             decoder.add(&part).map_err(unavailable)?;
         }
         let mut queues = BTreeMap::<(String, bool), Option<Arc<Queue>>>::new();

@@ -137,11 +137,11 @@ impl XaBranch {
     /// when the client connects again, and `connection` does not.
     pub async fn join(&self, client: u64, connection: u64) -> Result<Claim, XaError> {
         let member = Member { client, connection, has_stored: false };
-        let branch = self.known_after(Step::Join(member)).await?;
+        let (coordinator, branch) = self.located_after(Step::Join(member)).await?;
         if branch.state != BranchState::Active || !branch.members.contains(&member) {
             return Err(refusal(branch.state));
         }
-        Ok(Claim::Id { id: self.id_of(branch.number), role: branch.role })
+        Ok(Claim::Id { id: TransactionId { coordinator, number: branch.number }, role: branch.role })
     }
 
     /// Stores a member's sends. Its acknowledgements must be durable under the claim from [`Self::join`].
@@ -219,19 +219,20 @@ impl XaBranch {
         Ok(self.known_after(Step::Peek).await?.state)
     }
 
-    fn id_of(&self, number: u64) -> TransactionId {
-        TransactionId { coordinator: self.name.coordinator(), number }
+    async fn known_after(&self, step: Step) -> Result<Branch, XaError> {
+        self.located_after(step).await.map(|(_, branch)| branch)
     }
 
-    async fn known_after(&self, step: Step) -> Result<Branch, XaError> {
+    /// Takes a step, and returns the number of the branch's coordinator together with the branch.
+    async fn located_after(&self, step: Step) -> Result<(u64, Branch), XaError> {
         match self.call(Request::StepBranch(self.name.clone(), self.actor.clone(), step)).await? {
-            Response::Branch(branch) => branch.ok_or(XaError::NotFound),
+            (coordinator, Response::Branch(branch)) => Ok((coordinator, branch.ok_or(XaError::NotFound)?)),
             _ => Err(unexpected()),
         }
     }
 
-    async fn call(&self, request: Request) -> Result<Response, XaError> {
+    async fn call(&self, request: Request) -> Result<(u64, Response), XaError> {
         self.layer.check_xa().await?;
-        Ok(transactions::call(&self.layer.service.transactions, self.name.coordinator(), request).await?)
+        Ok(transactions::call_for_name(&self.layer.service.transactions, &self.name.full(), request).await?)
     }
 }

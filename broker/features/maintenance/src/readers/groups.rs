@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use magnetar_broker_cluster::calls::{CallError, Endpoint, Route};
 use magnetar_broker_cluster::jobs::within;
 use magnetar_broker_cluster::lookup::Owner;
@@ -87,7 +88,8 @@ async fn review(readers: &Arc<Readers>, topic: &TopicName) -> Result<GroupsAnswe
 async fn ask_all(readers: &Arc<Readers>, topic: &TopicName) -> Result<Vec<GroupOffset>, String> {
     let mut found = Vec::new();
     for (protocol, groups) in readers.groups.all() {
-        for (owner, shards) in used_shards(readers, groups.shards()).await? {
+        let all = groups.shards().await.map_err(|error| error.to_string())?;
+        for (owner, shards) in used_shards(readers, all).await? {
             let question =
                 Question { protocol: protocol.into(), shards, topic: topic.to_string(), wants_groups: true };
             let reply = if owner == readers.node.advertised {
@@ -103,13 +105,10 @@ async fn ask_all(readers: &Arc<Readers>, topic: &TopicName) -> Result<Vec<GroupO
 
 /// Returns the numbers of the shards that have ever been used, by their broker.
 async fn used_shards(readers: &Readers, shards: Vec<TopicName>) -> Result<Vec<(Owner, Vec<u32>)>, String> {
+    let owners = try_join_all(shards.into_iter().map(|shard| owner_if_used(readers, shard))).await?;
     let mut by_owner = Vec::<(Owner, Vec<u32>)>::new();
-    for (number, shard) in (0..).zip(shards) {
-        if !readers.node.store.topic_exists(&shard).await.map_err(|error| error.to_string())? {
-            continue;
-        }
-        let owner =
-            readers.node.calls.serving(&shard).await.ok_or_else(|| format!("no broker serves {shard}"))?;
+    for (number, owner) in (0..).zip(owners) {
+        let Some(owner) = owner else { continue };
         match by_owner.iter_mut().find(|(known, _)| *known == owner) {
             Some((_, numbers)) => numbers.push(number),
             None => by_owner.push((owner, vec![number])),
@@ -118,13 +117,17 @@ async fn used_shards(readers: &Readers, shards: Vec<TopicName>) -> Result<Vec<(O
     Ok(by_owner)
 }
 
+async fn owner_if_used(readers: &Readers, shard: TopicName) -> Result<Option<Owner>, String> {
+    if !readers.node.store.topic_exists(&shard).await.map_err(|error| error.to_string())? {
+        return Ok(None);
+    }
+    readers.node.calls.serving(&shard).await.map(Some).ok_or_else(|| format!("no broker serves {shard}"))
+}
+
 /// Fails unless this broker coordinates all shards of the question.
 pub async fn answer(readers: &Arc<Readers>, question: Question) -> Result<Vec<GroupOffset>, CallError> {
     let unknown = || CallError::unavailable("this broker does not know the protocol's groups");
     let groups = readers.groups.of(&question.protocol).ok_or_else(unknown)?;
-    if question.shards.iter().any(|shard| *shard as usize >= groups.shards().len()) {
-        return Err(CallError::unavailable("the groups have no such shard"));
-    }
     let topic = question.topic.parse::<TopicName>().map_err(CallError::unavailable)?;
     groups.readers(question.shards, &topic).await.map_err(CallError::unavailable)
 }

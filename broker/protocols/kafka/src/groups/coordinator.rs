@@ -69,6 +69,20 @@ impl Coordinators {
         self.0.get(node, shard).await.map(Coordinator::new).map_err(code)
     }
 
+    /// Returns the coordinator for requests about these groups. Fails unless they belong to one shard of this broker.
+    pub(crate) async fn get_for(&self, node: &Arc<Node>, groups: Vec<String>) -> Result<Coordinator, Code> {
+        self.0.get_for(node, groups).await.map(Coordinator::new).map_err(code)
+    }
+
+    /// Returns the shard of the group with this full name.
+    pub(crate) async fn locate(&self, node: &Arc<Node>, group: &str) -> Result<u32, Code> {
+        self.0.locate(node, group).await.map_err(code)
+    }
+
+    pub(crate) async fn serves(&self, node: &Arc<Node>, shard: u32, group: String) -> Result<bool, Code> {
+        self.0.serves(node, shard, group).await.map_err(code)
+    }
+
     pub(crate) fn running(&self) -> Vec<Coordinator> {
         self.0.running().into_iter().map(Coordinator::new).collect()
     }
@@ -84,6 +98,7 @@ fn code(reason: Unavailable) -> Code {
     match reason {
         Unavailable::NotCoordinator => Code::NotCoordinator,
         Unavailable::Loading | Unavailable::Throttled => Code::CoordinatorLoadInProgress,
+        Unavailable::NotLocated => Code::CoordinatorNotAvailable,
     }
 }
 

@@ -51,8 +51,6 @@ pub(crate) use usage::UsageByTopic;
 /// The topic that stores the groups of all tenants.
 pub(crate) const STATE_TOPIC: StateTopic = StateTopic::KAFKA_GROUPS;
 
-pub(crate) const SHARDS: u32 = STATE_TOPIC.shards;
-
 /// The full name of a group. Group ids are scoped to a namespace.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct GroupName {
@@ -71,10 +69,6 @@ impl GroupName {
     /// Returns the name under which the group takes part in transactions.
     pub(crate) fn participant(&self) -> Participant {
         Participant::Group { protocol: crate::KafkaProtocol::NAME.into(), name: self.to_string() }
-    }
-
-    pub(crate) fn shard(&self) -> u32 {
-        STATE_TOPIC.shard_of(&self.to_string())
     }
 }
 

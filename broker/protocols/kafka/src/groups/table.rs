@@ -524,6 +524,19 @@ impl StateMachine for Table {
         Arc::clone(&self.last_purge)
     }
 
+    /// A replay can bring an unused group back from its tombstones, so such a group does not count.
+    fn holds(&mut self, name: &str) -> bool {
+        let Some(name) = GroupName::parse(name) else { return false };
+        if self.groups.get(&name).is_some_and(is_unused) {
+            self.remove(&name);
+        }
+        self.groups.contains_key(&name)
+    }
+
+    fn write_probe(&mut self) {
+        self.out.records.extend(Self::idle_key().map(|key| (key, None)));
+    }
+
     fn restore(&mut self, key: Bytes, value: Option<Bytes>) -> Result<(), UnknownRecord> {
         let (name, stored) = records::read(key, value).ok_or(UnknownRecord)?;
         Table::restore(self, name, stored);

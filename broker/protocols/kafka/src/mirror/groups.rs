@@ -119,10 +119,9 @@ pub(super) async fn send(
 ) -> Result<BTreeSet<String>, Stall> {
     let mut by_shard = BTreeMap::<u32, Vec<Offset>>::new();
     for found in offsets {
-        by_shard
-            .entry(GroupName { namespace: namespace.clone(), local: found.group.clone() }.shard())
-            .or_default()
-            .push(found);
+        let name = GroupName { namespace: namespace.clone(), local: found.group.clone() };
+        let shard = kafka.shard_of(&name).await.map_err(unavailable)?;
+        by_shard.entry(shard).or_default().push(found);
     }
     if !by_shard.is_empty() {
         kafka.prepare_state_topic(STATE_TOPIC).await?;
@@ -132,6 +131,10 @@ pub(super) async fn send(
         .flat_map(|(shard, offsets)| offsets.chunks(OFFSETS_PER_REQUEST).map(|part| (*shard, part)));
     let requests = Vec::from_iter(parts.map(|(shard, part)| send_to_shard(kafka, namespace, shard, part)));
     Ok(stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS).try_concat().await?.into_iter().collect())
+}
+
+fn unavailable(code: Code) -> Stall {
+    stall(format_args!("could not store the offsets of groups here: {code:?}"))
 }
 
 async fn send_to_shard(
@@ -157,19 +160,17 @@ pub(super) async fn store(
     offsets: Vec<Offset>,
 ) -> Result<Vec<String>, Stall> {
     let name_of = |found: &Offset| GroupName { namespace: namespace.clone(), local: found.group.clone() };
-    let Some(shard) = offsets.first().map(|first| name_of(first).shard()) else { return Ok(Vec::new()) };
-    let unavailable =
-        |code: Code| stall(format_args!("could not store the offsets of groups here: {code:?}"));
-    let coordinator = kafka.coordinator(shard).await.map_err(unavailable)?;
+    let names = BTreeSet::from_iter(offsets.iter().map(|found| name_of(found).to_string()));
+    if names.is_empty() {
+        return Ok(Vec::new());
+    }
+    let coordinator = kafka.coordinator_of_all(names).await.map_err(unavailable)?;
     let age_max =
         Duration::from_secs(5).min(kafka.service.clock.now().saturating_sub(coordinator.purged_at()));
     let mut groups = BTreeMap::<GroupName, Vec<_>>::new();
     for found in offsets {
         let name = name_of(&found);
-        if name.shard() != shard
-            || name.local.len() > GROUP_BYTES_MAX
-            || found.metadata.len() > METADATA_BYTES_MAX
-        {
+        if name.local.len() > GROUP_BYTES_MAX || found.metadata.len() > METADATA_BYTES_MAX {
             return Err(stall(format_args!(
                 "the id of a group must have at most {GROUP_BYTES_MAX} bytes: {}",
                 name.local

@@ -203,20 +203,17 @@ impl Context {
             }
             let group = GroupName { namespace: self.namespace.clone(), local: record.name.clone() };
             self.handler.kafka.prepare_state_topic(STATE_TOPIC).await?;
-            let owner = self
-                .service
-                .calls
-                .serving(&shard_topic(group.shard()))
-                .await
-                .ok_or(Code::CoordinatorNotAvailable)?;
+            let shard = self.handler.kafka.shard_of(&group).await?;
+            let owner =
+                self.service.calls.serving(&shard_topic(shard)).await.ok_or(Code::CoordinatorNotAvailable)?;
             if owner != self.service.advertised {
                 continue;
             }
-            let members =
-                match self.handler.kafka.coordinator(group.shard()).await?.share_members(group, None).await {
-                    Err(Code::GroupIdNotFound) => continue,
-                    members => members?,
-                };
+            let coordinator = self.handler.kafka.coordinator_of(&group).await?;
+            let members = match coordinator.share_members(group, None).await {
+                Err(Code::GroupIdNotFound) => continue,
+                members => members?,
+            };
             listed.push(ListedGroup {
                 group_id: text(&record.name),
                 protocol_type: text("share"),

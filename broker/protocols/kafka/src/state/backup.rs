@@ -58,7 +58,7 @@ impl Kafka {
     }
 
     /// Stores exported offsets. They count as committed now, so that they do not expire at once.
-    pub(crate) async fn import_offsets(&self, shard: u32, values: Vec<Value>) -> Result<(), Code> {
+    pub(crate) async fn import_offsets(&self, values: Vec<Value>) -> Result<(), Code> {
         let now_ms = self.service.clock.unix_ms();
         let mut groups = Vec::new();
         for value in values {
@@ -74,14 +74,13 @@ impl Kafka {
                     offset.topic_id = format!("{:x}", described.id);
                 }
             }
-            groups.push(
-                exported
-                    .parse(now_ms)
-                    .filter(|(name, _)| name.shard() == shard)
-                    .ok_or(Code::InvalidRequest)?,
-            );
+            groups.push(exported.parse(now_ms).ok_or(Code::InvalidRequest)?);
         }
-        self.coordinator(shard).await?.restore_offsets(groups).await
+        if groups.is_empty() {
+            return Ok(());
+        }
+        let names = groups.iter().map(|(name, _)| name.to_string()).collect();
+        self.coordinator_of_all(names).await?.restore_offsets(groups).await
     }
 }
 

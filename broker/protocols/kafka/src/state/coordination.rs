@@ -1,5 +1,6 @@
 //! Manages the topic that stores Kafka groups, and finds the coordinators of its partitions.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use magnetar_broker_cluster::lookup::Owner;
@@ -9,7 +10,7 @@ use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 use magnetar_proto_kafka::Code;
 
 use super::Kafka;
-use crate::groups::{Coordinator, Purge, SHARDS, STATE_TOPIC};
+use crate::groups::{Coordinator, GroupName, Purge, STATE_TOPIC};
 
 pub(crate) fn groups_namespace() -> NamespaceName {
     STATE_TOPIC.namespace_name()
@@ -33,7 +34,25 @@ impl Kafka {
         state.create(&self.service).await
     }
 
-    /// Returns the coordinator of a shard. Fails unless this broker serves the shard.
+    /// Returns the shard of a group.
+    #[magnetar_common::boxed]
+    pub(crate) async fn shard_of(&self, group: &GroupName) -> Result<u32, Code> {
+        self.state.coordinators.locate(&self.service.node, &group.to_string()).await
+    }
+
+    /// Returns the coordinator for requests about a group. Fails unless it runs on this broker.
+    #[magnetar_common::boxed]
+    pub(crate) async fn coordinator_of(&self, group: &GroupName) -> Result<Coordinator, Code> {
+        self.state.coordinators.get_for(&self.service.node, vec![group.to_string()]).await
+    }
+
+    /// Works like [`Self::coordinator_of`], for the full names of groups that belong to one shard.
+    #[magnetar_common::boxed]
+    pub(crate) async fn coordinator_of_all(&self, groups: BTreeSet<String>) -> Result<Coordinator, Code> {
+        self.state.coordinators.get_for(&self.service.node, Vec::from_iter(groups)).await
+    }
+
+    /// Returns the coordinator for requests about all groups of a shard. Fails unless this broker serves the shard.
     pub(crate) async fn coordinator(&self, shard: u32) -> Result<Coordinator, Code> {
         self.state.coordinators.get(&self.service.node, shard).await
     }
@@ -73,9 +92,10 @@ impl Kafka {
                 _ => Ok(Some(Ok(self.coordinator(shard).await?))),
             }
         };
+        let count = STATE_TOPIC.read_count(&self.service).await.map_err(|_| Code::CoordinatorNotAvailable)?;
         let mut here = Vec::new();
         let mut others = Vec::new();
-        for found in futures::future::try_join_all((0..SHARDS).map(find)).await?.into_iter().flatten() {
+        for found in futures::future::try_join_all((0..count).map(find)).await?.into_iter().flatten() {
             match found {
                 Ok(coordinator) => here.push(coordinator),
                 Err(owner) if others.contains(&owner) => {}

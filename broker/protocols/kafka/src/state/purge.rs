@@ -7,6 +7,7 @@ use futures::TryFutureExt;
 use futures::future::try_join_all;
 use magnetar_broker_cluster::calls::CallError;
 use magnetar_broker_cluster::groups::PURGE_GROUPS;
+use magnetar_broker_core::state_topic::SHARDS_MAX;
 use magnetar_broker_metadata::namespace::{LoadError, StoreError};
 use magnetar_common::topic_name::{InvalidName, NamespaceName};
 use parking_lot::{Mutex, MutexGuard};
@@ -15,7 +16,7 @@ use serde_json::json;
 
 use super::Kafka;
 use super::coordination::{groups_topic, shard_topic};
-use crate::groups::{Purge, SHARDS};
+use crate::groups::{Purge, STATE_TOPIC};
 
 /// Maximum number of attempts to purge at a coordinator that is moving or loading.
 const ATTEMPTS_MAX: usize = 4;
@@ -128,7 +129,8 @@ impl Kafka {
             }
             self.purge_at_owner(shard, purge).await
         };
-        try_join_all((0..SHARDS).map(with_retries)).await.map(drop)
+        let count = STATE_TOPIC.read_count(&self.service).await?;
+        try_join_all((0..count).map(with_retries)).await.map(drop)
     }
 
     async fn purge_at_owner(&self, shard: u32, purge: &Purge) -> Result<(), StoreError> {
@@ -160,8 +162,8 @@ impl Kafka {
     pub(crate) async fn serve_purge(&self, request: serde_json::Value) -> Result<(), StoreError> {
         let request =
             PurgeRequest::deserialize(request).map_err(|error| StoreError::Invalid(error.to_string()))?;
-        if request.shard >= SHARDS {
-            return Err(StoreError::Invalid(format!("the shard must be below {SHARDS}")));
+        if request.shard >= SHARDS_MAX {
+            return Err(StoreError::Invalid(format!("the shard must be below {SHARDS_MAX}")));
         }
         let purge = request.purge().map_err(|error| StoreError::Invalid(error.to_string()))?;
         self.purge_here(request.shard, purge).await

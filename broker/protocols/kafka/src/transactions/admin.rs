@@ -3,9 +3,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use magnetar_broker_core::transactions::{
-    self, COORDINATORS, Local, ProducerDescription, Request, STATE_TOPIC,
-};
+use magnetar_broker_core::transactions::{self, Local, ProducerDescription, Request, STATE_TOPIC};
 use magnetar_broker_metadata::access::Object;
 use magnetar_broker_topic::transactions::{OpenTransaction, Outcome, Participant};
 use magnetar_common::topic_name::TopicName;
@@ -109,7 +107,8 @@ impl Context {
             return Ok(Vec::new());
         }
         let mut producers = Vec::new();
-        for shard in 0..COORDINATORS {
+        let count = STATE_TOPIC.read_count(&self.service).await?;
+        for shard in 0..count {
             let topic = STATE_TOPIC.shard_topic(shard);
             if !self.service.store.topic_exists(&topic).await? {
                 continue;

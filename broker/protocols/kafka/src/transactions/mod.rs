@@ -7,7 +7,7 @@ mod admin;
 mod offsets;
 mod producing;
 
-use magnetar_broker_core::transactions::{Local, STATE_TOPIC};
+use magnetar_broker_core::transactions::Local;
 use magnetar_broker_metadata::access::Object;
 use magnetar_broker_topic::transactions::TransactionError;
 use magnetar_proto_kafka::Code;
@@ -81,7 +81,7 @@ impl Context {
         operation: Operation,
     ) -> Result<(Local, String), KafkaError> {
         let name = self.transactional_name(id, operation).await?;
-        Ok((Local::get(&self.service.transactions, STATE_TOPIC.shard_of(&name).into()).await?, name))
+        Ok((Local::of_producer(&self.service.transactions, &name).await?, name))
     }
 
     /// Works like [`Self::transaction_coordinator`], and charges the writes to the tenant's publish rate limit.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use magnetar_broker_cluster::lookup::{Located, LookupOptions};
-use magnetar_broker_core::transactions::{COORDINATORS, STATE_TOPIC, check_cluster, is_state_topic};
+use magnetar_broker_core::transactions::{STATE_TOPIC, check_cluster, is_state_topic};
 use magnetar_broker_metadata::namespace::topic_list;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto_pulsar::api;
@@ -33,7 +33,7 @@ impl Context {
             // The client would otherwise wait for the coordinators on a broker that has none.
             check_cluster(&self.service)?;
             STATE_TOPIC.create(&self.service).await?;
-            return Ok(COORDINATORS);
+            return Ok(STATE_TOPIC.read_count(&self.service).await?);
         }
         Ok(self.service.topics.partitions_for_use(&topic, command.metadata_auto_creation_enabled()).await?)
     }

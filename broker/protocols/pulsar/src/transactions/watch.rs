@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use magnetar_broker_cluster::lookup::Owner;
-use magnetar_broker_core::transactions::{COORDINATORS, assignments};
+use magnetar_broker_core::transactions::assignments;
 use magnetar_proto_pulsar::api::{
     CommandWatchTcAssignmentsUpdate as Update, ServerError, TcAssignment, TcAssignmentsSnapshot,
 };
@@ -46,9 +46,11 @@ impl Context {
     }
 
     /// Sends a snapshot now, and again after each change. A coordinator that has no broker keeps its last one, because
-    /// the client never uses a coordinator that its first snapshot omits.
+    /// the client never uses a coordinator that its first snapshot omits. For the same reason, a watch keeps the number
+    /// of coordinators with which it began.
     async fn watch_coordinators(&self, watch_id: u64) {
-        let mut known: Vec<Option<Owner>> = vec![None; COORDINATORS as usize];
+        let count = self.service.transactions.count();
+        let mut known: Vec<Option<Owner>> = vec![None; count as usize];
         loop {
             // An error would fail the client's start, so the lookup is repeated instead.
             let found = assignments(&self.service.transactions).await.unwrap_or_default();
@@ -66,7 +68,7 @@ impl Context {
                     })
                 };
                 let snapshot = TcAssignmentsSnapshot {
-                    parallelism: COORDINATORS,
+                    parallelism: count,
                     assignments: (0..).zip(&known).filter_map(assignment).collect(),
                 };
                 self.send(Update { watch_id, snapshot: Some(snapshot), error: None, message: None });

@@ -145,6 +145,7 @@ pub(super) const PAGES: &[Page] = &[
         &[
             group("Everyday", "status list top healthcheck"),
             group("One broker", "leader-broker namespaces version shutdown"),
+            group("Coordinators", "coordinators raise-coordinators"),
             group(
                 "Settings",
                 "list-dynamic-config get-all-dynamic-config update-dynamic-config delete-dynamic-config \

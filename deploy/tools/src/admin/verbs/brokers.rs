@@ -1,5 +1,7 @@
 //! Defines the `admin brokers` commands.
 
+use serde_json::json;
+
 use crate::admin::verb::{Arg, Verb, delete, get, option, positional, post};
 
 const CONFIG: Arg = option("config", Some('c'), "Name of the setting, as in Pulsar's broker.conf").required();
@@ -63,6 +65,19 @@ pub(super) const VERBS: &[Verb] = &[
         &[CONFIG],
         "Reset a dynamic setting to its default",
     ),
+    get(
+        "coordinators",
+        "/brokers/coordinators",
+        &[],
+        "Show the numbers of group and transaction coordinators",
+    ),
+    post(
+        "raise-coordinators",
+        "/brokers/coordinators",
+        &[positional("count", "New number of each kind: 32, 64, 128 or 256")],
+        "Raise the numbers of group and transaction coordinators, which cannot be undone",
+    )
+    .body(|values| Ok(Some(json!(values.count("count")?)))),
     post("shutdown", "/brokers/shutdown", &[], "Hand over this broker's bundles and shut it down"),
     get(
         "get-runtime-config",
