@@ -1,15 +1,17 @@
-"""A coordinator runs wherever its shard is served, without a request from a client."""
+"""A coordinator runs wherever its shard is served, without a request from a client, and their number can be raised."""
 
+import json
 import os
 import pathlib
 import shutil
 import unittest
 from urllib.request import urlopen
 
-from confluent_kafka import TopicPartition
-from site_of_kafka import SOON, Site, take, values, wait_for
+from confluent_kafka import KafkaException, TopicPartition
+from site_of_kafka import SOON, Site, full_run_only, take, values, wait_for
 from stage import BINARY
 from test_membership import start_cluster
+from test_transactions import producer_of, write
 
 GROUPS = 8
 
@@ -46,6 +48,95 @@ class Start(unittest.TestCase):
         leaving.terminate()
         leaving.wait(SOON)
         wait_for(lambda: coordinated(staying) == GROUPS)
+
+
+def names(prefix):
+    return [f"{prefix}{number}" for number in range(GROUPS)]
+
+
+def commit(on, groups, offset):
+    for group in groups:
+        consumer = on.consumer(group)
+        consumer.commit(offsets=[TopicPartition("t", 0, offset)], asynchronous=False)
+        consumer.close()
+
+
+def committed(on, groups):
+    consumers = [on.consumer(group) for group in groups]
+    return [consumer.committed([TopicPartition("t", 0)], SOON)[0].offset for consumer in consumers]
+
+
+class Growth(unittest.TestCase):
+    def use_before_and_after_a_raise(self, on):
+        """Returns the old producers and the new ones, each with an open transaction."""
+        on.create("t")
+        commit(on, names("old"), 1)
+        old = [producer_of(on, name) for name in names("old")[:4]]
+        for producer in old:
+            write(producer, "t", "old")
+
+        on.admin("brokers raise-coordinators 64")
+        self.assertEqual(on.admin("brokers coordinators"), {"groups": 64, "transactions": 64})
+        commit(on, names("new"), 2)
+        new = [producer_of(on, name) for name in names("new")[:4]]
+        for producer in new:
+            write(producer, "t", "new")
+        coordinators = sorted(int(name.strip("(").split(",")[0]) for name in on.admin("transactions list"))
+        self.assertEqual((len(coordinators), coordinators[3] < 16, coordinators[-1] >= 16), (8, True, True))
+        return old, new
+
+    def check_that_nothing_is_lost(self, on, old, new):
+        self.assertEqual(committed(on, names("old") + names("new")), [1] * GROUPS + [2] * GROUPS)
+        listed = on.kafka_admin().list_consumer_groups().result(SOON).valid
+        self.assertEqual(sorted(group.group_id for group in listed), names("new") + names("old"))
+        for prefix, (zombie, *others) in (("old", old), ("new", new)):
+            producer_of(on, f"{prefix}0")
+            with self.assertRaises(KafkaException) as raised:
+                zombie.commit_transaction(SOON)
+            self.assertTrue(raised.exception.args[0].fatal())
+            for producer in others:
+                producer.commit_transaction(SOON)
+        wait_for(lambda: values(on.read("t")) == ["old"] * 3 + ["new"] * 3)
+
+    def test_offsets_epochs_and_open_transactions_outlast_a_raise_and_a_kill(self):
+        on = self.enterContext(Site()).broker()
+        old, new = self.use_before_and_after_a_raise(on)
+        on.kill_and_start()
+        self.check_that_nothing_is_lost(on, old, new)
+        for count in (32, 100, 512):
+            self.assertIn("a power of two from 64", on.attempt(f"admin brokers raise-coordinators {count} --yes").stderr)
+        on.admin("topics delete-partitioned-topic t --force")
+        self.assertEqual(coordinated(on.process), 0)
+
+    def test_a_backup_is_restored_into_a_cluster_with_another_number(self):
+        line = f"standalone --object-store {self.enterContext(Site()).folder}"
+        source = self.enterContext(Site()).broker(line)
+        source.admin("brokers raise-coordinators 64")
+        source.create("t")
+        source.produce("t", ["a", "b"])
+        commit(source, names("g"), 1)
+        source.run("backup create")
+        for count in (16, 128):
+            target = self.enterContext(Site()).broker(line)
+            target.admin(f"brokers raise-coordinators {count}")
+            target.run("backup restore latest")
+            self.assertEqual(committed(target, names("g")), [1] * GROUPS)
+
+    @full_run_only
+    @unittest.skipUnless("MAGNETAR_ETCD" in os.environ, "a cluster needs etcd")
+    def test_the_coordinators_spread_over_the_brokers_and_outlast_the_loss_of_one(self):
+        on = self.enterContext(Site())
+        staying, leaving = start_cluster(on)
+        on.connect(staying)
+        old, new = self.use_before_and_after_a_raise(on)
+        bundles = json.loads(on.text("/admin/v2/bundles"))
+        for namespace in ("pulsar/kafka/", "pulsar/system/"):
+            owners = [owner for bundle, owner in bundles.items() if bundle.startswith(namespace)]
+            self.assertGreaterEqual(len(owners), 48)
+            self.assertGreaterEqual(min(owners.count(broker.told["http"]) for broker in (staying, leaving)), 8)
+        leaving.kill()
+        wait_for(lambda: len(on.kafka_admin().list_topics(timeout=SOON).brokers) == 1)
+        self.check_that_nothing_is_lost(on, old, new)
 
 
 @unittest.skipUnless("MAGNETAR_ETCD" in os.environ, "a cluster needs etcd")

@@ -19,6 +19,8 @@ pub(crate) enum Operation {
     },
     BackUp,
     AddPartition,
+    /// Raises the numbers of group and transaction coordinators. It concerns the whole cluster.
+    RaiseCoordinators(u32),
     /// Splits, merges or replaces segments of a scalable topic, several times.
     Reshape,
     /// Turns a regular topic into a scalable topic.

@@ -11,8 +11,8 @@ mod xa;
 
 use std::time::Duration;
 
-use futures::future::join5;
-use serde_json::Value;
+use futures::future::{join, join5};
+use serde_json::{Value, json};
 
 pub(crate) use self::jms::Jms;
 use crate::clients::Context;
@@ -49,12 +49,12 @@ pub(crate) async fn run(context: &Context, dice: &Dice) -> String {
         jms.subscribe_durably(),
         jms.schedule(),
     );
-    let ((selected, grouped, transactions, subscribed, scheduled), (), manager, (), ()) = join5(
+    let ((selected, grouped, transactions, subscribed, scheduled), (), manager, (), _) = join5(
         turbulent,
         jms.resend(),
         Box::pin(jms.copy_with_xa()),
         Box::pin(jms.crash_until_exhausted()),
-        disturb(context, dice, has_crashes),
+        join(disturb(context, dice, has_crashes), Box::pin(raise_coordinators(context, dice, has_crashes))),
     )
     .await;
     sleep(context.plan.cluster.lease + Duration::from_secs(30)).await;
@@ -96,6 +96,14 @@ pub(crate) async fn run(context: &Context, dice: &Dice) -> String {
 
 async fn move_queues(context: &Context, namespace: &str) {
     context.demand("PUT", &format!("namespaces/{namespace}/unload"), &Value::Null).await;
+}
+
+/// Raises the number of coordinators during the crashes of some seeds, while transactions are open and a branch is in doubt.
+async fn raise_coordinators(context: &Context, dice: &Dice, has_crashes: bool) {
+    if has_crashes && dice.percent(50) {
+        sleep(dice.millis(0..=10_000)).await;
+        context.demand("POST", "brokers/coordinators", &json!(64)).await;
+    }
 }
 
 async fn disturb(context: &Context, dice: &Dice, has_crashes: bool) {

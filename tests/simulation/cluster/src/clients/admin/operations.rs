@@ -40,6 +40,7 @@ impl Context {
             Operation::AddPartition => {
                 ("POST", format!("{}/partitions", self.topic_path(topic)), json!(plan.partitions + 1))
             }
+            Operation::RaiseCoordinators(count) => ("POST", "brokers/coordinators".to_owned(), json!(count)),
             Operation::RemovePolicies => {
                 ("DELETE", format!("{}/policies", self.topic_path(topic)), Value::Null)
             }

@@ -90,6 +90,7 @@ impl Plan {
         generator.add_crash_points(deletes_tenants);
         generator.add_selectors();
         generator.replace_faults_with_moves();
+        generator.add_coordinators();
         generator.plan
     }
 }

@@ -72,6 +72,19 @@ impl Generator {
         }
     }
 
+    /// Raises the number of coordinators once or twice. Only names that are first used after that get new coordinators, so
+    /// it often happens early.
+    pub(super) fn add_coordinators(&mut self) {
+        if !self.chance(15, Focus::Transactions, 40) {
+            return;
+        }
+        for count in self.dice.pick(&[vec![32], vec![64], vec![32, 64]]) {
+            let at = self.any_time() / self.dice.pick(&[1_u32, 4, 20]);
+            let operation = Operation::RaiseCoordinators(count);
+            self.add(Stage::Turbulence, at, Action::Operate { topic: 0, operation });
+        }
+    }
+
     /// Returns the operations that suit the topic, each with the chance in percent that the plan has it.
     fn operations(&self, topic: TopicId, subscriptions: &[StepId]) -> Vec<(u64, Operation)> {
         let dice = &self.dice;
