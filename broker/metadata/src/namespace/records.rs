@@ -1,7 +1,7 @@
 //! Provides typed reads and compare-and-set writes of JSON records in the metadata store.
 
 use bytes::Bytes;
-use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata, Version};
+use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata, Value, Version};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
@@ -13,6 +13,8 @@ use super::written;
 /// Maximum number of compare-and-set attempts for one update. Each conflict means that another update has succeeded, and
 /// tools such as Terraform send ten changes of one namespace at a time.
 const UPDATE_ATTEMPTS: usize = 200;
+/// Number of records per read of a range.
+const PAGE_SIZE: usize = 512;
 
 #[derive(Clone)]
 pub struct Records {
@@ -55,6 +57,26 @@ impl Records {
     /// Returns the sorted names of the records directly below a key.
     pub(super) async fn names(&self, key: &str) -> Result<Vec<String>, StoreError> {
         Ok(self.metadata.children(key).await?)
+    }
+
+    /// Reads the records whose keys start with `prefix` in pages, and passes each to `visit` with its key, in key order.
+    pub async fn each_with_prefix(
+        &self,
+        prefix: &str,
+        mut visit: impl FnMut(&str, Value) + Send,
+    ) -> Result<(), StoreError> {
+        let mut last: Option<String> = None;
+        loop {
+            let page = self.metadata.scan(prefix, last.as_deref(), PAGE_SIZE).await?;
+            let is_last = page.len() < PAGE_SIZE;
+            for (key, value) in page {
+                visit(&key, value);
+                last = Some(key);
+            }
+            if is_last {
+                return Ok(());
+            }
+        }
     }
 
     /// Creates a record, or fails with `Exists`. `what` describes the record in errors.

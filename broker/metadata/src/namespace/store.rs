@@ -1,6 +1,6 @@
 //! Reads and writes the records of clusters, tenants and namespaces.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use magnetar_broker_log::managed_ledger::Quorums;
@@ -13,7 +13,7 @@ use super::broker_settings::BrokerSettings;
 use super::error::StoreError;
 use super::internal_topics::is_internal;
 use super::marks::Target;
-use super::policies::{ClusterData, Policies, TenantInfo};
+use super::policies::{ClusterData, PartitionedTopicMetadata, Policies, TenantInfo};
 use super::pools::{check_names_no_pool, keep_pools};
 use super::records::{PolicyChanges, Records};
 
@@ -186,19 +186,25 @@ impl NamespaceStore {
         Ok(names.iter().filter_map(|name| NamespaceName::new(tenant, name).ok()).collect())
     }
 
-    /// Returns the namespaces of all tenants.
+    /// Returns the namespaces of all tenants, sorted by tenant and then by name.
     #[magnetar_common::boxed]
     pub async fn all_namespaces(&self) -> Result<Vec<NamespaceName>, StoreError> {
-        let mut all = Vec::new();
-        for tenant in self.tenants().await? {
-            match self.namespaces(&tenant).await {
-                Ok(namespaces) => all.extend(namespaces),
-                // The tenant was deleted after it was listed.
-                Err(StoreError::NotFound(_)) => {}
-                Err(error) => return Err(error),
+        let prefix = format!("{}/", layout::POLICIES);
+        // A tenant's key sorts before those of its namespaces.
+        let mut tenants = BTreeMap::<String, BTreeSet<NamespaceName>>::new();
+        let listing = self.records.each_with_prefix(&prefix, |key, _| {
+            let mut names = key[prefix.len()..].split('/');
+            let tenant = names.next().unwrap_or_default();
+            if let Some(name) = names.next() {
+                if let Some(namespaces) = tenants.get_mut(tenant) {
+                    namespaces.extend(NamespaceName::new(tenant, name).ok());
+                }
+            } else {
+                tenants.insert(tenant.to_owned(), BTreeSet::new());
             }
-        }
-        Ok(all)
+        });
+        listing.await?;
+        Ok(tenants.into_values().flatten().collect())
     }
 
     #[magnetar_common::boxed]
@@ -304,10 +310,17 @@ impl NamespaceStore {
     pub async fn topics(&self, namespace: &NamespaceName) -> Result<Vec<TopicName>, StoreError> {
         let stored = self.records.names(&layout::managed_ledgers(namespace)).await?;
         let mut topics = parse_topics(Domain::Persistent, namespace, &stored);
-        for topic in self.partitioned_topics(Domain::Persistent, namespace).await? {
-            // A topic that was deleted after it was listed has no partitions.
-            let partitions = self.partitions(&topic).await?.map_or(0, |record| record.partitions);
-            topics.extend((0..partitions).map(|partition| topic.with_partition(partition)));
+        let prefix = format!("{}/", layout::partitioned_topics(namespace, Domain::Persistent.as_str()));
+        let mut partitioned = Vec::new();
+        let listing =
+            self.records.each_with_prefix(&prefix, |key, value| partitioned.push((key.to_owned(), value)));
+        listing.await?;
+        for (key, value) in partitioned {
+            let Some(local) = decode(&key[prefix.len()..]) else { continue };
+            let Ok(topic) = TopicName::new(Domain::Persistent, namespace.clone(), &local) else { continue };
+            let record: PartitionedTopicMetadata = serde_json::from_slice(&value.bytes)
+                .map_err(|error| StoreError::Corrupt { key, reason: error.to_string() })?;
+            topics.extend((0..record.partitions).map(|partition| topic.with_partition(partition)));
         }
         topics.sort();
         topics.dedup();
