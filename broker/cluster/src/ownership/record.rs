@@ -25,10 +25,24 @@ pub(super) struct BundleOwner {
 }
 
 impl BundleStats {
-    pub fn add(&mut self, topic: &TopicStats) {
-        self.topics += 1;
-        self.producer_count += topic.publishers.len() as u64;
-        self.consumer_count += topic.subscriptions.values().map(|s| s.consumers.len() as u64).sum::<u64>();
+    /// Returns the load of one topic.
+    pub fn of_topic(topic: &TopicStats) -> Self {
+        BundleStats {
+            topics: 1,
+            producer_count: topic.publishers.len() as u64,
+            consumer_count: topic.subscriptions.values().map(|s| s.consumers.len() as u64).sum(),
+            msg_rate_in: topic.msg_rate_in,
+            msg_rate_out: topic.msg_rate_out,
+            msg_throughput_in: topic.msg_throughput_in,
+            msg_throughput_out: topic.msg_throughput_out,
+            ..BundleStats::default()
+        }
+    }
+
+    pub fn add(&mut self, topic: &BundleStats) {
+        self.topics += topic.topics;
+        self.producer_count += topic.producer_count;
+        self.consumer_count += topic.consumer_count;
         self.msg_rate_in += topic.msg_rate_in;
         self.msg_rate_out += topic.msg_rate_out;
         self.msg_throughput_in += topic.msg_throughput_in;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use magnetar_broker_topic::{Handle, TopicStats};
+use magnetar_broker_topic::Handle;
 use magnetar_common::topic_name::TopicName;
 use magnetar_common::usage;
 
@@ -19,6 +19,8 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(5);
 const CONCURRENCY: usize = 32;
 /// Timeout for a topic's statistics. A topic that does not respond in time is left out of the report.
 const STATS_TIMEOUT: Duration = Duration::from_secs(1);
+/// The rate below which a topic counts as quiet, in messages per second. One message takes half a minute to fall below it.
+const QUIET_RATE: f32 = 0.001;
 
 /// The load that is currently stored in this broker's registration.
 struct RegisteredLoad {
@@ -89,16 +91,30 @@ impl Cluster {
         }
     }
 
+    /// Returns a topic's load, or `None` if the topic does not respond. A quiet topic's task is not woken.
+    async fn load_of_topic(&self, handle: &Handle) -> Option<BundleStats> {
+        let (gauges, is_stale) = handle.last_gauges(self.clock.now());
+        if !is_stale && gauges.rate_in + gauges.rate_out < QUIET_RATE {
+            return Some(BundleStats {
+                topics: 1,
+                producer_count: gauges.producers.into(),
+                consumer_count: gauges.consumers.into(),
+                ..BundleStats::default()
+            });
+        }
+        tokio::select! {
+            stats = handle.stats() => stats.ok().map(|stats| BundleStats::of_topic(&stats)),
+            () = self.clock.sleep(STATS_TIMEOUT) => None,
+        }
+    }
+
     async fn measure(&self) -> BrokerRecord {
         let handles = self.topics().map(|topics| topics.loaded()).unwrap_or_default();
         let ask = |handle: Handle| async move {
-            let answer = tokio::select! {
-                stats = handle.stats() => stats.ok(),
-                () = self.clock.sleep(STATS_TIMEOUT) => None,
-            };
-            Some((handle.name().parse::<TopicName>().ok()?, answer?))
+            let load = self.load_of_topic(&handle).await?;
+            Some((handle.name().parse::<TopicName>().ok()?, load))
         };
-        let answers: Vec<(TopicName, TopicStats)> = stream::iter(handles)
+        let answers: Vec<(TopicName, BundleStats)> = stream::iter(handles)
             .map(ask)
             .buffer_unordered(CONCURRENCY)
             .filter_map(|answer| async { answer })
@@ -111,9 +127,7 @@ impl Cluster {
             let namespace = topic.namespace();
             if let Some(range) = self.table.range(namespace, topic.bundle_hash()) {
                 let bundle = format!("{namespace}/{range}");
-                let mut alone = BundleStats::default();
-                alone.add(stats);
-                topics.entry(bundle.clone()).or_default().push((topic.bundle_hash(), alone));
+                topics.entry(bundle.clone()).or_default().push((topic.bundle_hash(), stats.clone()));
                 by_bundle.entry(bundle).or_default().add(stats);
             }
         }
