@@ -16,7 +16,7 @@ mod stream;
 mod subscribing;
 mod task;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -149,11 +149,20 @@ impl Job for WakeQueues {
         let is_asleep = |queue: &Queue| {
             queue.is_stored() && queue.settings.needs_attention() && !self.0.is_running(queue)
         };
+        // One lookup settles all queues of another broker's bundle.
+        let mut foreign_bundles = HashSet::new();
         for queue in self.0.queues_where(is_asleep) {
             // A restore writes a queue's record before its topic, which must not be created in between.
             let is_here = async {
-                let is_owner = node.calls.owner_of(&queue.topic).await?.is_none();
-                Ok::<_, JobError>(is_owner && node.store.topic_exists(&queue.topic).await?)
+                if let Some(cluster) = &node.cluster {
+                    let bundle = cluster.bundle_key(&queue.topic).await?;
+                    if foreign_bundles.contains(&bundle) || node.calls.owner_of(&queue.topic).await?.is_some()
+                    {
+                        foreign_bundles.insert(bundle);
+                        return Ok(false);
+                    }
+                }
+                Ok::<_, JobError>(node.store.topic_exists(&queue.topic).await?)
             };
             let subject = format!("queue {}", queue.topic);
             if node.failing_jobs.attempt(Self::KIND, &subject, is_here).await == Some(true) {
