@@ -135,8 +135,7 @@ impl Book {
         began: Duration,
         now: Duration,
     ) {
-        let prefix = format!("{account}/");
-        let gone = self.namespaces.keys().filter(|name| name.starts_with(&prefix));
+        let gone = self.namespaces.range(format!("{account}/")..format!("{account}0")).map(|(name, _)| name);
         let gone = gone.filter_map(|name| name.parse().ok()).filter(|name| !namespaces.contains(name));
         for namespace in Vec::from_iter(gone) {
             self.set_stored(&namespace, Vec::new(), began);
@@ -144,9 +143,9 @@ impl Book {
         self.measured.insert(account.to_owned(), (now, now.saturating_sub(began)));
     }
 
-    /// Forgets the accounts that are not among these, and the sizes that only they needed.
+    /// Forgets the accounts that are not among these, and the sizes that only they needed. `accounts` must be sorted.
     pub(super) fn keep_only(&mut self, accounts: &[String], limits: &StorageLimits) {
-        self.measured.retain(|account, _| accounts.contains(account));
+        self.measured.retain(|account, _| accounts.binary_search(account).is_ok());
         self.namespaces.retain(|name, sizes| {
             let tenant = name.split('/').next().unwrap_or_default();
             !sizes.topics.is_empty() && limits.of(name).or(limits.of(tenant)).is_some()

@@ -26,6 +26,8 @@ pub struct MeasureStorage {
     storage: Arc<Storage>,
     /// The tenants, with the count of policy changes at which they were listed.
     tenants: Option<(u64, Vec<String>)>,
+    /// The earliest time for the next reading that only corrects the book.
+    correct_from: Duration,
 }
 
 impl Job for MeasureStorage {
@@ -54,14 +56,26 @@ impl Job for MeasureStorage {
         }
         let accounts = self.accounts(storage, &limits).await?;
         storage.with_book(|book| book.keep_only(&accounts, &limits));
+        let failing = &storage.node.failing_jobs;
+        let clock = &storage.node.clock;
+        let mut corrections = Vec::new();
         for account in &accounts {
-            let is_due = |book: &mut Book| {
-                is_due(book, account, &limits, storage.node.clock.now()).then(|| book.term())
-            };
-            if let Some(Some(term)) = storage.with_book(is_due) {
-                let measuring = Box::pin(measure(storage, account, term));
-                storage.node.failing_jobs.attempt(Self::KIND, account, measuring).await;
+            match storage.with_book(|book| need_of(book, account, &limits, clock.now())).flatten() {
+                None => {}
+                Some(Need::Correction { read_at }) if failing.of(account).is_empty() => {
+                    corrections.push((read_at, account));
+                }
+                Some(_) => attempt(storage, account).await,
             }
+        }
+        // The accounts take turns, so that the corrections use a bounded part of the time however many accounts there are.
+        let began = clock.now();
+        if began >= self.correct_from
+            && let Some((_, account)) = corrections.into_iter().min()
+        {
+            attempt(storage, account).await;
+            let now = clock.now();
+            self.correct_from = now + now.saturating_sub(began) * PAUSE_FACTOR;
         }
         Ok(())
     }
@@ -69,7 +83,7 @@ impl Job for MeasureStorage {
 
 impl MeasureStorage {
     pub fn new(storage: &Arc<Storage>) -> Self {
-        MeasureStorage { storage: Arc::clone(storage), tenants: None }
+        MeasureStorage { storage: Arc::clone(storage), tenants: None, correct_from: Duration::ZERO }
     }
 
     async fn accounts(
@@ -92,11 +106,28 @@ impl MeasureStorage {
     }
 }
 
-fn is_due(book: &Book, account: &str, limits: &StorageLimits, now: Duration) -> bool {
-    let Some((at, duration)) = book.last_measured(account) else { return true };
-    let is_full = limits.of(account).is_some_and(|quota| book.used_bytes(account) >= quota);
-    let interval = if is_full { READ_INTERVAL_WHEN_FULL } else { READ_INTERVAL };
-    now >= at + interval.max(duration * PAUSE_FACTOR)
+/// The reason why an account's topics are due to be read.
+enum Need {
+    /// Producers may be waiting, because the usage is unknown or has reached the quota.
+    Urgent,
+    /// The last reading, which ended at this time, is old.
+    Correction { read_at: Duration },
+}
+
+fn need_of(book: &Book, account: &str, limits: &StorageLimits, now: Duration) -> Option<Need> {
+    let Some((read_at, duration)) = book.last_measured(account) else { return Some(Need::Urgent) };
+    let has_rested = |interval: Duration| now >= read_at + interval.max(duration * PAUSE_FACTOR);
+    if limits.of(account).is_some_and(|quota| book.used_bytes(account) >= quota) {
+        has_rested(READ_INTERVAL_WHEN_FULL).then_some(Need::Urgent)
+    } else {
+        has_rested(READ_INTERVAL).then_some(Need::Correction { read_at })
+    }
+}
+
+async fn attempt(storage: &Storage, account: &str) {
+    let Some(term) = storage.with_book(|book| book.term()) else { return };
+    let measuring = Box::pin(measure(storage, account, term));
+    storage.node.failing_jobs.attempt(MeasureStorage::KIND, account, measuring).await;
 }
 
 async fn measure(storage: &Storage, account: &str, term: u64) -> Result<(), StoreError> {
