@@ -58,6 +58,7 @@ pub(crate) fn start(service: &Arc<BrokerService>, replicators: Arc<dyn Replicato
         replicators,
     };
     jobs::spawn(node, stop, Maintenance::new(upkeep));
+    jobs::spawn_until(stop, Arc::clone(node).follow_topic_records());
     jobs::spawn(node, stop, register_older_readers(service));
     jobs::spawn(node, stop, FollowBookiePools::default());
     jobs::spawn(node, stop, ReserveBookieGroups::default());

@@ -1,18 +1,18 @@
 //! Applies policy changes to the loaded topics, including changes made through other brokers.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{Fuse, FusedFuture};
-use magnetar_broker_metadata::namespace::{MARKS, PolicyChanges, TOPIC_POLICIES, topic_policies_key};
+use magnetar_broker_metadata::namespace::{MARKS, PolicyChanges, TOPIC_POLICIES, TOPIC_RECORDS};
 use magnetar_broker_topic::policies::{PolicyError, PolicySource};
 use magnetar_broker_topic::{Handle, Validity};
 use magnetar_common::clock::SharedClock;
 use magnetar_common::layout;
 use magnetar_common::metadata::{SharedMetadata, Watch, WatchEvent};
-use magnetar_common::topic_name::{NamespaceName, TopicName};
+use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, decode};
 use tokio::task::unconstrained;
 
 use super::registry::TopicRegistry;
@@ -20,12 +20,9 @@ use super::registry::TopicRegistry;
 /// Delay before a failed read of policies is retried. Topics keep their current policies in the meantime.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Maximum number of queued policy changes. Beyond it, the queue is replaced by a single update of all
-/// topics.
-const QUEUED_CHANGES_MAX: usize = 64;
-
-/// Maximum number of namespaces whose changes are remembered by name.
-const CHANGED_NAMESPACES_MAX: usize = 4096;
+/// Maximum number of changed tenants, of namespaces and of topics that are remembered by name. A further topic counts as a
+/// change of its namespace, and a further tenant or namespace as a change of all.
+const CHANGES_MAX: usize = 4096;
 
 /// The prefixes of the keys from which topics get their policies. The last one only marks deletions.
 pub const POLICY_PREFIXES: [&str; 6] = [
@@ -39,80 +36,95 @@ pub const POLICY_PREFIXES: [&str; 6] = [
 
 /// A step in bringing the loaded topics up to date.
 enum Step {
-    Update(AffectedTopics),
+    Update(ChangedNamespaces),
     /// All earlier steps together make the topics' policies valid until this time.
     ValidUntil(Duration),
 }
 
-/// The topics that a policy change affects.
-enum AffectedTopics {
-    /// The topics that use the policies stored at this key, which belongs to a tenant, a namespace or one topic.
-    Key(String),
-    All,
-}
-
-impl AffectedTopics {
-    fn includes(&self, topic: &TopicName) -> bool {
-        match self {
-            AffectedTopics::All => true,
-            AffectedTopics::Key(key) => {
-                *key == layout::namespace(topic.namespace())
-                    || *key == layout::local_policies(topic.namespace())
-                    || *key == layout::tenant(topic.namespace().tenant())
-                    || *key == topic_policies_key(topic)
-            }
-        }
-    }
-
-    /// Records the namespaces of the affected topics. A tenant's pools do not matter to unloaded topics.
-    fn note_in(&self, changed: &mut ChangedNamespaces) {
-        let AffectedTopics::Key(key) = self else { return changed.add_all() };
-        let roots = [layout::POLICIES, layout::LOCAL_POLICIES, TOPIC_POLICIES];
-        let path = roots.iter().find_map(|root| key.strip_prefix(root)?.strip_prefix('/'));
-        let mut names = path.unwrap_or_default().split('/');
-        let namespace =
-            names.next().zip(names.next()).and_then(|(tenant, name)| NamespaceName::new(tenant, name).ok());
-        if let Some(namespace) = namespace {
-            changed.add(namespace);
-        }
-    }
-}
-
-/// The namespaces in which policies have changed.
+/// The namespaces in which policies have changed, either for all of their topics or for some.
 #[derive(Debug, Default)]
 pub struct ChangedNamespaces {
-    some: HashSet<NamespaceName>,
-    /// Whether a change affected every namespace, or `some` became too large.
+    /// Whether a change affected every namespace, or there were too many changes.
     is_all: bool,
+    tenants: BTreeSet<String>,
+    namespaces: BTreeSet<NamespaceName>,
+    /// The topics whose own records have changed, by the name that their partitions or segments share.
+    topics: BTreeMap<NamespaceName, BTreeSet<TopicName>>,
+    topic_count: usize,
 }
 
 impl ChangedNamespaces {
     pub fn is_empty(&self) -> bool {
-        !self.is_all && self.some.is_empty()
+        !self.is_all && self.tenants.is_empty() && self.namespaces.is_empty() && self.topics.is_empty()
     }
 
+    /// Returns whether a change affects all unloaded topics of the namespace. A tenant's pools do not matter to them.
     pub fn contains(&self, namespace: &NamespaceName) -> bool {
-        self.is_all || self.some.contains(namespace)
+        self.is_all || self.namespaces.contains(namespace)
     }
 
-    fn add(&mut self, namespace: NamespaceName) {
-        if self.some.len() < CHANGED_NAMESPACES_MAX {
-            self.some.insert(namespace);
-        } else {
+    /// Removes and returns the namespace's topics whose own records have changed.
+    pub fn take_topics(&mut self, namespace: &NamespaceName) -> BTreeSet<TopicName> {
+        let topics = self.topics.remove(namespace).unwrap_or_default();
+        self.topic_count -= topics.len();
+        topics
+    }
+
+    /// Records a change of policies, or of the record of a topic's readers.
+    pub fn add(&mut self, event: &WatchEvent) {
+        let (WatchEvent::Changed { key, .. } | WatchEvent::Deleted { key }) = event else {
+            return self.add_all();
+        };
+        let below = |root: &str| key.strip_prefix(root).and_then(|path| path.strip_prefix('/'));
+        if key == layout::DYNAMIC_CONFIGURATION || key.starts_with(layout::RESOURCE_GROUPS) {
+            self.add_all();
+        } else if let Some(path) = below(TOPIC_POLICIES).or_else(|| below(TOPIC_RECORDS)) {
+            if let Some(topic) = topic_of(path) {
+                self.add_topic(topic);
+            }
+        } else if let Some(path) = below(layout::POLICIES).or_else(|| below(layout::LOCAL_POLICIES)) {
+            if let Ok(namespace) = path.parse::<NamespaceName>() {
+                self.namespaces.insert(namespace);
+            } else {
+                self.tenants.insert(path.to_owned());
+            }
+        }
+        if self.tenants.len().max(self.namespaces.len()) > CHANGES_MAX {
             self.add_all();
         }
     }
 
+    fn add_topic(&mut self, topic: TopicName) {
+        let namespace = topic.namespace().clone();
+        if self.topic_count == CHANGES_MAX {
+            self.namespaces.insert(namespace);
+        } else if self.topics.entry(namespace).or_default().insert(topic) {
+            self.topic_count += 1;
+        }
+    }
+
     fn add_all(&mut self) {
-        *self = ChangedNamespaces { some: HashSet::new(), is_all: true };
+        *self = ChangedNamespaces { is_all: true, ..ChangedNamespaces::default() };
+    }
+
+    /// Returns whether a change affects a loaded topic.
+    fn affects(&self, topic: &TopicName) -> bool {
+        let namespace = topic.namespace();
+        self.contains(namespace)
+            || self.tenants.contains(namespace.tenant())
+            || self.topics.get(namespace).is_some_and(|topics| topics.contains(&topic.whole()))
     }
 }
 
-/// Returns the topics that a change of this key affects. Broker settings and resource groups affect all
-/// topics.
-fn affected_by(key: String) -> AffectedTopics {
-    let is_of_all = key == layout::DYNAMIC_CONFIGURATION || key.starts_with(layout::RESOURCE_GROUPS);
-    if is_of_all { AffectedTopics::All } else { AffectedTopics::Key(key) }
+/// Parses `tenant/namespace/domain/name`, or the same without a domain for a persistent topic. The name is encoded.
+fn topic_of(path: &str) -> Option<TopicName> {
+    let parts = Vec::from_iter(path.split('/'));
+    let (tenant, namespace, domain, name) = match parts[..] {
+        [tenant, namespace, name] => (tenant, namespace, Domain::Persistent, name),
+        [tenant, namespace, domain, name] => (tenant, namespace, domain.parse::<Domain>().ok()?, name),
+        _ => return None,
+    };
+    TopicName::new(domain, NamespaceName::new(tenant, namespace).ok()?, &decode(name)?).ok()
 }
 
 /// Watches policies and applies changes to the loaded topics, from this call until the metadata store shuts
@@ -174,8 +186,8 @@ async fn run(
             && let Some(step) = queued.pop_front()
         {
             match step {
-                Step::Update(affected) => {
-                    updating = update_topics(affected, &topics, &*source, &clock).boxed().fuse()
+                Step::Update(changed) => {
+                    updating = update_topics(changed, &topics, &*source, &clock).boxed().fuse()
                 }
                 Step::ValidUntil(until) => of_policies.extend(until),
             }
@@ -203,36 +215,43 @@ async fn run(
                 continue;
             }
         };
-        let affected = match event {
-            None => return,
-            Some(WatchEvent::Changed { key, .. } | WatchEvent::Deleted { key }) => affected_by(key),
-            Some(WatchEvent::Resync) => AffectedTopics::All,
-        };
+        let Some(event) = event else { return };
         // The cache is cleared before the loaded topics are listed, so a topic that is added later reads the
         // new policies.
         on_change();
-        affected.note_in(&mut topics.changed_namespaces());
-        if queued.len() < QUEUED_CHANGES_MAX {
-            queued.push_back(Step::Update(affected));
-        } else {
-            queued = VecDeque::from([Step::Update(AffectedTopics::All)]);
-        }
+        topics.changed_namespaces().add(&event);
+        queue_update(&mut queued, &event);
         tokio::task::consume_budget().await;
     }
 }
 
+/// Adds a change to the update that has not begun yet, so that a burst of changes costs one pass over the loaded topics.
+fn queue_update(queued: &mut VecDeque<Step>, event: &WatchEvent) {
+    for step in queued.iter_mut() {
+        if let Step::Update(changed) = step {
+            return changed.add(event);
+        }
+    }
+    let mut changed = ChangedNamespaces::default();
+    changed.add(event);
+    queued.push_back(Step::Update(changed));
+}
+
 /// Sends the current policies to each affected loaded topic, one at a time.
 async fn update_topics(
-    affected: AffectedTopics,
+    changed: ChangedNamespaces,
     topics: &TopicRegistry,
     source: &dyn PolicySource,
     clock: &SharedClock,
 ) {
-    for handle in topics.loaded() {
-        let Ok(name) = handle.name().parse::<TopicName>() else { continue };
-        if affected.includes(&name) {
-            refresh_policies(&handle, &name, source, clock).await;
+    let mut affected = Vec::new();
+    topics.each_loaded(|name, handle| {
+        if changed.affects(name) {
+            affected.push((name.clone(), handle.clone()));
         }
+    });
+    for (name, handle) in affected {
+        refresh_policies(&handle, &name, source, clock).await;
     }
 }
 
@@ -267,7 +286,7 @@ mod tests {
 
     use bytes::Bytes;
     use futures::future::{BoxFuture, ready};
-    use magnetar_broker_metadata::namespace::NamespaceStore;
+    use magnetar_broker_metadata::namespace::{NamespaceStore, topic_policies_key, topic_record_key};
     use magnetar_broker_topic::TopicError;
     use magnetar_broker_topic::policies::TopicPolicies;
     use magnetar_common::clock::ManualClock;
@@ -302,23 +321,47 @@ mod tests {
         }
     }
 
+    fn change_of(key: String) -> ChangedNamespaces {
+        let mut changed = ChangedNamespaces::default();
+        changed.add(&WatchEvent::Deleted { key });
+        changed
+    }
+
     #[test]
-    fn a_change_is_noted_only_for_the_namespaces_that_it_affects() {
-        let topic: TopicName = "persistent://a/b/t".parse().expect("a name");
-        let noted = |key: String| {
-            let mut changed = ChangedNamespaces::default();
-            affected_by(key).note_in(&mut changed);
-            [topic.namespace(), &"a/c".parse().expect("a name")].map(|namespace| changed.contains(namespace))
-        };
-        for key in [
-            layout::namespace(topic.namespace()),
-            layout::local_policies(topic.namespace()),
-            topic_policies_key(&topic),
+    fn a_change_is_noted_only_for_the_topics_that_it_affects() {
+        let names = ["a/b/t/é-partition-1", "a/b/other", "a/c/t", "x/b/t"];
+        let topics = names.map(|name| name.parse::<TopicName>().expect("a name"));
+        let topic = &topics[0];
+        let namespace = topic.namespace();
+        for (key, affected, is_whole_namespace) in [
+            (topic_policies_key(topic), [true, false, false, false], false),
+            (topic_record_key(topic), [true, false, false, false], false),
+            (layout::namespace(namespace), [true, true, false, false], true),
+            (layout::local_policies(namespace), [true, true, false, false], true),
+            (layout::tenant("a"), [true, true, true, false], false),
+            (layout::DYNAMIC_CONFIGURATION.to_owned(), [true; 4], true),
         ] {
-            assert_eq!(noted(key), [true, false]);
+            let changed = change_of(key.clone());
+            assert_eq!(topics.each_ref().map(|topic| changed.affects(topic)), affected, "{key}");
+            assert_eq!(changed.contains(namespace), is_whole_namespace, "{key}");
         }
-        assert_eq!(noted(format!("{}/a", layout::POLICIES)), [false, false]);
-        assert_eq!(noted(layout::DYNAMIC_CONFIGURATION.into()), [true, true]);
+        let mut changed = change_of(topic_policies_key(topic));
+        assert_eq!(Vec::from_iter(changed.take_topics(namespace)), [topic.whole()]);
+        assert!(changed.is_empty());
+    }
+
+    #[test]
+    fn a_burst_of_changes_becomes_one_update_that_spares_other_namespaces() {
+        let topic = |name: String| name.parse::<TopicName>().expect("a name");
+        let mut queued = VecDeque::new();
+        for number in 0..=CHANGES_MAX {
+            let key = topic_policies_key(&topic(format!("a/b/t{number}")));
+            queue_update(&mut queued, &WatchEvent::Deleted { key });
+        }
+        let Some(Step::Update(changed)) = queued.pop_front() else { panic!("an update must be queued") };
+        assert!(queued.is_empty());
+        assert!(changed.affects(&topic(format!("a/b/t{CHANGES_MAX}"))));
+        assert!(!changed.affects(&topic("a/c/t".to_owned())));
     }
 
     /// Regression test: the cache stayed stale for all namespaces while the update of one topic kept failing.

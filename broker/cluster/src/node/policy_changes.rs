@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use magnetar_broker_metadata::namespace::TOPIC_RECORDS;
 use magnetar_broker_topic::policies::PolicySource;
 use magnetar_common::layout;
 use magnetar_common::metadata::WatchEvent;
@@ -26,6 +27,15 @@ impl Node {
             [Arc::clone(&view.watches), Arc::clone(&view.policies)],
             Arc::clone(&self.clock),
         )
+    }
+
+    /// Notes each topic whose readers change, because that can bring its next maintenance forward while it is unloaded. Runs
+    /// until the metadata store shuts down.
+    pub async fn follow_topic_records(self: Arc<Self>) {
+        let mut watch = self.metadata.watch(TOPIC_RECORDS);
+        while let Some(event) = watch.next().await {
+            self.topics.changed_namespaces().add(&event);
+        }
     }
 
     /// Drops the measurements of each namespace that is deleted through any broker, until the metadata store shuts down.

@@ -53,10 +53,10 @@ pub(super) async fn assert_all_is_released(site: TestBroker) {
     }
     site.pass_seconds(2 * EXPIRY_SECONDS).await;
     let service = site.broker.service();
-    // The topics of the brokers' own coordinators stay loaded.
+    // The topics of the brokers' own coordinators stay, loaded or not.
     let system = service.accounts.of_tenant(SYSTEM_TENANT);
     let is_lasting =
-        |held: &String| held.starts_with(&format!("{}:", system.owner())) && held.ends_with("for topics");
+        |held: &String| held.starts_with(&format!("{}:", system.owner())) && held.ends_with("topics");
     let held =
         || Vec::from_iter(service.accounts.all().iter().flat_map(holdings).filter(|held| !is_lasting(held)));
     let _ = tokio::time::timeout(RELEASE_TIMEOUT, site.while_time_passes(until(|| held().is_empty()))).await;

@@ -36,12 +36,14 @@ pub enum Purpose {
     Transactions,
     /// Loaded topics and their subscriptions, without their messages.
     Topics,
+    /// The statistics and the maintenance times of the topics that a broker owns and has not loaded.
+    UnloadedTopics,
     /// The keys and buffers of running compactions.
     Compactions,
 }
 
 impl Purpose {
-    pub const ALL: [Purpose; 11] = [
+    pub const ALL: [Purpose; 12] = [
         Purpose::Requests,
         Purpose::Responses,
         Purpose::Queues,
@@ -52,6 +54,7 @@ impl Purpose {
         Purpose::Groups,
         Purpose::Transactions,
         Purpose::Topics,
+        Purpose::UnloadedTopics,
         Purpose::Compactions,
     ];
 
@@ -68,6 +71,7 @@ impl Purpose {
             Purpose::Groups => "groups",
             Purpose::Transactions => "transactions",
             Purpose::Topics => "topics",
+            Purpose::UnloadedTopics => "unloaded_topics",
             Purpose::Compactions => "compactions",
         }
     }
@@ -83,6 +87,7 @@ impl Purpose {
             Purpose::Groups => "consumer groups",
             Purpose::Transactions => "transactions",
             Purpose::Topics => "loaded topics and subscriptions",
+            Purpose::UnloadedTopics => "the statistics of unloaded topics",
             Purpose::Compactions => "compactions",
         }
     }
@@ -142,7 +147,11 @@ impl Pool {
         let comfortable = memory.min(usize::try_from(COMFORTABLE_BYTES).unwrap_or(usize::MAX));
         let (share, shares) = match purpose {
             Purpose::Requests => (memory / 16, 4),
-            Purpose::Responses | Purpose::Queues | Purpose::Definitions | Purpose::Groups => (memory / 8, 2),
+            Purpose::Responses
+            | Purpose::Queues
+            | Purpose::Definitions
+            | Purpose::Groups
+            | Purpose::UnloadedTopics => (memory / 8, 2),
             Purpose::Conversions => (comfortable / 32, 4),
             Purpose::LargeConversions => (comfortable / 128, 4),
             Purpose::Clients => (memory / 5, 2),

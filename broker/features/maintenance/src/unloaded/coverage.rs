@@ -12,7 +12,7 @@ use magnetar_broker_cluster::ownership::Cluster;
 use magnetar_broker_metadata::namespace::{StoreError, is_heartbeat};
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::layout;
-use magnetar_common::topic_name::{NamespaceName, TopicName, decode};
+use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, decode};
 
 use super::Unloaded;
 
@@ -24,6 +24,10 @@ const COMPLETE_TTL: Duration = Duration::from_secs(10 * 60);
 const SLOW_TTL_FACTOR: u32 = 10;
 /// Maximum number of namespaces that are searched concurrently.
 const CONCURRENCY: usize = 16;
+/// Maximum number of uninspected namespaces whose topics are listed for one caller. The bundles of the others all count.
+const LISTED_NAMESPACES_MAX: usize = 16;
+/// Number of a namespace's first records that are searched for topics of unowned bundles, before all topics are listed.
+const SAMPLED_RECORDS: usize = 128;
 
 type Bundle = (NamespaceName, BundleRange);
 
@@ -117,7 +121,11 @@ impl Unloaded {
         }
         let count = async move {
             let mut count = 0;
-            for (namespace, ranges) in pending {
+            for (number, (namespace, ranges)) in pending.into_iter().enumerate() {
+                if number >= LISTED_NAMESPACES_MAX {
+                    count += ranges.len();
+                    continue;
+                }
                 let mut topics = stored_topics(node, &namespace).await.ok()?;
                 topics.retain(|topic| node.topics.get(topic).is_none() && self.unused_ms(topic).is_none());
                 let hashes = Vec::from_iter(topics.iter().map(TopicName::bundle_hash));
@@ -171,19 +179,34 @@ pub(super) async fn unserved(
     owned: &HashSet<String>,
 ) -> Result<Vec<TopicName>, StoreError> {
     let bundles = cluster.boundaries().get(namespace).await?.bundles;
-    if bundles.all().all(|range| owned.contains(&format!("{namespace}/{range}"))) {
+    let mut unowned = BTreeSet::from_iter(bundles.all());
+    unowned.retain(|range| !owned.contains(&format!("{namespace}/{range}")));
+    if unowned.is_empty() {
         return Ok(Vec::new());
     }
-    let mut found: BTreeMap<BundleRange, TopicName> = BTreeMap::new();
-    let mut topics = node.store.scalable_topics(namespace).await?;
-    topics.extend(stored_topics(node, namespace).await?);
-    for topic in topics {
-        let range = bundles.of_hash(topic.bundle_hash());
-        if !owned.contains(&format!("{namespace}/{range}")) {
-            found.entry(range).or_insert(topic);
-        }
+    let mut found = sampled_topics(node, namespace).await?;
+    found.retain(|topic| unowned.remove(&bundles.of_hash(topic.bundle_hash())));
+    if !unowned.is_empty() {
+        let mut topics = node.store.scalable_topics(namespace).await?;
+        topics.extend(stored_topics(node, namespace).await?);
+        topics.retain(|topic| unowned.remove(&bundles.of_hash(topic.bundle_hash())));
+        found.extend(topics);
     }
-    Ok(found.into_values().collect())
+    found.sort_by_key(TopicName::bundle_hash);
+    Ok(found)
+}
+
+/// Returns the first few topics of a namespace, which usually include one from each of its bundles.
+async fn sampled_topics(node: &Node, namespace: &NamespaceName) -> Result<Vec<TopicName>, StoreError> {
+    let prefix = format!("{}/", layout::managed_ledgers(namespace));
+    let mut topics = Vec::new();
+    for (key, _) in node.metadata.scan(&prefix, None, SAMPLED_RECORDS).await? {
+        // A cursor's key has a further part.
+        let name = key[prefix.len()..].split('/').next().and_then(decode);
+        let topic = name.and_then(|name| TopicName::new(Domain::Persistent, namespace.clone(), &name).ok());
+        topics.extend(topic.filter(|topic| !is_heartbeat(topic)));
+    }
+    Ok(topics)
 }
 
 /// Lists the topics that have a managed ledger, except for the heartbeat topics, which belong to no bundle.

@@ -1,10 +1,12 @@
-//! Keeps the last known statistics of unloaded topics, up to a limit, and the time at which each needs
-//! maintenance.
+//! Keeps the last known statistics of unloaded topics, within their tenant's memory, and the time at which each needs
+//! maintenance. No operation holds the lock for more than a bounded number of topics.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
+use magnetar_broker_topic::accounts::{Account, Accounts, Charge, Purpose};
 use magnetar_broker_topic::{Gauges, TopicStats};
-use magnetar_common::topic_name::TopicName;
+use magnetar_common::topic_name::{NamespaceName, TopicName};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::coverage::Coverage;
@@ -30,9 +32,10 @@ impl Due {
     }
 }
 
-/// Maximum number of topics and subscriptions whose statistics are kept, which takes some tens of MB. Further
-/// topics are still maintained, but appear in the metrics only while they are loaded.
-const LINES_MAX: usize = 200_000;
+/// Number of topics that a pass over many of them visits each time that it holds the lock.
+const TOPICS_PER_LOCK: usize = 1_024;
+/// The estimated overhead of an allocation, in bytes.
+const ALLOCATION_BYTES: usize = 20;
 
 /// The statistics that the metrics report for an unloaded topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,10 +86,6 @@ impl Figures {
             ..Gauges::default()
         }
     }
-
-    fn lines(&self) -> usize {
-        1 + self.subscriptions.len()
-    }
 }
 
 /// The statistics and maintenance schedule of the topics that this broker owns but has not loaded.
@@ -98,8 +97,15 @@ pub struct Unloaded {
 
 #[derive(Default)]
 struct TrackedTopics {
-    topics: HashMap<TopicName, Topic>,
-    lines: usize,
+    /// No namespace in this map is empty.
+    namespaces: BTreeMap<NamespaceName, OfNamespace>,
+    /// The topics that will need maintenance, each with its [`Topic::due_ms`].
+    schedule: BTreeSet<(u64, TopicName)>,
+}
+
+struct OfNamespace {
+    topics: BTreeMap<TopicName, Box<Topic>>,
+    charge: Charge,
 }
 
 struct Topic {
@@ -111,84 +117,147 @@ struct Topic {
     is_damaged: bool,
 }
 
+impl Topic {
+    /// Estimates the memory of the topic's entries. The nodes of a tree may be half empty.
+    fn bytes(&self, name: &TopicName) -> usize {
+        let slot = 2 * size_of::<(TopicName, u64)>();
+        let slots = if self.due_ms.is_some() { 2 * slot } else { slot };
+        let mut bytes = slots + size_of::<Topic>() + name.as_str().len() + 3 * ALLOCATION_BYTES;
+        if let Some(figures) = &self.figures {
+            for subscription in &figures.subscriptions {
+                bytes += size_of::<SubscriptionFigures>() + subscription.name.len() + ALLOCATION_BYTES;
+            }
+        }
+        bytes
+    }
+}
+
 impl Unloaded {
     /// Returns when a topic was last used, in ms since the Unix epoch, or `None` if the topic is not tracked
     /// yet.
     pub(super) fn unused_ms(&self, topic: &TopicName) -> Option<u64> {
-        self.known().topics.get(topic).map(|topic| topic.unused_ms)
+        self.known().get(topic).map(|topic| topic.unused_ms)
     }
 
     /// Records a topic's statistics and its next maintenance time. Existing statistics are kept if `figures`
-    /// is `None`.
-    pub(super) fn note(&self, topic: TopicName, figures: Option<Figures>, due: Due, now_ms: u64) {
+    /// is `None`. While the tenant has no memory left, only the maintenance time is kept.
+    pub(super) fn note(
+        &self,
+        accounts: &Accounts,
+        topic: TopicName,
+        figures: Option<Figures>,
+        due: Due,
+        now_ms: u64,
+    ) {
+        let account = accounts.of_tenant(topic.namespace().tenant());
         let mut known = self.known();
         let before = known.remove(&topic);
         let unused_ms = before.as_ref().map_or(now_ms, |before| before.unused_ms);
         let is_damaged = figures.is_none() && before.as_ref().is_some_and(|before| before.is_damaged);
         let figures = figures
             .or(before.and_then(|before| before.figures))
-            .filter(|figures| known.lines + figures.lines() <= LINES_MAX);
+            .filter(|_| !account.is_exhausted(Purpose::UnloadedTopics));
         let due_ms = match due {
             Due::Never => None,
             Due::At(at) => Some(at),
             Due::Unknown => Some(now_ms),
         };
         if figures.is_some() || due_ms.is_some() {
-            known.lines += figures.as_ref().map_or(0, Figures::lines);
-            known.topics.insert(topic, Topic { figures, due_ms, unused_ms, is_damaged });
+            known.insert(&account, topic, Topic { figures, due_ms, unused_ms, is_damaged });
         }
     }
 
     /// Records that a topic has a record that cannot be decoded, and drops its statistics.
-    pub(super) fn note_damaged(&self, topic: TopicName, due_ms: u64, now_ms: u64) {
+    pub(super) fn note_damaged(&self, accounts: &Accounts, topic: TopicName, due_ms: u64, now_ms: u64) {
+        let account = accounts.of_tenant(topic.namespace().tenant());
+        let damaged = Topic { figures: None, due_ms: Some(due_ms), unused_ms: now_ms, is_damaged: true };
         let mut known = self.known();
         known.remove(&topic);
-        known.topics.insert(
-            topic,
-            Topic { figures: None, due_ms: Some(due_ms), unused_ms: now_ms, is_damaged: true },
-        );
+        known.insert(&account, topic, damaged);
     }
 
     /// Returns those of `topics` that have a record that cannot be decoded.
     pub(crate) fn damaged_among(&self, topics: &[TopicName]) -> Vec<TopicName> {
-        let known = self.known();
-        topics
-            .iter()
-            .filter(|name| known.topics.get(*name).is_some_and(|topic| topic.is_damaged))
-            .cloned()
-            .collect()
+        let is_damaged = |name: &&TopicName| self.known().get(name).is_some_and(|topic| topic.is_damaged);
+        topics.iter().filter(is_damaged).cloned().collect()
     }
 
     pub(super) fn forget(&self, topic: &TopicName) {
         self.known().remove(topic);
     }
 
-    /// Removes all topics for which `keep` returns false.
-    pub(super) fn retain(&self, keep: impl Fn(&TopicName) -> bool) {
-        let mut known = self.known();
-        known.topics.retain(|topic, _| keep(topic));
-        known.lines =
-            known.topics.values().filter_map(|topic| topic.figures.as_ref()).map(Figures::lines).sum();
+    /// Removes the namespace's topics for which `keep` returns false.
+    pub(super) fn retain(&self, namespace: &NamespaceName, keep: impl Fn(&TopicName) -> bool) {
+        let mut gone = Vec::new();
+        self.each_of(namespace, |topic, _| {
+            if !keep(topic) {
+                gone.push(topic.clone());
+            }
+        });
+        for topic in &gone {
+            self.forget(topic);
+        }
     }
 
-    /// Returns up to `most` topics whose maintenance is due.
+    /// Returns up to `most` topics whose maintenance is due, beginning with the one that has waited longest.
     pub(super) fn due(&self, now_ms: u64, most: usize) -> Vec<TopicName> {
         let known = self.known();
-        let due = known.topics.iter().filter(|(_, topic)| topic.due_ms.is_some_and(|at| at <= now_ms));
-        due.map(|(name, _)| name.clone()).take(most).collect()
+        let due = known.schedule.iter().take_while(|(at, _)| *at <= now_ms);
+        due.map(|(_, name)| name.clone()).take(most).collect()
+    }
+
+    /// Returns the namespaces that have tracked topics.
+    pub(super) fn namespaces(&self) -> Vec<NamespaceName> {
+        self.known().namespaces.keys().cloned().collect()
+    }
+
+    /// Returns the number of tracked topics.
+    pub(super) fn count(&self) -> usize {
+        self.known().namespaces.values().map(|of_namespace| of_namespace.topics.len()).sum()
+    }
+
+    /// Returns the number of tracked topics in a namespace.
+    pub(super) fn count_of(&self, namespace: &NamespaceName) -> usize {
+        self.known().namespaces.get(namespace).map_or(0, |of_namespace| of_namespace.topics.len())
     }
 
     /// Returns the statistics of every wanted unloaded topic that has any, in no particular order.
     pub fn figures(&self, is_wanted: impl Fn(&TopicName) -> bool) -> Vec<(TopicName, Figures)> {
-        let known = self.known();
-        let wanted = known.topics.iter().filter(|(name, _)| is_wanted(name));
-        wanted.filter_map(|(name, topic)| Some((name.clone(), topic.figures.clone()?))).collect()
+        let mut wanted = Vec::new();
+        self.each(|name, figures| {
+            if let Some(figures) = figures.filter(|_| is_wanted(name)) {
+                wanted.push((name.clone(), figures.clone()));
+            }
+        });
+        wanted
     }
 
-    /// Calls `visit` for every tracked topic, with its statistics if they are known.
+    /// Returns the statistics of an unloaded topic, if they are known.
+    pub fn figures_of(&self, topic: &TopicName) -> Option<Figures> {
+        self.known().get(topic)?.figures.clone()
+    }
+
+    /// Calls `visit` for every tracked topic, with its statistics if they are known. A topic that is added or removed in
+    /// the meantime may be missed, but none is visited twice.
     pub(crate) fn each(&self, mut visit: impl FnMut(&TopicName, Option<&Figures>)) {
-        for (name, topic) in &self.known().topics {
-            visit(name, topic.figures.as_ref());
+        for namespace in self.namespaces() {
+            self.each_of(&namespace, &mut visit);
+        }
+    }
+
+    fn each_of(&self, namespace: &NamespaceName, mut visit: impl FnMut(&TopicName, Option<&Figures>)) {
+        let mut from: Bound<TopicName> = Bound::Unbounded;
+        loop {
+            let known = self.known();
+            let Some(of_namespace) = known.namespaces.get(namespace) else { return };
+            let mut rest = of_namespace.topics.range::<TopicName, _>((from, Bound::Unbounded));
+            for (name, topic) in rest.by_ref().take(TOPICS_PER_LOCK) {
+                visit(name, topic.figures.as_ref());
+            }
+            let next = rest.next().map(|(name, _)| name.clone());
+            MutexGuard::unlock_fair(known);
+            let Some(next) = next else { return };
+            from = Bound::Included(next);
         }
     }
 
@@ -198,9 +267,33 @@ impl Unloaded {
 }
 
 impl TrackedTopics {
-    fn remove(&mut self, topic: &TopicName) -> Option<Topic> {
-        let topic = self.topics.remove(topic)?;
-        self.lines -= topic.figures.as_ref().map_or(0, Figures::lines);
+    fn get(&self, name: &TopicName) -> Option<&Topic> {
+        self.namespaces.get(name.namespace())?.topics.get(name).map(Box::as_ref)
+    }
+
+    /// Adds a topic that is not tracked, and charges it to its tenant's `account`.
+    fn insert(&mut self, account: &Account, name: TopicName, topic: Topic) {
+        if let Some(due_ms) = topic.due_ms {
+            self.schedule.insert((due_ms, name.clone()));
+        }
+        let of_namespace = self.namespaces.entry(name.namespace().clone()).or_insert_with(|| OfNamespace {
+            topics: BTreeMap::new(),
+            charge: account.charge(Purpose::UnloadedTopics, 0),
+        });
+        of_namespace.charge.add(topic.bytes(&name));
+        of_namespace.topics.insert(name, Box::new(topic));
+    }
+
+    fn remove(&mut self, name: &TopicName) -> Option<Topic> {
+        let of_namespace = self.namespaces.get_mut(name.namespace())?;
+        let topic = *of_namespace.topics.remove(name)?;
+        of_namespace.charge.subtract(topic.bytes(name));
+        if of_namespace.topics.is_empty() {
+            self.namespaces.remove(name.namespace());
+        }
+        if let Some(due_ms) = topic.due_ms {
+            self.schedule.remove(&(due_ms, name.clone()));
+        }
         Some(topic)
     }
 }

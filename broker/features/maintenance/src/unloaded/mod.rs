@@ -1,18 +1,22 @@
 //! Maintains the topics that this broker owns but has not loaded, so that expiry, retention, compaction and
 //! quotas apply to them and their backlogs appear in the metrics.
 //!
-//! An unloaded topic changes only through time and policies. Its records are therefore inspected only when
-//! this broker acquires its bundle, when it is unloaded, and when policies change. An inspection costs a
+//! An unloaded topic changes only through time, policies and readers. Its records are therefore inspected only when
+//! this broker acquires its bundle, when it is unloaded, and when its policies or readers change. An inspection costs a
 //! fraction of a metadata request, and yields the topic's statistics and the time at which maintenance is
 //! due. At that time the topic is visited: it is loaded, performs the maintenance, and is unloaded again
 //! unless a client has connected. All of this work alternates with pauses, so it uses only a fraction of one
-//! CPU however many topics there are.
+//! CPU however many topics there are. A round without such work makes no request and touches no topic.
 
 mod claims;
 mod coverage;
 mod figures;
 mod namespaces;
+mod own_records;
 mod records;
+#[cfg(test)]
+mod request_tests;
+mod scans;
 mod stored_topic;
 #[cfg(test)]
 mod tests;
@@ -30,20 +34,23 @@ use crate::deletion::Deletions;
 pub use figures::{Figures, Unloaded};
 use magnetar_broker_cluster::jobs::{Job, JobError, JobKind};
 use magnetar_broker_log::managed_ledger::MlError;
-use magnetar_broker_metadata::namespace::{StoreError, topic_record_key};
+use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_topic::policies::TopicPolicies;
 use magnetar_broker_topic::retention::TopicRecord;
 use magnetar_broker_topic::{AtRest, COMPACTION_JOB, READER_GRACE_PERIOD};
 use magnetar_common::layout;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use namespaces::Namespaces;
+use own_records::OwnPolicies;
 use records::Pages;
 pub use records::TopicRecords;
-use serde_json::{Map, Value};
+use serde_json::Map;
 use stored_topic::{RecordError, StoredTopic};
 
-/// Interval between maintenance rounds.
+/// Interval between maintenance rounds while no work is waiting.
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
+/// Time after which a round starts no further scan, or no further visit, so that each kind of work gets its turn.
+const TURN_TIME: Duration = Duration::from_secs(2);
 
 /// Interval between scans for topics whose task has failed. Usually their clients have reloaded them long
 /// before.
@@ -87,6 +94,8 @@ pub struct Maintenance {
     upkeep: Arc<Upkeep>,
     namespaces: Namespaces,
     swept_at: Duration,
+    /// Whether the last round ran out of time, so that the next one follows at once.
+    is_busy: bool,
 }
 
 impl Job for Maintenance {
@@ -96,20 +105,50 @@ impl Job for Maintenance {
     const STARTS_AT_ONCE: bool = true;
 
     fn interval(&mut self, _: &Node) -> Duration {
-        ROUND_INTERVAL
+        if self.is_busy { Duration::ZERO } else { ROUND_INTERVAL }
     }
 
     async fn round(&mut self, node: &Arc<Node>) -> Result<(), JobError> {
         let upkeep = &Arc::clone(&self.upkeep);
         node.failing_jobs.prune(|topic| node.ownership.is_held(topic));
         let listed = self.namespaces.follow(node, &upkeep.unloaded).await;
-        self.inspect_departed(upkeep).await;
-        // Each round scans only one namespace, so that newly unloaded topics and due maintenance do not wait
-        // for a full scan.
-        if let Some(namespace) = self.namespaces.next() {
+        let now = node.clock.now();
+        if now >= self.swept_at + SWEEP_INTERVAL {
+            self.swept_at = now;
+            node.topics.sweep();
+        }
+        Box::pin(scans::inspect_departed(upkeep)).await;
+        for (namespace, topics) in self.namespaces.take_changed_topics() {
+            // The scan of the whole namespace has a backoff, and is listed if it fails too.
+            if Box::pin(scans::inspect_changed(upkeep, &namespace, &topics)).await.is_err() {
+                self.namespaces.enqueue(namespace, node.clock.now());
+            }
+        }
+        let has_more_scans = Box::pin(self.scan_namespaces(upkeep)).await;
+        let has_more_visits = visit::visit_due(upkeep).await;
+        self.is_busy = has_more_scans || has_more_visits;
+        Ok(listed?)
+    }
+}
+
+impl Maintenance {
+    pub fn new(upkeep: Upkeep) -> Self {
+        Maintenance {
+            upkeep: Arc::new(upkeep),
+            namespaces: Namespaces::default(),
+            swept_at: Duration::ZERO,
+            is_busy: false,
+        }
+    }
+
+    /// Scans the queued namespaces for one turn. Returns whether the turn has run out of time.
+    async fn scan_namespaces(&mut self, upkeep: &Upkeep) -> bool {
+        let node = &upkeep.node;
+        let end = node.clock.now() + TURN_TIME;
+        while let Some(namespace) = self.namespaces.next() {
             let began = node.clock.now();
             let subject = format!("namespace {namespace}");
-            match inspect_namespace(upkeep, &namespace).await {
+            match scans::inspect_namespace(upkeep, &namespace).await {
                 Ok(()) => {
                     node.failing_jobs.succeeded(INSPECTION, &subject);
                     upkeep.unloaded.coverage.note_inspected(self.namespaces.held_of(&namespace));
@@ -119,62 +158,16 @@ impl Job for Maintenance {
                     let delay =
                         node.failing_jobs.failed(INSPECTION, &subject, now.saturating_sub(began), error);
                     self.namespaces.enqueue(namespace, now + delay);
+                    // The other namespaces wait for the next round, because the metadata store may be unavailable.
+                    return false;
                 }
             }
-        }
-        visit::visit_due(upkeep).await;
-        Ok(listed?)
-    }
-}
-
-impl Maintenance {
-    pub fn new(upkeep: Upkeep) -> Self {
-        Maintenance { upkeep: Arc::new(upkeep), namespaces: Namespaces::default(), swept_at: Duration::ZERO }
-    }
-
-    /// Inspects the topics that were unloaded or deleted since the last round.
-    async fn inspect_departed(&mut self, upkeep: &Upkeep) {
-        let now = upkeep.node.clock.now();
-        if now >= self.swept_at + SWEEP_INTERVAL {
-            self.swept_at = now;
-            upkeep.node.topics.sweep();
-        }
-        for topic in &upkeep.node.topics.take_departed() {
-            // The task yields because a standalone broker's store never blocks, and thousands of topics may
-            // have been unloaded together.
-            tokio::task::yield_now().await;
-            // The old entry is dropped, because the topic may have been in use until it was unloaded.
-            upkeep.unloaded.forget(topic);
-            inspect_topic(upkeep, topic, None).await;
-        }
-    }
-}
-
-/// Inspects every topic of a namespace that this broker owns and has not loaded.
-async fn inspect_namespace(upkeep: &Upkeep, namespace: &NamespaceName) -> Result<(), StoreError> {
-    let Some(shared) = upkeep.node.store.policies_in_force(namespace).await? else { return Ok(()) };
-    let Ok(Value::Object(shared)) = serde_json::to_value(shared) else { return Ok(()) };
-    let own = namespaces::own_policies(&upkeep.node, namespace).await?;
-    let topic_records = namespaces::topic_records(&upkeep.node, namespace).await?;
-    let no_record = TopicRecord::default();
-    let default = TopicPolicies::new(&shared, &Map::new());
-    for scheme in layout::STORED_SCHEMES {
-        let mut pages = Pages::new(Arc::clone(&upkeep.node.metadata), namespace.clone(), scheme);
-        loop {
-            let began = upkeep.node.clock.now();
-            let Some(topics) = pages.next().await? else { break };
-            for (topic, records) in topics {
-                if is_owned_and_unloaded(upkeep, &topic) {
-                    let own = own.get(&topic.whole()).map(|own| TopicPolicies::new(&shared, own));
-                    let policies = own.unwrap_or_else(|| default.clone()).of(&topic);
-                    let record = topic_records.get(&topic_record_key(&topic)).unwrap_or(&no_record);
-                    note(upkeep, &topic, &records, (&policies, record), None).await;
-                }
+            if node.clock.now() >= end {
+                return true;
             }
-            pause_after_work(upkeep, began).await;
         }
+        false
     }
-    Ok(())
 }
 
 /// The sums over the stored topics of a namespace.
@@ -195,17 +188,26 @@ pub(crate) async fn stored_bytes(
 ) -> Result<StoredSums, StoreError> {
     let mut sums = StoredSums::default();
     let default_copies = node.config.managed_ledgers().quorums.write;
+    let common = match node.store.common_policies(namespace).await {
+        Err(StoreError::Corrupt { .. }) => None,
+        common => Some(common?),
+    };
+    let own_policies = OwnPolicies::read(node, namespace, "").await?;
+    let default = common.as_ref().map(|common| common.with(&Map::new()));
     for scheme in layout::STORED_SCHEMES {
         let mut pages = Pages::new(Arc::clone(&node.metadata), namespace.clone(), scheme);
         while let Some(topics) = pages.next().await? {
             for (topic, records) in topics {
                 let Some(record) = &records.ledgers else { continue };
                 let name = topic.managed_ledger_name();
-                let (quorums, retention) = match node.policies.of(&topic).await {
-                    Ok(policies) => (policies.quorums, Some(policies.retention)),
-                    Err(StoreError::Corrupt { .. }) => (None, None),
-                    Err(error) => return Err(error),
+                // Damaged policies leave the copies and the retention unknown.
+                let policies = match own_policies.of(&topic) {
+                    Ok(None) => default.clone(),
+                    Ok(Some(own)) => common.as_ref().map(|common| common.with(&own)),
+                    Err(_) => None,
                 };
+                let quorums = policies.as_ref().and_then(|policies| policies.quorums);
+                let retention = policies.map(|policies| policies.retention);
                 let copies = quorums.map_or(default_copies, |quorums| quorums.write);
                 let (bytes, is_exact) =
                     match StoredTopic::read(&node.metadata, &name, record, &records.cursors).await {
@@ -251,7 +253,13 @@ async fn inspect_topic(upkeep: &Upkeep, topic: &TopicName, visited: Option<Visit
             let now_ms = upkeep.node.clock.unix_ms();
             let delay = upkeep.node.failing_jobs.failed(INSPECTION, topic.as_str(), Duration::ZERO, error);
             let figures = visited.map(|visited| visited.figures);
-            upkeep.unloaded.note(topic.clone(), figures, Due::At(later(now_ms, delay)), now_ms);
+            upkeep.unloaded.note(
+                &upkeep.node.accounts,
+                topic.clone(),
+                figures,
+                Due::At(later(now_ms, delay)),
+                now_ms,
+            );
         }
     }
 }
@@ -280,13 +288,19 @@ async fn note(
     {
         Err(error @ RecordError::Ledgers(MlError::Metadata(_))) => {
             let delay = failing.failed(INSPECTION, topic.as_str(), Duration::ZERO, error);
-            return upkeep.unloaded.note(topic.clone(), None, Due::At(later(now_ms, delay)), now_ms);
+            return upkeep.unloaded.note(
+                &upkeep.node.accounts,
+                topic.clone(),
+                None,
+                Due::At(later(now_ms, delay)),
+                now_ms,
+            );
         }
         Ok(stored) => stored,
         Err(error) => {
             let kind = INSPECTION.at_least(REVISIT_INTERVAL_LONG);
             let due_ms = later(now_ms, failing.failed(kind, topic.as_str(), Duration::ZERO, error));
-            return upkeep.unloaded.note_damaged(topic.clone(), due_ms, now_ms);
+            return upkeep.unloaded.note_damaged(&upkeep.node.accounts, topic.clone(), due_ms, now_ms);
         }
     };
     failing.succeeded(INSPECTION, topic.as_str());
@@ -322,6 +336,7 @@ async fn note(
     let due = due.earlier(retry.map(|wait| later(now_ms, wait.max(REVISIT_INTERVAL_MIN))));
     // If a client has loaded the topic in the meantime, the metrics use its live statistics instead.
     upkeep.unloaded.note(
+        &upkeep.node.accounts,
         topic.clone(),
         stored.figures().or(visited.map(|visited| visited.figures)),
         due,
@@ -367,7 +382,7 @@ fn later(now_ms: u64, by: Duration) -> u64 {
 
 /// Sleeps in proportion to the work done since `began`, to limit the load on the CPU, the metadata store and
 /// the bookies.
-async fn pause_after_work(upkeep: &Upkeep, began: Duration) {
-    let elapsed = upkeep.node.clock.now().saturating_sub(began);
-    upkeep.node.clock.sleep(elapsed * PAUSE_FACTOR).await;
+pub(crate) async fn pause_after_work(node: &Node, began: Duration) {
+    let elapsed = node.clock.now().saturating_sub(began);
+    node.clock.sleep(elapsed * PAUSE_FACTOR).await;
 }

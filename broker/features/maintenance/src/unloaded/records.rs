@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use magnetar_broker_log::cursor::StoredCursor;
 use magnetar_common::layout;
 use magnetar_common::metadata::{MetadataError, SharedMetadata, Value};
-use magnetar_common::topic_name::{NamespaceName, TopicName, decode};
+use magnetar_common::topic_name::{NamespaceName, TopicName, decode, encode};
 
 /// Number of records per read. Most records have about a hundred bytes, but a cursor's can have tens of KiB.
-const PAGE_SIZE: usize = 200;
+const PAGE_SIZE: usize = 256;
 
 /// The metadata records of one topic. Cursors that cannot be decoded are omitted, and are reported when the
 /// topic is loaded.
@@ -37,7 +37,10 @@ pub(super) struct Pages {
     metadata: SharedMetadata,
     namespace: NamespaceName,
     scheme: &'static str,
+    /// The parent key of the topics, with its '/'.
     prefix: String,
+    /// The start of all keys that are read.
+    range: String,
     last: Option<String>,
     /// The topics whose records may be incomplete, by encoded name. The key of `t-1` sorts between `t` and
     /// the cursors of `t`, so a topic's records are not contiguous.
@@ -47,8 +50,28 @@ pub(super) struct Pages {
 
 impl Pages {
     pub(super) fn new(metadata: SharedMetadata, namespace: NamespaceName, scheme: &'static str) -> Self {
+        Self::starting_with(metadata, namespace, scheme, "")
+    }
+
+    /// Creates a reader of the topics whose local names begin with `start`.
+    pub(super) fn starting_with(
+        metadata: SharedMetadata,
+        namespace: NamespaceName,
+        scheme: &'static str,
+        start: &str,
+    ) -> Self {
         let prefix = format!("{}/", layout::managed_ledgers_of(&namespace, scheme));
-        Pages { metadata, namespace, scheme, prefix, last: None, begun: BTreeMap::new(), is_over: false }
+        let range = format!("{prefix}{}", encode(start));
+        Pages {
+            metadata,
+            namespace,
+            scheme,
+            prefix,
+            range,
+            last: None,
+            begun: BTreeMap::new(),
+            is_over: false,
+        }
     }
 
     /// Reads the next page and returns the topics whose records are now complete. Returns `None` after the
@@ -57,8 +80,8 @@ impl Pages {
         if self.is_over {
             return Ok(None);
         }
-        let page = self.metadata.scan(&self.prefix, self.last.as_deref(), PAGE_SIZE).await?;
-        self.is_over = page.is_empty();
+        let page = self.metadata.scan(&self.range, self.last.as_deref(), PAGE_SIZE).await?;
+        self.is_over = page.len() < PAGE_SIZE;
         self.last = page.last().map(|(key, _)| key.clone());
         for (key, value) in page {
             let child = &key[self.prefix.len()..];
@@ -74,7 +97,7 @@ impl Pages {
         while let Some(first) = self.begun.first_entry() {
             // '0' is the character after '/', so all of the topic's cursor keys sort before this key.
             let end = format!("{}{}0", self.prefix, first.key());
-            if self.last.as_ref().is_some_and(|last| *last < end) {
+            if !self.is_over && self.last.as_ref().is_some_and(|last| *last < end) {
                 break;
             }
             let (name, records) = first.remove_entry();

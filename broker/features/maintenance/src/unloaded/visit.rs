@@ -9,13 +9,12 @@ use magnetar_broker_metadata::namespace::LoadError;
 use magnetar_common::topic_name::TopicName;
 
 use super::figures::Due;
-use super::{Figures, REVISIT_INTERVAL_MIN, Upkeep, VisitResult, inspect_topic, later, pause_after_work};
+use super::{
+    Figures, REVISIT_INTERVAL_MIN, TURN_TIME, Upkeep, VisitResult, inspect_topic, later, pause_after_work,
+};
 
 /// Maximum number of topics that are loaded for maintenance concurrently.
-const CONCURRENCY: usize = 4;
-
-/// Maximum number of topics that are loaded for maintenance in one round.
-const VISITS_PER_ROUND: usize = 32;
+const CONCURRENCY: usize = 16;
 
 /// Timeout for a topic's maintenance. After it, the topic stays loaded until it is unloaded as idle.
 const VISIT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -25,11 +24,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 const VISIT: JobKind = JobKind::new("maintenance-load", "load topics for maintenance", REVISIT_INTERVAL_MIN);
 
-/// Runs maintenance on up to `VISITS_PER_ROUND` topics that are due.
-pub(super) async fn visit_due(upkeep: &Upkeep) {
-    let due = upkeep.unloaded.due(upkeep.node.clock.unix_ms(), VISITS_PER_ROUND);
-    for some in due.chunks(CONCURRENCY) {
+/// Runs maintenance on the topics that are due, for one turn. Returns whether the turn has run out of time.
+pub(super) async fn visit_due(upkeep: &Upkeep) -> bool {
+    let end = upkeep.node.clock.now() + TURN_TIME;
+    loop {
+        let due = upkeep.unloaded.due(upkeep.node.clock.unix_ms(), CONCURRENCY);
+        if due.is_empty() {
+            return false;
+        }
         let began = upkeep.node.clock.now();
+        if began >= end {
+            return true;
+        }
         let visit = |topic| async move {
             match visit(upkeep, topic).await {
                 Ok(visited) => {
@@ -47,12 +53,18 @@ pub(super) async fn visit_due(upkeep: &Upkeep) {
                     let cost = upkeep.node.clock.now().saturating_sub(began);
                     let delay = upkeep.node.failing_jobs.failed(VISIT, topic.as_str(), cost, error);
                     let now_ms = upkeep.node.clock.unix_ms();
-                    upkeep.unloaded.note(topic.clone(), None, Due::At(later(now_ms, delay)), now_ms);
+                    upkeep.unloaded.note(
+                        &upkeep.node.accounts,
+                        topic.clone(),
+                        None,
+                        Due::At(later(now_ms, delay)),
+                        now_ms,
+                    );
                 }
             }
         };
-        stream::iter(some).for_each_concurrent(CONCURRENCY, visit).await;
-        pause_after_work(upkeep, began).await;
+        stream::iter(&due).for_each_concurrent(CONCURRENCY, visit).await;
+        pause_after_work(&upkeep.node, began).await;
     }
 }
 

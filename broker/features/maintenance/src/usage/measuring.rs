@@ -18,7 +18,7 @@ use super::records::{Gap, Measured, TALLIES, Tally, Writer, decode, place};
 use super::store::{delete_old, put_gap, read_month, update};
 use super::{Metering, WRITE_INTERVAL};
 use crate::storage_quotas::Storage;
-use crate::unloaded::stored_bytes;
+use crate::unloaded::{pause_after_work, stored_bytes};
 
 /// The route at which a broker lists its loaded topics, each with its bytes on the bookies.
 pub const LOADED_SIZES: Endpoint<(), Vec<(String, u64)>> = Endpoint::new(Route::LoadedSizes);
@@ -27,6 +27,8 @@ pub const LOADED_SIZES: Endpoint<(), Vec<(String, u64)>> = Endpoint::new(Route::
 const MEASURE_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// The pause after a measurement as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 20;
+/// Age at which a measurement asks the brokers for the sizes of their loaded topics again.
+const LOADED_SIZES_TTL: Duration = Duration::from_secs(10);
 
 pub struct MeasureUsage {
     metering: Arc<Metering>,
@@ -102,15 +104,20 @@ pub(super) async fn note_lost(metadata: &SharedMetadata, key: &str, now: Month) 
 }
 
 /// Returns the size of each namespace on the bookies and in object stores. A topic's record lacks its open ledger, so its
-/// owner supplies that size.
+/// owner supplies that size. The measurement pauses after each namespace, because a new leader starts one during a failover.
 async fn measure(node: &Node, storage: &Storage) -> Result<Vec<(NamespaceName, Measured)>, StoreError> {
-    let gathered = node.calls.gather(storage.quotas.loaded_sizes(), LOADED_SIZES.call(&())).await;
-    let loaded = BTreeMap::from_iter(gathered.items);
+    let mut loaded = loaded_sizes(node, storage).await;
+    let mut gathered_at = node.clock.now();
     let mut sizes = Vec::new();
     for namespace in node.store.all_namespaces().await? {
         if namespace.tenant() == SYSTEM_TENANT {
             continue;
         }
+        if node.clock.now() >= gathered_at + LOADED_SIZES_TTL {
+            loaded = loaded_sizes(node, storage).await;
+            gathered_at = node.clock.now();
+        }
+        let began = node.clock.now();
         let mut total = Measured::EMPTY;
         let outcome = stored_bytes(node, &namespace, |topic, bytes, is_exact| {
             total.add_from(match loaded.get(topic.as_str()) {
@@ -125,8 +132,14 @@ async fn measure(node: &Node, storage: &Storage) -> Result<Vec<(NamespaceName, M
             Err(_) => total.is_exact = false,
         }
         sizes.push((namespace, total));
+        pause_after_work(node, began).await;
     }
     Ok(sizes)
+}
+
+async fn loaded_sizes(node: &Node, storage: &Storage) -> BTreeMap<String, u64> {
+    let gathered = node.calls.gather(storage.quotas.loaded_sizes(), LOADED_SIZES.call(&())).await;
+    BTreeMap::from_iter(gathered.items)
 }
 
 /// Writes the sizes that have changed. A namespace that is missing from `sizes` has been deleted.

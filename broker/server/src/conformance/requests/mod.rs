@@ -36,11 +36,13 @@ pub(super) trait Requests: Driver {
     async fn send_without_permission(&mut self, kind: &Self::Type, topic: &str);
 }
 
-/// Describes acme's account and the loaded topics.
+/// Describes acme's account and the loaded topics. The broker charges an unloaded topic in the background, without a request.
 fn in_memory(site: &TestBroker) -> BTreeSet<String> {
     let service = site.broker.service();
     let loaded = service.topics.loaded().into_iter().map(|topic| format!("{} is loaded", topic.name()));
-    loaded.chain(holdings(&service.accounts.of_tenant("acme"))).collect()
+    let mut held = holdings(&service.accounts.of_tenant("acme"));
+    held.retain(|held| !held.ends_with("for unloaded_topics"));
+    loaded.chain(held).collect()
 }
 
 /// Describes all metadata keys, and the last entry and the subscriptions of each loaded topic.
