@@ -12,10 +12,19 @@ use super::areas::Area;
 use super::error::StoreError;
 use super::policies::{Policies, TenantInfo};
 use super::store::NamespaceStore;
+use super::{TOPIC_POLICIES, TOPIC_RECORDS};
+use crate::key_scan::KeyScan;
 
 /// Number of records that are read and deleted per transaction. It is small because a schema can take a
 /// megabyte.
 const PAGE_SIZE: usize = 32;
+
+/// The parent keys of the small records that every topic may have, and the number of those in one transaction.
+const SMALL_RECORDS: [&str; 3] = [TOPIC_POLICIES, TOPIC_RECORDS, layout::PARTITIONED_TOPICS];
+const SMALL_RECORDS_PAGE_SIZE: usize = 100;
+
+/// Maximum size of the keys that one transaction deletes. etcd receives each three times, and accepts 1.5 MiB.
+const KEY_BYTES_MAX: usize = 400 << 10;
 
 /// Says which names in the records of tenants and namespaces lose their access.
 pub trait RemovedRoles: Sync {
@@ -45,19 +54,33 @@ impl NamespaceStore {
     /// Deletes every record below `parent`.
     pub async fn remove_below(&self, parent: &str, fence: &Op) -> Result<(), StoreError> {
         let prefix = format!("{parent}/");
+        let is_small = SMALL_RECORDS.iter().any(|root| parent.starts_with(*root));
+        let page_size = if is_small { SMALL_RECORDS_PAGE_SIZE } else { PAGE_SIZE };
+        // The scan is repeated until it finds nothing, because a page may be too large for one transaction, or another
+        // broker may have removed a part of it.
         loop {
-            let page = self.records.metadata.scan(&prefix, None, PAGE_SIZE).await?;
+            let mut scan = KeyScan::new(self.records.metadata.clone(), &prefix, page_size);
+            let mut page = scan.next_page().await?;
             if page.is_empty() {
                 return Ok(());
             }
-            let deletions = page.into_iter().map(|(key, _)| Op::Delete { key, expect: Expect::Any });
-            // This bypasses the audit log, which would otherwise hold a copy of each record.
-            let outcome =
-                self.records.metadata.transact([fence.clone()].into_iter().chain(deletions).collect()).await;
-            if Area::of_key(parent).is_none() {
-                self.policy_changes().note();
+            while !page.is_empty() {
+                let mut ops = vec![fence.clone()];
+                let mut key_bytes = 0;
+                for (key, _) in page {
+                    key_bytes += key.len();
+                    if key_bytes <= KEY_BYTES_MAX || ops.len() == 1 {
+                        ops.push(Op::Delete { key, expect: Expect::Any });
+                    }
+                }
+                // This bypasses the audit log, which would otherwise hold a copy of each record.
+                let outcome = self.records.metadata.transact(ops).await;
+                if Area::of_key(parent).is_none() {
+                    self.policy_changes().note();
+                }
+                check_removed(parent, outcome.map(drop))?;
+                page = scan.next_page().await?;
             }
-            check_removed(parent, outcome.map(drop))?;
         }
     }
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use magnetar_broker_log::cursor::StoredCursor;
+use magnetar_broker_metadata::key_scan::KeyScan;
 use magnetar_common::layout;
 use magnetar_common::metadata::{MetadataError, SharedMetadata, Value};
 use magnetar_common::topic_name::{NamespaceName, TopicName, decode};
@@ -33,12 +34,11 @@ impl TopicRecords {
 }
 
 /// A paged reader of the records of a namespace's topics with one scheme.
-pub(super) struct Pages {
-    metadata: SharedMetadata,
+pub(crate) struct Pages {
+    scan: KeyScan,
     namespace: NamespaceName,
     scheme: &'static str,
     prefix: String,
-    last: Option<String>,
     /// The topics whose records may be incomplete, by encoded name. The key of `t-1` sorts between `t` and
     /// the cursors of `t`, so a topic's records are not contiguous.
     begun: BTreeMap<String, TopicRecords>,
@@ -46,20 +46,21 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    pub(super) fn new(metadata: SharedMetadata, namespace: NamespaceName, scheme: &'static str) -> Self {
+    pub(crate) fn new(metadata: SharedMetadata, namespace: NamespaceName, scheme: &'static str) -> Self {
         let prefix = format!("{}/", layout::managed_ledgers_of(&namespace, scheme));
-        Pages { metadata, namespace, scheme, prefix, last: None, begun: BTreeMap::new(), is_over: false }
+        let scan = KeyScan::new(metadata, &prefix, PAGE_SIZE);
+        Pages { scan, namespace, scheme, prefix, begun: BTreeMap::new(), is_over: false }
     }
 
     /// Reads the next page and returns the topics whose records are now complete. Returns `None` after the
     /// last page.
-    pub(super) async fn next(&mut self) -> Result<Option<Vec<(TopicName, TopicRecords)>>, MetadataError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<(TopicName, TopicRecords)>>, MetadataError> {
         if self.is_over {
             return Ok(None);
         }
-        let page = self.metadata.scan(&self.prefix, self.last.as_deref(), PAGE_SIZE).await?;
+        let page = self.scan.next_page().await?;
         self.is_over = page.is_empty();
-        self.last = page.last().map(|(key, _)| key.clone());
+        let last = page.last().map(|(key, _)| key[self.prefix.len()..].to_owned());
         for (key, value) in page {
             let child = &key[self.prefix.len()..];
             let (topic, cursor) =
@@ -70,14 +71,12 @@ impl Pages {
                 Some(cursor) => records.cursors.extend(StoredCursor::new(cursor, value).ok()),
             }
         }
+        // '0' is the character after '/', so all of a topic's cursor keys sort before its name with that suffix.
+        let is_complete = |name: &String, _: &mut TopicRecords| {
+            last.as_ref().is_none_or(|last| *last >= format!("{name}0"))
+        };
         let mut complete = Vec::new();
-        while let Some(first) = self.begun.first_entry() {
-            // '0' is the character after '/', so all of the topic's cursor keys sort before this key.
-            let end = format!("{}{}0", self.prefix, first.key());
-            if self.last.as_ref().is_some_and(|last| *last < end) {
-                break;
-            }
-            let (name, records) = first.remove_entry();
+        for (name, records) in self.begun.extract_if(.., is_complete) {
             let topic = decode(&name)
                 .and_then(|local| TopicName::of_scheme(self.scheme, self.namespace.clone(), &local).ok());
             complete.extend(topic.map(|topic| (topic, records)));
