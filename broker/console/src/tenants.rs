@@ -3,6 +3,7 @@
 use axum::http::StatusCode;
 use magnetar_broker_admin::survey::Row;
 use magnetar_broker_admin::tenancy::storage_quotas::{AccountUsage, State};
+use magnetar_broker_maintenance::deletion::DeletionStatus;
 use magnetar_broker_metadata::namespace::TenantInfo;
 use magnetar_common::text::{count, size};
 use magnetar_common::topic_name::check_part;
@@ -116,6 +117,8 @@ pub(super) async fn show(visit: PageRequest) -> Content {
     let clusters: Vec<String> = visit.get("/admin/v2/clusters").await?;
     let namespaces_path = format!("/admin/v2/namespaces/{}", in_path(name));
     let namespaces: Vec<String> = visit.get(&namespaces_path).await?;
+    let deletion: DeletionStatus = visit.get(&format!("{path}/deletion")).await?;
+    let being_deleted = |is_shown: bool| html! { @if is_shown { " " span.chip.muted { "being deleted" } } };
     let create = Action::new(
         "Create a namespace",
         "PUT",
@@ -136,13 +139,13 @@ pub(super) async fn show(visit: PageRequest) -> Content {
     let rows = html! {
         @for namespace in namespaces.iter().take(NAMESPACES_MAX) {
             tr {
-                th scope="row" { a href=(visit.link("topics", &[("in", namespace)])) { (namespace) } }
+                th scope="row" { a href=(visit.link("topics", &[("in", namespace)])) { (namespace) } (being_deleted(deletion.namespaces_being_deleted.contains(namespace))) }
                 td { a href=(visit.link("settings", &[("namespace", namespace)])) { "Settings" } }
             }
         }
     };
     Ok(html! {
-        h1 { small { "Tenant " } (name) }
+        h1 { small { "Tenant " } (name) (being_deleted(deletion.is_being_deleted)) }
         p.facts { span { "Administrators" (names(&info.admin_roles)) } span { "Allowed clusters" (names(&info.allowed_clusters)) } }
         div.actions {
             (create.folded("Create", text("Name", "name", "orders")))

@@ -11,6 +11,7 @@ use magnetar_broker_cluster::groups::{GROUP_USAGE, Groups, PURGE_GROUPS};
 use magnetar_broker_cluster::node::indexing;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::{clients, transactions};
+use magnetar_broker_maintenance::deletion::{CLOSE_NAMESPACE, DELETION_PROGRESS};
 use magnetar_broker_maintenance::inventory::group_lag;
 use magnetar_broker_maintenance::readers::groups;
 use magnetar_broker_maintenance::storage_quotas;
@@ -18,7 +19,7 @@ use magnetar_broker_maintenance::usage::LOADED_SIZES;
 use magnetar_broker_metadata::access::Refusal;
 use magnetar_broker_scalable as controller;
 use magnetar_broker_topic::ConsumerUsage;
-use magnetar_common::topic_name::TopicName;
+use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -50,6 +51,10 @@ pub(crate) fn routes() -> Routes {
         .serve(controller::REQUEST, async |service: Broker, (topic, request)| {
             Ok(controller::serve(&service, &topic.parse::<TopicName>()?.scalable(), request).await?)
         })
+        .serve(CLOSE_NAMESPACE, close_namespace)
+        .serve(DELETION_PROGRESS, async |service: Broker, subject: String| {
+            Ok(service.deletions.own_progress(&subject))
+        })
         .serve(group_lag::REPORT, async |service: Broker, report| {
             group_lag::receive(&service.inventory, report);
             Ok(())
@@ -72,6 +77,11 @@ pub(crate) fn routes() -> Routes {
         .serve(transactions::PEER, async |service: Broker, request| {
             Ok(transactions::serve_peer(&service.transactions, request).await)
         })
+}
+
+async fn close_namespace(service: Broker, name: String) -> AdminResult<()> {
+    let namespace: NamespaceName = name.parse()?;
+    Ok(service.deletions.close_here(&namespace).await?)
 }
 
 fn kafka(service: &BrokerService) -> AdminResult<&dyn Groups> {

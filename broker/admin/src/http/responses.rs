@@ -5,10 +5,11 @@ use std::marker::PhantomData;
 
 use axum::Json;
 use axum::body::Body;
-use axum::http::header;
+use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, NoContent, Response};
 use bytes::Bytes;
 use magnetar_broker_cluster::calls::Gathered;
+use magnetar_broker_maintenance::deletion::Deletion;
 use serde::Serialize;
 
 /// JSON that has the form of `T`, but was assembled from parts or encoded earlier. The compiler cannot check that, so
@@ -39,6 +40,18 @@ impl<T: IntoResponse> IntoResponse for OrNoContent<T> {
         match self.0 {
             Some(value) => value.into_response(),
             None => NoContent.into_response(),
+        }
+    }
+}
+
+/// Status 204 for a deletion that has finished, and 202 for one that continues in the background.
+pub(crate) struct DeletedOrAccepted(pub(crate) Deletion);
+
+impl IntoResponse for DeletedOrAccepted {
+    fn into_response(self) -> Response {
+        match self.0 {
+            Deletion::Finished => NoContent.into_response(),
+            Deletion::InBackground => StatusCode::ACCEPTED.into_response(),
         }
     }
 }

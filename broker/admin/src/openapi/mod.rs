@@ -169,6 +169,9 @@ fn operation(path: &str, known: &Operation, signature: Signature, generator: &mu
     if response.is_optional {
         operation["responses"]["204"] = json!({ "description": "The value is not set." });
     }
+    if response.may_continue {
+        operation["responses"]["202"] = json!({ "description": "The work continues in the background." });
+    }
     match response.content {
         Some(body) => {
             operation["responses"]["200"] =

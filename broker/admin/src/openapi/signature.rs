@@ -12,7 +12,9 @@ use magnetar_broker_core::service::BrokerService;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 
 use crate::http::extract::{JsonBody, OptionalBody, TextBody};
-use crate::http::responses::{Collected, JsonLines, JsonOf, MetricsText, OrNoContent, Payload, Served};
+use crate::http::responses::{
+    Collected, DeletedOrAccepted, JsonLines, JsonOf, MetricsText, OrNoContent, Payload, Served,
+};
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain";
@@ -27,6 +29,8 @@ pub(crate) struct Content {
 pub(crate) struct BodyForm {
     pub(super) content: Option<Content>,
     pub(super) is_optional: bool,
+    /// Whether the work may continue after a response with status 202.
+    pub(super) may_continue: bool,
 }
 
 /// The functions that describe the request and the response of one handler.
@@ -39,12 +43,12 @@ pub(crate) struct Signature {
 impl BodyForm {
     fn json<T: JsonSchema>(generator: &mut SchemaGenerator) -> BodyForm {
         let content = Content { media_type: JSON, schema: generator.subschema_for::<T>() };
-        BodyForm { content: Some(content), is_optional: false }
+        BodyForm { content: Some(content), ..BodyForm::default() }
     }
 
     fn raw(media_type: &'static str) -> BodyForm {
         let content = Content { media_type, schema: json_schema!({ "type": "string" }) };
-        BodyForm { content: Some(content), is_optional: false }
+        BodyForm { content: Some(content), ..BodyForm::default() }
     }
 
     fn optional(self) -> BodyForm {
@@ -140,6 +144,7 @@ macro_rules! fixed_outcomes {
 
 fixed_outcomes! {
     NoContent => BodyForm::default(),
+    DeletedOrAccepted => BodyForm { may_continue: true, ..BodyForm::default() },
 
     String => BodyForm::raw(TEXT),
     &'static str => BodyForm::raw(TEXT),

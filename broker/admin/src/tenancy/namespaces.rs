@@ -3,6 +3,7 @@
 use axum::response::NoContent;
 use axum::{Extension, Json};
 use magnetar_broker_cluster::node::Node;
+use magnetar_broker_maintenance::deletion::DeletionStatus;
 use magnetar_broker_metadata::access::{Caller, Permission};
 use magnetar_broker_metadata::namespace::{Policies, Target};
 use magnetar_broker_topic::policies::{GRANTS, RESOURCE_GROUP, SUBSCRIPTION_GRANTS, restricted_to};
@@ -13,6 +14,7 @@ use serde_json::{Map, Value};
 
 use crate::http::error::{AdminError, AdminResult};
 use crate::http::extract::{InPath, Namespace, OptionalBody, Params};
+use crate::http::responses::DeletedOrAccepted;
 use crate::http::routes::Requirement::TenantAdmin;
 use crate::http::routes::get;
 use crate::http::targets;
@@ -20,17 +22,20 @@ use crate::tenancy::policies::check_initial;
 use crate::{Routes, Service, plan};
 
 pub(crate) fn routes() -> Routes {
-    Routes::new().route("/namespaces/{tenant}", get(TenantAdmin, list)).route(
-        "/namespaces/{tenant}/{namespace}",
-        get(TenantAdmin, read)
-            .put(TenantAdmin, create)
-            .planned(plan_creation)
-            .post(TenantAdmin, create)
-            .planned(plan_creation)
-            .delete(TenantAdmin, remove)
-            .planned(plan::deletions::delete_namespace)
-            .query(&["force"]),
-    )
+    Routes::new()
+        .route("/namespaces/{tenant}", get(TenantAdmin, list))
+        .route(
+            "/namespaces/{tenant}/{namespace}",
+            get(TenantAdmin, read)
+                .put(TenantAdmin, create)
+                .planned(plan_creation)
+                .post(TenantAdmin, create)
+                .planned(plan_creation)
+                .delete(TenantAdmin, remove)
+                .planned(plan::deletions::delete_namespace)
+                .query(&["force"]),
+        )
+        .route("/namespaces/{tenant}/{namespace}/deletion", get(TenantAdmin, deletion))
 }
 
 async fn list(service: Service, InPath(tenant): InPath<String>) -> AdminResult<Json<Vec<String>>> {
@@ -78,15 +83,22 @@ async fn remove(
     Extension(caller): Extension<Caller>,
     Namespace(name): Namespace,
     params: Params,
-) -> AdminResult<NoContent> {
+) -> AdminResult<DeletedOrAccepted> {
     let is_forced = params.flag("force");
     if !is_forced {
         service.access.check_has_no_users(&name).await?;
     }
     let target = Target::Namespace(name);
     service.access.check_may_delete(&caller, &target).await?;
-    service.deletions.delete(&target, is_forced).await?;
-    Ok(NoContent)
+    Ok(DeletedOrAccepted(service.deletions.delete_or_begin(&target, is_forced).await?))
+}
+
+async fn deletion(service: Service, Namespace(name): Namespace) -> AdminResult<Json<DeletionStatus>> {
+    let status = service.deletions.status(&Target::Namespace(name.clone())).await?;
+    if !status.is_being_deleted {
+        targets::policies(&service, &name).await?;
+    }
+    Ok(Json(status))
 }
 
 /// Builds the policies of a new namespace from the request body. Tools often send an empty body, `null` for

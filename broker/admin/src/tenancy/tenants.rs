@@ -2,26 +2,31 @@
 
 use axum::response::NoContent;
 use axum::{Extension, Json};
+use magnetar_broker_maintenance::deletion::DeletionStatus;
 use magnetar_broker_metadata::access::Caller;
 use magnetar_broker_metadata::namespace::{StoreError, Target, TenantInfo};
 
 use crate::http::error::{AdminError, AdminResult};
 use crate::http::extract::{InPath, JsonBody, OptionalBody, Params};
+use crate::http::responses::DeletedOrAccepted;
 use crate::http::routes::Requirement::{Superuser, TenantAdmin};
 use crate::http::routes::get;
 use crate::plan;
 use crate::{Routes, Service};
 
 pub(crate) fn routes() -> Routes {
-    Routes::new().route("/tenants", get(Superuser, list)).route(
-        "/tenants/{tenant}",
-        get(TenantAdmin, read)
-            .put(Superuser, create)
-            .post(Superuser, update)
-            .delete(Superuser, remove)
-            .planned(plan::deletions::delete_tenant)
-            .query(&["force"]),
-    )
+    Routes::new()
+        .route("/tenants", get(Superuser, list))
+        .route(
+            "/tenants/{tenant}",
+            get(TenantAdmin, read)
+                .put(Superuser, create)
+                .post(Superuser, update)
+                .delete(Superuser, remove)
+                .planned(plan::deletions::delete_tenant)
+                .query(&["force"]),
+        )
+        .route("/tenants/{tenant}/deletion", get(TenantAdmin, deletion))
 }
 
 async fn list(service: Service) -> AdminResult<Json<Vec<String>>> {
@@ -59,9 +64,16 @@ async fn remove(
     Extension(caller): Extension<Caller>,
     InPath(name): InPath<String>,
     params: Params,
-) -> AdminResult<NoContent> {
+) -> AdminResult<DeletedOrAccepted> {
     let target = Target::Tenant(name);
     service.access.check_may_delete(&caller, &target).await?;
-    service.deletions.delete(&target, params.flag("force")).await?;
-    Ok(NoContent)
+    Ok(DeletedOrAccepted(service.deletions.delete_or_begin(&target, params.flag("force")).await?))
+}
+
+async fn deletion(service: Service, InPath(name): InPath<String>) -> AdminResult<Json<DeletionStatus>> {
+    let status = service.deletions.status(&Target::Tenant(name.clone())).await?;
+    if !status.is_being_deleted && service.store.tenant(&name).await?.is_none() {
+        return Err(AdminError::not_found(format!("tenant {name}")));
+    }
+    Ok(Json(status))
 }

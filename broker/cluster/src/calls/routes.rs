@@ -31,8 +31,10 @@ pub const MIRRORS_PATH: &str = "/admin/v2/mirrors/";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
     BackupStep,
+    CloseNamespace,
     Connections,
     ControllerRequest,
+    DeletionProgress,
     FailingStores,
     Fitness,
     GroupOffsets,
@@ -54,8 +56,10 @@ impl Route {
     pub const fn path(self) -> &'static str {
         match self {
             Route::BackupStep => "/admin/v2/backups/step",
+            Route::CloseNamespace => "/admin/v2/broker-stats/close-namespace",
             Route::Connections => "/admin/v2/broker-stats/connections",
             Route::ControllerRequest => "/admin/v2/scalable/requests",
+            Route::DeletionProgress => "/admin/v2/broker-stats/deletion-progress",
             Route::FailingStores => "/admin/v2/broker-stats/failing-stores",
             Route::Fitness => "/admin/v2/broker-stats/fitness",
             Route::GroupOffsets => "/admin/v2/broker-stats/group-offsets",

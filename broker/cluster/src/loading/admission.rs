@@ -44,7 +44,9 @@ impl Intent {
 
 /// Returns the conditions for loading a topic that is known to exist.
 pub(super) fn existing(topic: &TopicName) -> Conditions {
-    Conditions { to_open: vec![Target::Topic(topic.clone()).is_unmarked()], to_create: None }
+    // The deletion of a namespace closes the loaded topics, and then relies on the others staying closed.
+    let targets = [Target::Topic(topic.clone()), Target::Namespace(topic.namespace().clone())];
+    Conditions { to_open: targets.iter().map(Target::is_unmarked).collect(), to_create: None }
 }
 
 impl TopicRegistry {

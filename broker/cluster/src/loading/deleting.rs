@@ -46,6 +46,14 @@ impl TopicRegistry {
         Ok(left.await)
     }
 
+    /// Drops the size and the failing jobs of a topic that is deleted without being loaded.
+    pub fn note_deleted(&self, topic: &TopicName) {
+        if let Some(env) = self.loader.environment() {
+            env.storage_quotas.note_deleted(topic);
+            env.managed_ledgers.failing_jobs.forget_subject(topic.as_str());
+        }
+    }
+
     /// Starts a deletion: waits for other deletions of the topic, blocks new loads, and loads the topic if it
     /// is stored. The checks for ordinary use do not apply, because a partition must be deleted even if no
     /// record counts it.

@@ -332,7 +332,7 @@ pub async fn delete_unloaded(
         compaction::delete_unloaded(&env, &name, ml.ledgers(), cursors.remove(at), &conditions).await?;
     }
     delete_log(&env, ml, cursors).await?;
-    env.storage_quotas.meter(&name).note_change();
+    env.storage_quotas.note_deleted(&name);
     Ok(())
 }
 

@@ -331,6 +331,11 @@ impl StorageQuotas {
             .collect()
     }
 
+    /// Reports the size 0 for a topic that was deleted without being loaded.
+    pub fn note_deleted(self: &Arc<Self>, topic: &TopicName) {
+        self.meter(topic).note_change();
+    }
+
     /// Returns the meter of a stored topic, whose size is 0 until it is set.
     pub(crate) fn meter(self: &Arc<Self>, topic: &TopicName) -> StorageMeter {
         let namespace = topic.namespace();

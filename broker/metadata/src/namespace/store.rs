@@ -318,11 +318,20 @@ impl NamespaceStore {
     pub async fn stored_topics(&self, namespace: &NamespaceName) -> Result<Vec<TopicName>, StoreError> {
         let mut stored = Vec::new();
         for scheme in layout::STORED_SCHEMES {
-            let keys = self.records.names(&layout::managed_ledgers_of(namespace, scheme)).await?;
-            let parse = |key: &String| TopicName::of_scheme(scheme, namespace.clone(), &decode(key)?).ok();
-            stored.extend(keys.iter().filter_map(parse));
+            stored.extend(self.stored_of_scheme(namespace, scheme).await?);
         }
         Ok(stored)
+    }
+
+    /// Returns the namespace's topics that have a managed ledger and one of the [`layout::STORED_SCHEMES`].
+    pub async fn stored_of_scheme(
+        &self,
+        namespace: &NamespaceName,
+        scheme: &str,
+    ) -> Result<Vec<TopicName>, StoreError> {
+        let keys = self.records.names(&layout::managed_ledgers_of(namespace, scheme)).await?;
+        let parse = |key: &String| TopicName::of_scheme(scheme, namespace.clone(), &decode(key)?).ok();
+        Ok(keys.iter().filter_map(parse).collect())
     }
 
     /// Returns whether the topic has a managed ledger. A partition has one only after its first use.

@@ -20,7 +20,7 @@ pub const REQUESTS_AT_A_TIME: usize = 8;
 /// Maximum number of redirects to follow. More would mean that the brokers disagree about the owner.
 const REDIRECTS_MAX: usize = 10;
 
-/// Timeout for one HTTP request. It allows for the slowest operation, the deletion of a large namespace.
+/// Timeout for one HTTP request. It allows for the slowest operation, the deletion of a namespace.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Timeout for a read that was redirected to a topic's owner, which may be paused. A live owner answers sooner, even if
@@ -176,7 +176,7 @@ impl Rest {
     }
 
     /// Sends a request and returns the body of a successful response. Blocks for at most two minutes per
-    /// redirect hop.
+    /// redirect hop, and then for as long as a deletion continues in the background.
     pub fn send(&self, call: &Call) -> Result<String> {
         Ok(self.exchange(call)?.text)
     }
@@ -184,6 +184,10 @@ impl Rest {
     /// Works like [`Self::send`], and also returns whether the answer is partial.
     pub(super) fn exchange(&self, call: &Call) -> Result<Reply> {
         let response = self.open(call, Some(TIMEOUT))?;
+        if call.method == Method::Delete && response.status().as_u16() == 202 {
+            super::deletion::follow(self, call)?;
+            return Ok(Reply { text: String::new(), is_partial: false });
+        }
         let is_partial = response.headers().contains_key(PARTIAL);
         Ok(Reply { text: read(response.into_body())?, is_partial })
     }

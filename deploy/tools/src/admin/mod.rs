@@ -6,6 +6,7 @@
 
 mod call;
 mod convert;
+mod deletion;
 mod gathered;
 mod lookups;
 mod members;

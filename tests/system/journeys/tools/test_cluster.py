@@ -1,8 +1,10 @@
 """Two brokers, three bookies and etcd; everything is asked of one broker."""
 
+import base64
 import json
 import signal
 import unittest
+import urllib.request
 
 import confluent_kafka as rdkafka
 import pulsar
@@ -223,6 +225,24 @@ class Cluster(unittest.TestCase):
             on.admin(f"namespaces delete public/{name} --force")
             on.admin(f"namespaces create public/{name}")
             self.assertEqual(on.admin(f"topics list public/{name}"), [])
+
+    def test_the_command_follows_the_deletion_of_a_large_namespace(self):
+        on = self.on
+        on.admin("namespaces create public/large")
+        self.spread("public/large/t")
+        on.send("public/large/t", ["old"] * PARTITIONS)
+        self.assertFalse(on.admin("namespaces deletion-status public/large")["isBeingDeleted"])
+        # An empty record is a topic without ledgers.
+        for first in range(0, 5_100, 100):
+            keys = [f"/managed-ledgers/public/large/persistent/empty-{number}" for number in range(first, first + 100)]
+            puts = [{"requestPut": {"key": base64.b64encode(key.encode()).decode()}} for key in keys]
+            urllib.request.urlopen(f"{on.etcd_url}/v3/kv/txn", json.dumps({"success": puts}).encode()).close()
+        deletion = on.attempt("admin namespaces delete public/large --force --yes")
+        self.assertEqual(deletion.returncode, 0, deletion)
+        self.assertIn("continues in the background", deletion.stderr)
+        self.assertIn("HTTP 404", on.attempt("admin namespaces deletion-status public/large").stderr)
+        on.admin("namespaces create public/large")
+        self.assertEqual(on.admin("topics list public/large"), [])
 
     def test_a_missing_bookie_and_a_silent_broker_are_named(self):
         self.on.admin("topics create-subscription t -s s")

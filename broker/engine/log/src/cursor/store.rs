@@ -89,6 +89,20 @@ impl StoredCursor {
         Head::decode(&self.head.bytes).map(|head| head.properties).unwrap_or_default()
     }
 
+    /// Returns the cursor's own ledgers, or `None` if its record is corrupt.
+    pub(crate) fn ledgers(&self) -> Option<Vec<LedgerId>> {
+        let head = Head::decode(&self.head.bytes).ok()?;
+        Some(head.ledger.into_iter().chain(head.next_ledger).collect())
+    }
+
+    /// Returns the operation that deletes the cursor's record, unless it has changed since it was listed.
+    pub(crate) fn deletion(&self, managed_ledger: &str) -> Op {
+        Op::Delete {
+            key: layout::cursor(managed_ledger, &self.name),
+            expect: Expect::Version(self.head.version),
+        }
+    }
+
     /// Returns the cursor's state without taking the cursor over, or `None` if the state is stored in a
     /// cursor ledger.
     pub fn state(&self, ledgers: &LedgerList) -> Result<Option<Cursor>, CursorError> {

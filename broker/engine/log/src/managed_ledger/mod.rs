@@ -7,6 +7,7 @@
 
 mod append_queue;
 mod backlog;
+mod batch_deletion;
 mod capture;
 mod changes;
 mod checked_put;
@@ -52,6 +53,7 @@ pub mod test_store;
 #[cfg(test)]
 mod tests;
 
+pub use batch_deletion::BatchDeletion;
 pub use capture::Capture;
 pub use changes::LogChanges;
 pub(crate) use checked_put::CheckedPut;

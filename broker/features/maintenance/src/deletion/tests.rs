@@ -1,7 +1,7 @@
 //! Tests deletion with real topics and in-process bookies, and with a broker that stalls at each of its
 //! metadata writes in turn.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -11,6 +11,7 @@ use magnetar_broker_cluster::jobs::Job;
 use magnetar_broker_cluster::loading::Loader;
 use magnetar_broker_cluster::lookup::Owner;
 use magnetar_broker_cluster::node::Node;
+use magnetar_broker_log::managed_ledger::empty_log_writes;
 use magnetar_broker_message::schemas::Strategy;
 use magnetar_broker_metadata::config::BrokerConfig;
 use magnetar_broker_metadata::namespace::{
@@ -19,17 +20,18 @@ use magnetar_broker_metadata::namespace::{
 };
 use magnetar_broker_topic::policies::GRANTS;
 use magnetar_broker_topic::testing::{Peer, World};
-use magnetar_broker_topic::{CompactionState, StartPosition, TopicError};
+use magnetar_broker_topic::{CompactionState, Handle, StartPosition, TopicError};
 use magnetar_common::layout;
 use magnetar_common::metadata::intercepting::{Interceptor, StoreFuture};
-use magnetar_common::metadata::{MetadataStore, Op, SharedMetadata, Version};
+use magnetar_common::metadata::{Expect, MetadataStore, Op, SharedMetadata, Version};
 use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto_pulsar::api;
 use serde_json::json;
 
+use super::progress::AWAITED_TOPICS_MAX;
 use super::resume::{SeenMarks, round};
-use super::{Deletions, Dependents};
+use super::{Deletion, DeletionProgress, Deletions, Dependents};
 
 /// A store that lets some transactions pass and blocks all later ones until `resume` is signalled. To other
 /// brokers this looks like a crash, and afterwards like a process that wakes up from a long pause.
@@ -151,15 +153,30 @@ async fn fill(broker: &Deletions, topic: &TopicName, partitions: u32) {
     }
     set_policy_and_schema(broker, topic).await;
     for log in logs(topic, partitions) {
-        let handle = broker.node.topics.get_or_load(&log, true).await.unwrap();
-        handle.create_subscription("s", StartPosition::Latest, Default::default()).await.unwrap();
-        Peer::producing(&handle).await.send_all(["m"]).await;
+        let handle = load_with_backlog(broker, &log).await;
         handle.compact().await.unwrap();
         while handle.compaction_status().await.unwrap().status == CompactionState::Running {
             tokio::task::yield_now().await;
         }
         broker.node.topics.unload(&log).await.unwrap();
     }
+}
+
+/// Stores empty topics with one subscription each, without loading them.
+async fn store_empty(broker: &Deletions, namespace: &NamespaceName, count: u64) {
+    let cursors = BTreeMap::from([("s".to_owned(), BTreeMap::new())]);
+    for number in 0..count {
+        let log = name(&format!("{namespace}/empty-{number}")).managed_ledger_name();
+        broker.node.metadata.transact(empty_log_writes(&log, 1, &cursors, false, 0)).await.unwrap();
+    }
+}
+
+/// Creates a topic with one message that a subscription waits for, and leaves it loaded.
+async fn load_with_backlog(broker: &Deletions, topic: &TopicName) -> Handle {
+    let handle = broker.node.topics.get_or_load(topic, true).await.unwrap();
+    handle.create_subscription("s", StartPosition::Latest, Default::default()).await.unwrap();
+    Peer::producing(&handle).await.send_all(["m"]).await;
+    handle
 }
 
 fn logs(topic: &TopicName, partitions: u32) -> Vec<TopicName> {
@@ -224,6 +241,16 @@ async fn interrupt_at_every_write(kind: Kind) {
             Kind::Tenant => {}
         }
         fill(&other, &topic, partitions).await;
+        // Unlike the compacted topic, this one is deleted in a batch.
+        let batched = name(&format!("t{passing}/n/batched"));
+        let fill_batched = async || {
+            set_policy_and_schema(&other, &batched).await;
+            load_with_backlog(&other, &batched).await;
+            other.node.topics.unload(&batched).await.unwrap();
+        };
+        if removes_namespace {
+            fill_batched().await;
+        }
 
         let (stalling, store) = stalling_broker(&world, passing);
         let mut deletion = tokio::spawn(delete(stalling, kind, topic.clone()));
@@ -253,11 +280,15 @@ async fn interrupt_at_every_write(kind: Kind) {
 
         if removes_namespace {
             create_namespace(&other, topic.namespace()).await;
+            fill_batched().await;
         }
         fill(&other, &topic, partitions).await;
         store.resume.trigger();
         let _ = deletion.await.unwrap();
         assert_whole(&other, &topic, partitions, &case).await;
+        if removes_namespace {
+            assert_whole(&other, &batched, 0, &case).await;
+        }
     }
     assert!(resumed >= 4, "only {resumed} deletions were interrupted after their mark");
 }
@@ -280,6 +311,127 @@ async fn an_interrupted_deletion_of_a_namespace_is_finished_and_spares_its_succe
 #[tokio::test]
 async fn an_interrupted_deletion_of_a_tenant_is_finished_and_spares_its_successor() {
     interrupt_at_every_write(Kind::Tenant).await;
+}
+
+/// Creates the namespace `public/doomed`. Also returns the keys that must be left after its deletion.
+async fn doomed_namespace(broker: &Deletions) -> (NamespaceName, BTreeSet<String>) {
+    let before = keys(broker).await;
+    let namespace: NamespaceName = "public/doomed".parse().unwrap();
+    create_namespace(broker, &namespace).await;
+    (namespace, before)
+}
+
+#[tokio::test]
+async fn the_topics_of_a_namespace_share_transactions() {
+    let world = world().await;
+    let (broker, store) = stalling_broker(&world, usize::MAX);
+    let (namespace, before) = doomed_namespace(&broker).await;
+    store_empty(&broker, &namespace, 1_200).await;
+    let loaded = load_with_backlog(&broker, &name("public/doomed/loaded")).await;
+    store.passing.store(usize::MAX, Ordering::Release);
+    let deletion = broker.delete_or_begin(&Target::Namespace(namespace), true).await.unwrap();
+    let transactions = usize::MAX - store.passing.load(Ordering::Acquire);
+    assert_eq!(deletion, Deletion::Finished);
+    assert!(transactions < 40, "the deletion took {transactions} transactions");
+    assert_eq!(keys(&broker).await, before);
+    loaded.closed().await;
+}
+
+#[tokio::test]
+async fn the_leader_deletes_a_large_namespace_and_reports_its_progress() {
+    let world = world().await;
+    let broker = broker(&world);
+    let (namespace, before) = doomed_namespace(&broker).await;
+    let topics = AWAITED_TOPICS_MAX + 1;
+    store_empty(&broker, &namespace, topics).await;
+    let target = Target::Namespace(namespace);
+    assert_eq!(broker.delete_or_begin(&target, true).await.unwrap(), Deletion::InBackground);
+    let of_tenant = broker.status(&Target::Tenant("public".into())).await.unwrap();
+    assert_eq!(of_tenant.namespaces_being_deleted, ["public/doomed"]);
+
+    let (leader, store) = stalling_broker(&world, 40);
+    let watch = async {
+        store.stalled.triggered().await;
+        let progress = loop {
+            match leader.status(&target).await.unwrap().progress {
+                Some(DeletionProgress { topics_deleted, topics_left: Some(left), .. }) => {
+                    break (topics_deleted, left);
+                }
+                _ => tokio::task::yield_now().await,
+            }
+        };
+        store.resume.trigger();
+        progress
+    };
+    let no_marks = SeenMarks::new();
+    let (seen, (deleted, left)) = tokio::join!(round(&leader, &no_marks), watch);
+    assert!(seen.unwrap().is_empty());
+    assert!(deleted > 0 && left > 0, "{deleted} topics were deleted, and {left} were left");
+    assert_eq!(deleted + left, topics);
+    assert!(!leader.status(&target).await.unwrap().is_being_deleted);
+    assert_eq!(keys(&broker).await, before);
+}
+
+#[tokio::test]
+async fn a_namespace_is_deleted_with_damaged_topics_and_those_of_a_former_owner() {
+    let world = world().await;
+    let former_owner = broker(&world);
+    let deleter = broker(&world);
+    let (namespace, before) = doomed_namespace(&deleter).await;
+    store_empty(&deleter, &namespace, 100).await;
+    let _open = load_with_backlog(&former_owner, &name("public/doomed/open")).await;
+    let log = |local: &str| name(&format!("public/doomed/{local}")).managed_ledger_name();
+    for key in [
+        layout::managed_ledger(&log("empty-1")),
+        layout::cursor(&log("empty-2"), "s"),
+        layout::cursor(&log("gone"), "s"),
+    ] {
+        deleter.node.metadata.put(&key, "damaged".into(), Expect::Any).await.unwrap();
+    }
+    deleter.delete(&Target::Namespace(namespace), true).await.unwrap();
+    assert_eq!(keys(&deleter).await, before);
+}
+
+#[tokio::test]
+async fn records_that_change_before_their_batch_is_applied_are_deleted_too() {
+    let world = world().await;
+    let other = broker(&world);
+    let log = name("public/doomed/empty-0").managed_ledger_name();
+    // A changed cursor fails the batch, and a new one outlives it.
+    for cursor in ["s", "new"] {
+        let (namespace, before) = doomed_namespace(&other).await;
+        store_empty(&other, &namespace, 3).await;
+        let head = other.node.metadata.get(&layout::cursor(&log, "s")).await.unwrap().unwrap();
+        let target = Target::Namespace(namespace);
+        // Only the mark is written before the batch.
+        let (deleter, store) = stalling_broker(&world, 1);
+        let change = async {
+            store.stalled.triggered().await;
+            other.node.metadata.put(&layout::cursor(&log, cursor), head.bytes, Expect::Any).await.unwrap();
+            store.resume.trigger();
+        };
+        let (deleted, ()) = tokio::join!(deleter.delete(&target, true), change);
+        deleted.unwrap();
+        assert_eq!(keys(&other).await, before, "{cursor}");
+    }
+}
+
+#[tokio::test]
+async fn a_load_that_began_before_the_mark_of_its_namespace_does_not_open_the_topic() {
+    let world = world().await;
+    let other = broker(&world);
+    let (namespace, _) = doomed_namespace(&other).await;
+    let topic = name("public/doomed/t");
+    other.node.topics.create(&topic).await.unwrap();
+    other.node.topics.unload(&topic).await.unwrap();
+    let (slow, store) = stalling_broker(&world, 0);
+    let mark = async {
+        store.stalled.triggered().await;
+        other.node.store.mark(&Target::Namespace(namespace), Mode::Forced, None).await.unwrap();
+        store.resume.trigger();
+    };
+    let (loaded, ()) = tokio::join!(slow.node.topics.get_or_load(&topic, false), mark);
+    assert!(matches!(loaded, Err(LoadError::UnknownNamespace(_))));
 }
 
 #[tokio::test]

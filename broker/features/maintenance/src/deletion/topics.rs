@@ -111,12 +111,11 @@ impl Deletions {
     pub(super) async fn delete_marked_logs(&self, topics: Vec<TopicName>) -> Result<(), CallError> {
         let delete = |topic| async move {
             let here = || self.delete_marked_log(&topic).map_err(CallError::from);
-            self.node
-                .calls
-                .call_owner(&topic, &routes::delete_topic(&topic, true), here)
-                .await
-                .optional()
-                .map(drop)
+            let call = routes::delete_topic(&topic, true);
+            if self.node.calls.call_owner(&topic, &call, here).await.optional()?.is_some() {
+                self.note_progress(&topic);
+            }
+            Ok::<(), CallError>(())
         };
         // Every topic is tried, so that one unavailable broker does not keep the topics of the others in service.
         let outcomes = stream::iter(topics).map(delete).buffer_unordered(TOPICS_AT_A_TIME);

@@ -37,7 +37,7 @@ use magnetar_broker_topic::{AtRest, COMPACTION_JOB, READER_GRACE_PERIOD};
 use magnetar_common::layout;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use namespaces::Namespaces;
-use records::Pages;
+pub(crate) use records::Pages;
 pub use records::TopicRecords;
 use serde_json::{Map, Value};
 use stored_topic::{RecordError, StoredTopic};
@@ -138,6 +138,10 @@ impl Maintenance {
         if now >= self.swept_at + SWEEP_INTERVAL {
             self.swept_at = now;
             upkeep.node.topics.sweep();
+        }
+        let emptied = upkeep.deletions.take_emptied();
+        if !emptied.is_empty() {
+            upkeep.unloaded.retain(|topic| !emptied.contains(topic.namespace()));
         }
         for topic in &upkeep.node.topics.take_departed() {
             // The task yields because a standalone broker's store never blocks, and thousands of topics may

@@ -106,7 +106,7 @@ pub(super) const PAGES: &[Page] = &[
         "magnetar admin namespaces",
         &["create shop/orders", "set-retention shop/orders --time 7d --size 10G"],
         &[
-            group("Everyday", "list create topics policies delete"),
+            group("Everyday", "list create topics policies delete deletion-status"),
             policies("Keep messages", "set-retention set-message-ttl set-dead-letter-policy"),
             group(
                 "Permissions",
@@ -134,7 +134,7 @@ pub(super) const PAGES: &[Page] = &[
         "magnetar admin tenants",
         &["create shop --admin-roles shop-admins", "set-limits shop --max-storage-bytes 500G"],
         &[
-            group("Everyday", "list create get update delete"),
+            group("Everyday", "list create get update delete deletion-status"),
             group("Pools", "get-pools set-broker-pool set-bookie-pool remove-broker-pool remove-bookie-pool"),
             group("Limits", "set-limits get-limits remove-limits storage"),
         ],

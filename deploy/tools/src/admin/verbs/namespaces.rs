@@ -53,6 +53,12 @@ delete("remove-storage-quota", STORAGE_QUOTA, &[NAMESPACE], "Remove the storage 
     )
     .query(&[("force", "force")]),
     get(
+        "deletion-status",
+        "/namespaces/{namespace}/deletion",
+        &[NAMESPACE],
+        "Show whether a namespace is being deleted, and how many topics are left",
+    ),
+    get(
         "bundles",
         "/namespaces/{namespace}/bundles",
         &[NAMESPACE],

@@ -50,4 +50,10 @@ pub(super) const VERBS: &[Verb] = &[
         "Delete a tenant",
     )
     .query(&[("force", "force")]),
+    get(
+        "deletion-status",
+        "/tenants/{tenant}/deletion",
+        &[TENANT],
+        "Show whether a tenant is being deleted, and how many topics are left",
+    ),
 ];
