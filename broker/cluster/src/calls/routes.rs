@@ -31,9 +31,11 @@ pub const MIRRORS_PATH: &str = "/admin/v2/mirrors/";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
     BackupStep,
+    CloseNamespace,
     Connections,
     ControllerRequest,
     CoordinatorServes,
+    DeletionProgress,
     FailingStores,
     Fitness,
     GroupOffsets,
@@ -55,9 +57,11 @@ impl Route {
     pub const fn path(self) -> &'static str {
         match self {
             Route::BackupStep => "/admin/v2/backups/step",
+            Route::CloseNamespace => "/admin/v2/broker-stats/close-namespace",
             Route::Connections => "/admin/v2/broker-stats/connections",
             Route::ControllerRequest => "/admin/v2/scalable/requests",
             Route::CoordinatorServes => "/admin/v2/broker-stats/coordinator-serves",
+            Route::DeletionProgress => "/admin/v2/broker-stats/deletion-progress",
             Route::FailingStores => "/admin/v2/broker-stats/failing-stores",
             Route::Fitness => "/admin/v2/broker-stats/fitness",
             Route::GroupOffsets => "/admin/v2/broker-stats/group-offsets",

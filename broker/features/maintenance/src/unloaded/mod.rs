@@ -42,8 +42,7 @@ use magnetar_common::layout;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use namespaces::Namespaces;
 use own_records::OwnPolicies;
-use records::Pages;
-pub use records::TopicRecords;
+pub use records::{Pages, TopicRecords};
 use serde_json::Map;
 use stored_topic::{RecordError, StoredTopic};
 
@@ -116,6 +115,9 @@ impl Job for Maintenance {
         if now >= self.swept_at + SWEEP_INTERVAL {
             self.swept_at = now;
             node.topics.sweep();
+        }
+        for namespace in upkeep.deletions.take_emptied() {
+            upkeep.unloaded.retain(&namespace, |_| false);
         }
         Box::pin(scans::inspect_departed(upkeep)).await;
         for (namespace, topics) in self.namespaces.take_changed_topics() {
