@@ -17,6 +17,7 @@ use serde_json::Value;
 
 use super::definitions::Definitions;
 use super::error::BackupError;
+use super::index::Chunk;
 use super::job::{CONCURRENCY, Job};
 use super::secrets::Secret;
 use super::surroundings::Surroundings;
@@ -26,7 +27,10 @@ pub(super) const PARTS: &str = "backups/parts/";
 pub(super) const RESTORED: &str = "backups/restored/";
 
 /// The format of the backups that this release writes. It reads no newer one.
-pub(super) const FORMAT: u32 = 1;
+pub(super) const FORMAT: u32 = 2;
+
+/// The format of a backup that has no index and shares no images. A cluster writes it until its upgrade is finalised.
+pub(super) const UNINDEXED_FORMAT: u32 = 1;
 
 const ID_LENGTH: usize = "20261231-235959-999abcd".len();
 
@@ -91,7 +95,9 @@ pub(super) struct Contents {
     pub(super) definitions: Definitions,
     /// The offsets of each protocol's groups, by shard.
     pub(super) groups: BTreeMap<String, Vec<Vec<Value>>>,
-    /// The name of each topic, by the number of its image.
+    #[serde(default)]
+    pub(super) index: Vec<Chunk>,
+    /// The name of each topic, by the number of its image. Only a backup of [`UNINDEXED_FORMAT`] has them.
     pub(super) topics: BTreeMap<usize, String>,
     #[serde(default)]
     pub(super) surroundings: Surroundings,
@@ -103,20 +109,16 @@ pub(super) struct Contents {
     pub(super) usage: UsageCopy,
 }
 
-impl Contents {
-    pub(super) fn topics(&self) -> Result<Vec<(usize, TopicName)>, BackupError> {
-        let parse =
-            |(number, name): (&usize, &String)| Ok((*number, name.parse().map_err(BackupError::failed)?));
-        self.topics.iter().map(parse).collect()
-    }
-}
-
 pub(super) fn contents_name(id: &str) -> String {
     format!("{PARTS}{id}/contents")
 }
 
 pub(super) fn image_name(id: &str, number: usize) -> String {
     format!("{PARTS}{id}/{number}")
+}
+
+pub(super) fn chunk_name(id: &str, number: usize) -> String {
+    format!("{PARTS}{id}/index-{number}")
 }
 
 pub(super) fn draft_name(id: &str, number: usize) -> String {
@@ -163,18 +165,19 @@ impl Job {
                 )),
                 error => error,
             })?;
-        if manifest["format"] != FORMAT {
+        if manifest["format"] != FORMAT && manifest["format"] != UNINDEXED_FORMAT {
             return Err(BackupError::Refused(format!("backup {id} has the format of a newer release")));
         }
         serde_json::from_value(manifest).map_err(|error| damaged(id, error))
     }
 
-    pub(super) async fn image(&self, id: &str, number: usize) -> Result<TopicImage, BackupError> {
-        self.read_image(&image_name(id, number)).await
-    }
-
     pub(super) async fn read_image(&self, name: &str) -> Result<TopicImage, BackupError> {
         TopicImage::decode(self.read(name).await?).map_err(|error| damaged(name, error))
+    }
+
+    /// Returns the object keys of the ledgers in a topic's image.
+    pub(super) async fn ledger_keys(&self, image: &str, topic: &TopicName) -> Result<Vec<u64>, BackupError> {
+        Ok(self.read_image(image).await?.ledger_keys(&topic.managed_ledger_name(), &self.store)?)
     }
 
     pub(super) async fn read_json<T: DeserializeOwned>(&self, name: &str) -> Result<T, BackupError> {
@@ -190,7 +193,7 @@ impl Job {
         Ok(self.store.put(name, vec![content.into(), checksum], Vec::new()).await?)
     }
 
-    async fn read(&self, name: &str) -> Result<Bytes, BackupError> {
+    pub(super) async fn read(&self, name: &str) -> Result<Bytes, BackupError> {
         let object = self.store.get(name, 0..OBJECT_BYTES_MAX).await?;
         match object.split_last_chunk() {
             Some((content, stored)) if *stored == checksum(name, content) => {
@@ -205,6 +208,6 @@ fn checksum(name: &str, content: &[u8]) -> [u8; 4] {
     crc32c_parts(&[name.as_bytes(), content]).to_be_bytes()
 }
 
-fn damaged(name: &str, reason: impl ToString) -> BackupError {
+pub(super) fn damaged(name: &str, reason: impl ToString) -> BackupError {
     ObjectError::Damaged { name: name.to_owned(), reason: reason.to_string() }.into()
 }

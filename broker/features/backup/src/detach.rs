@@ -54,7 +54,7 @@ async fn detach_locked(job: &Job) -> Result<Detached, BackupError> {
 }
 
 async fn copy_all(job: &Job) -> Result<Detached, BackupError> {
-    let topics = job.stored_topics(None).await?;
+    let topics = job.stored_topics().await?;
     job.progress.lock().topics = topics.len() as u64;
     let run = job.service.random.next_u64();
     let copy = |(number, topic): (usize, TopicName)| async move {

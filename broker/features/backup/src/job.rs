@@ -10,7 +10,7 @@ use magnetar_broker_log::offload::{ObjectError, Store, Tier};
 use magnetar_broker_maintenance::unloaded::TopicRecords;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError};
-use magnetar_common::topic_name::{NamespaceName, TopicName};
+use magnetar_common::topic_name::TopicName;
 use parking_lot::Mutex;
 use serde::Serialize;
 
@@ -122,14 +122,11 @@ impl Job {
         self.retrying(read).await
     }
 
-    /// Lists the stored topics of one namespace, or of all tenants.
-    pub(super) async fn stored_topics(
-        &self,
-        only: Option<&NamespaceName>,
-    ) -> Result<Vec<TopicName>, BackupError> {
+    /// Lists the stored topics of all tenants.
+    pub(super) async fn stored_topics(&self) -> Result<Vec<TopicName>, BackupError> {
         let service = &self.service;
         let mut topics = Vec::new();
-        for namespace in self.retrying(|| namespaces(service, only)).await? {
+        for namespace in self.retrying(|| namespaces(service, None)).await? {
             topics.extend(
                 self.retrying(|| async { Ok(service.store.stored_topics(&namespace).await?) }).await?,
             );

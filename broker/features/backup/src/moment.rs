@@ -5,9 +5,9 @@
 //! topics that transactions use have both captures while commits wait, so each transaction is in all of them or in none.
 //!
 //! Most data is uploaded before that, so the moment itself is short. A topic whose records have not changed keeps its
-//! first image, and is not loaded again.
+//! image, which may be that of an earlier backup, and is not loaded.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::{try_join, try_join_all};
@@ -23,6 +23,7 @@ use super::copies::{CopyState, Part, Stage, Wait};
 use super::definitions::Definitions;
 use super::error::BackupError;
 use super::hold;
+use super::index::Image;
 use super::job::{CONCURRENCY, Job};
 use super::peers::{PeerRequest, call_owner};
 
@@ -43,20 +44,18 @@ const PROBLEMS_MAX: usize = 100;
 /// The offsets of each protocol's groups, by shard.
 pub(super) type GroupOffsets = BTreeMap<String, Vec<Vec<Value>>>;
 
-#[derive(Clone, Copy)]
-pub(super) struct Image {
-    pub(super) number: usize,
-    pub(super) bytes: u64,
-    /// The digest of the topic's records, if the image is up to date for as long as they have it.
-    digest: Option<u64>,
-}
-
-#[derive(Default)]
 pub(super) struct Results {
     pub(super) images: BTreeMap<TopicName, Image>,
     pub(super) problems: BTreeMap<TopicName, Problem>,
     next_image: usize,
     next_draft: usize,
+}
+
+impl Results {
+    /// Starts with the images of an earlier backup.
+    pub(super) fn new(images: BTreeMap<TopicName, Image>) -> Self {
+        Results { images, problems: BTreeMap::new(), next_image: 0, next_draft: 0 }
+    }
 }
 
 /// The copying of one backup.
@@ -67,10 +66,8 @@ pub(super) struct Copying<'a> {
     pub(super) results: Mutex<Results>,
 }
 
-/// The state of a topic after the first step of an attempt.
+/// The state of a topic after the first step of an attempt, unless its image has the positions of that time.
 enum Positions {
-    /// The topic has not changed since this image.
-    Unchanged(Image),
     /// The positions are in the draft of this name.
     Captured(String),
     /// The positions are captured while commits wait.
@@ -92,7 +89,7 @@ impl Copying<'_> {
     /// Copies everything at one moment, and returns the definitions and the offsets that belong to the images.
     pub(super) async fn copy_consistently(&self) -> Result<(Definitions, GroupOffsets), BackupError> {
         let job = self.job;
-        let topics = self.list().await?;
+        let topics = self.changed_topics().await?;
         job.progress.lock().topics = topics.len() as u64;
         each(topics, CONCURRENCY, |topic| self.upload_early(topic)).await?;
         let mut attempt = 0;
@@ -106,14 +103,6 @@ impl Copying<'_> {
             }
             job.service.clock.sleep(RETRY_DELAY).await;
         }
-    }
-
-    /// Lists the topics, without those that could not be copied.
-    async fn list(&self) -> Result<Vec<TopicName>, BackupError> {
-        let mut topics = self.job.stored_topics(self.only).await?;
-        let results = self.results.lock();
-        topics.retain(|topic| !results.problems.contains_key(topic));
-        Ok(topics)
     }
 
     async fn definitions(&self) -> Result<Definitions, BackupError> {
@@ -132,10 +121,10 @@ impl Copying<'_> {
         }
     }
 
-    fn new_image(&self) -> usize {
+    fn new_image(&self) -> String {
         let mut results = self.results.lock();
         results.next_image += 1;
-        results.next_image - 1
+        image_name(self.id, results.next_image - 1)
     }
 
     fn new_draft(&self) -> String {
@@ -182,19 +171,20 @@ impl Copying<'_> {
         part: Part,
         digest: Option<u64>,
     ) -> Result<Option<CopyState>, BackupError> {
-        let number = self.new_image();
-        let state = self.copy(topic, &image_name(self.id, number), part).await?;
-        self.note_image(topic, number, state, digest);
+        let name = self.new_image();
+        let state = self.copy(topic, &name, part).await?;
+        self.note_image(topic, name, state, digest);
         Ok(state)
     }
 
-    fn note_image(&self, topic: &TopicName, number: usize, state: Option<CopyState>, digest: Option<u64>) {
+    fn note_image(&self, topic: &TopicName, name: String, state: Option<CopyState>, digest: Option<u64>) {
         let images = &mut self.results.lock().images;
         images.remove(topic);
         if let Some(state) = state {
             // The outcome of a transaction changes the image before it changes the records.
             let digest = digest.filter(|_| !state.has_open_transactions);
-            images.insert(topic.clone(), Image { number, bytes: state.bytes, digest });
+            let image = Image { name, bytes: state.bytes, digest, ledgers: Vec::new(), is_found: true };
+            images.insert(topic.clone(), image);
         }
     }
 
@@ -217,7 +207,8 @@ impl Copying<'_> {
     /// Makes one attempt. The caller keeps the topics from deleting messages.
     async fn take_moment(&self, attempt: u32) -> Result<(Definitions, GroupOffsets), BackupError> {
         let before = self.definitions().await?;
-        let positions = each(self.list().await?, CONCURRENCY, |topic| self.capture_positions(topic)).await?;
+        let topics = self.changed_topics().await?;
+        let positions = each(topics, CONCURRENCY, |topic| self.capture_positions(topic)).await?;
         let positions = BTreeMap::from_iter(positions);
         let transactional =
             positions.iter().filter(|(_, positions)| matches!(positions, Positions::Transactional));
@@ -227,9 +218,7 @@ impl Copying<'_> {
         } else {
             Box::pin(self.copy_transactional(transactional, attempt)).await?
         };
-        let topics = self.list().await?;
-        let listed = BTreeSet::from_iter(topics.iter().cloned());
-        self.results.lock().images.retain(|topic, _| listed.contains(topic));
+        let topics = self.changed_topics().await?;
         let positions = &positions;
         each(topics, CONCURRENCY, |topic| async move { self.copy_log(&topic, positions.get(&topic)).await })
             .await?;
@@ -240,10 +229,12 @@ impl Copying<'_> {
         &self,
         topic: TopicName,
     ) -> Result<Option<(TopicName, Positions)>, BackupError> {
+        // After this step, only the topics that have not changed have an image.
+        let known = self.results.lock().images.remove(&topic);
         let Some((digest, uses_transactions)) = self.inspect(&topic).await? else { return Ok(None) };
-        let known = self.results.lock().images.get(&topic).copied();
         if let Some(image) = known.filter(|image| digest.is_some() && image.digest == digest) {
-            return Ok(Some((topic, Positions::Unchanged(image))));
+            self.results.lock().images.insert(topic, image);
+            return Ok(None);
         }
         if uses_transactions {
             return Ok(Some((topic, Positions::Transactional)));
@@ -253,7 +244,7 @@ impl Copying<'_> {
         Ok(state.map(|_| (topic, Positions::Captured(draft))))
     }
 
-    /// Copies the log of a topic after all positions were captured, unless it has an image of that time.
+    /// Copies the log of a changed topic after all positions were captured, unless that was done while commits waited.
     async fn copy_log(
         &self,
         topic: &TopicName,
@@ -262,11 +253,8 @@ impl Copying<'_> {
         let earlier = match positions {
             Some(Positions::Transactional) => return Ok(None),
             Some(Positions::Captured(draft)) => Some(draft.clone()),
-            Some(Positions::Unchanged(image)) => match self.inspect(topic).await? {
-                Some((digest, _)) if digest != image.digest => Some(image_name(self.id, image.number)),
-                _ => return Ok(None),
-            },
-            None => None,
+            // The topic is new, or has changed only since the first step.
+            None => self.results.lock().images.get(topic).map(|image| image.name.clone()),
         };
         match self.copy_image(topic, Part::Log { earlier }, None).await? {
             Some(state) if state.uses_transactions => {
@@ -298,18 +286,15 @@ impl Copying<'_> {
             Ok(Some((topic, (state.stage == Stage::Done).then_some(draft))))
         };
         let capture_log = |(topic, earlier): (TopicName, Option<String>)| async move {
-            let number = self.new_image();
-            let state =
-                copy(topic.clone(), image_name(self.id, number), Part::Log { earlier }, Wait::Capture)
-                    .await?;
-            Ok(Some((topic, number, state)))
+            let name = self.new_image();
+            let state = copy(topic.clone(), name.clone(), Part::Log { earlier }, Wait::Capture).await?;
+            Ok(Some((topic, name, state)))
         };
-        let finish = |(topic, number, mut state): (TopicName, usize, CopyState)| async move {
+        let finish = |(topic, name, mut state): (TopicName, String, CopyState)| async move {
             if state.stage == Stage::Running {
-                state =
-                    copy(topic.clone(), image_name(self.id, number), Part::Whole, Wait::EndOfRunning).await?;
+                state = copy(topic.clone(), name.clone(), Part::Whole, Wait::EndOfRunning).await?;
             }
-            self.note_image(&topic, number, Some(state).filter(|state| state.stage == Stage::Done), None);
+            self.note_image(&topic, name, Some(state).filter(|state| state.stage == Stage::Done), None);
             Ok(None::<()>)
         };
         let time = PAUSE + PAUSE_PER_TOPIC * topics.len() as u32 + PAUSE_PER_ATTEMPT * (attempt - 1);

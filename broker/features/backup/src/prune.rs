@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use magnetar_broker_log::managed_ledger::BACKUP_LEDGERS;
+use magnetar_broker_log::offload::{damage_notice, object_key};
 use magnetar_common::topic_name::TopicName;
 use serde::Serialize;
 
 use super::catalog::{Contents, MANIFESTS, Manifest, PARTS, RESTORED, contents_name};
 use super::error::BackupError;
+use super::index::{self, Listed};
 use super::job::{CONCURRENCY, Job};
 use super::schedule::note_deleted_backups;
 use crate::guards;
@@ -42,16 +44,12 @@ pub struct Pruned {
 #[magnetar_common::boxed]
 pub async fn verify(job: &Job, id: &str) -> Result<Manifest, BackupError> {
     let manifest = job.manifest(&job.candidates(id).await?[0]).await?;
-    let topics = job.read_json::<Contents>(&contents_name(&manifest.id)).await?.topics()?;
+    let contents: Contents = job.read_json(&contents_name(&manifest.id)).await?;
+    let Listed { topics, problems } = index::topics(job, &manifest.id, &contents, None).await?;
     job.progress.lock().topics = topics.len() as u64;
-    let id = &manifest.id;
-    let check = |(number, topic): (usize, TopicName)| async move {
-        let attempt = || async {
-            let name = topic.managed_ledger_name();
-            let progress = |bytes| job.progress.lock().bytes += bytes;
-            Ok(job.image(id, number).await?.verify(&name, &job.tier, &job.store, progress).await?)
-        };
-        let outcome = job.retrying(attempt).await.map_err(|error| error.about(&topic));
+    let check = |(image, topic): (String, TopicName)| async move {
+        let outcome = job.retrying(|| verify_topic(job, &image, &topic)).await;
+        let outcome = outcome.map_err(|error| error.about(&topic));
         job.progress.lock().topics_done += 1;
         match outcome {
             Err(BackupError::Refused(damage)) => Ok(Some(damage)),
@@ -59,13 +57,27 @@ pub async fn verify(job: &Job, id: &str) -> Result<Manifest, BackupError> {
         }
     };
     let found: Vec<_> = stream::iter(topics).map(check).buffer_unordered(CONCURRENCY).try_collect().await?;
-    match &Vec::from_iter(found.into_iter().flatten())[..] {
+    let mut damage = Vec::from_iter(found.into_iter().flatten());
+    damage.extend(problems.into_iter().map(|problem| format!("{}: {}", problem.topic, problem.reason)));
+    match &damage[..] {
         [] => Ok(manifest),
         all @ [first, ..] => Err(BackupError::Refused(format!(
             "{first} (damaged topics: {}); create a new backup, which uploads the damaged ledgers again if the topics still have them",
             all.len()
         ))),
     }
+}
+
+async fn verify_topic(job: &Job, name: &str, topic: &TopicName) -> Result<(), BackupError> {
+    let image = job.read_image(name).await;
+    if matches!(image, Err(BackupError::Refused(_))) {
+        // Later backups would share the image. The store may be read-only, and the damage is the error to report.
+        _ = job.store.put(&damage_notice(name), Vec::new(), Vec::new()).await;
+    }
+    let image = image?;
+    let progress = |bytes: u64| job.progress.lock().bytes += bytes;
+    image.verify(&topic.managed_ledger_name(), &job.tier, &job.store, progress).await?;
+    Ok(())
 }
 
 /// Deletes the backups that `keep` does not cover, and everything that unfinished backups have left.
@@ -80,7 +92,7 @@ async fn prune_locked(job: &Job, keep: Keep) -> Result<Pruned, BackupError> {
     objects.extend(job.store.list(BACKUP_LEDGERS).await?);
     let restored = job.ids(RESTORED).await?;
     let mut pruned = Pruned::default();
-    let mut needed = BTreeSet::new();
+    let mut needed = Needed::default();
     let mut kept = BTreeSet::new();
     let mut ids = job.ids(MANIFESTS).await?;
     if let Some(id) = &keep.all_but {
@@ -113,14 +125,14 @@ async fn prune_locked(job: &Job, keep: Keep) -> Result<Pruned, BackupError> {
         pruned.in_use.extend(is_old.then(|| backup.id.clone()));
         kept.insert(backup.id.as_str());
         // Nothing is deleted unless every kept backup can be read, because its objects would be unknown.
-        add_ledgers(job, &backup.id, &mut needed).await.map_err(|error| error.about(&backup.id))?;
+        needed.add(job, &backup.id).await.map_err(|error| error.about(&backup.id))?;
     }
     let is_kept = |name: &str| {
         name.strip_prefix(PARTS)
             .and_then(|rest| rest.split_once('/'))
             .is_some_and(|(id, _)| kept.contains(id))
     };
-    objects.retain(|(name, _)| !needed.contains(name) && !is_kept(name));
+    objects.retain(|(name, _)| !needed.keys.contains(&object_key(name)) && !is_kept(name));
     pruned.freed_bytes = objects.iter().map(|(_, bytes)| bytes).sum();
     if keep.is_dry_run {
         return Ok(pruned);
@@ -135,19 +147,47 @@ async fn prune_locked(job: &Job, keep: Keep) -> Result<Pruned, BackupError> {
     Ok(pruned)
 }
 
-/// Adds the names of the objects of a backup's ledgers.
-async fn add_ledgers(job: &Job, id: &str, names: &mut BTreeSet<String>) -> Result<(), BackupError> {
-    let topics = job.read_json::<Contents>(&contents_name(id)).await?.topics()?;
-    job.progress.lock().topics += topics.len() as u64;
-    let read = |(number, topic): (usize, TopicName)| async move {
-        Ok::<_, BackupError>(
-            job.image(id, number).await?.object_names(&topic.managed_ledger_name(), &job.store)?,
-        )
-    };
-    let mut images = stream::iter(topics).map(read).buffer_unordered(CONCURRENCY);
-    while let Some(of_topic) = images.try_next().await? {
-        names.extend(of_topic);
-        job.progress.lock().topics_done += 1;
+/// The objects that the kept backups need, apart from those in their own folders.
+#[derive(Default)]
+struct Needed {
+    keys: BTreeSet<u64>,
+    /// The names of the chunks that were read. Backups share most of them.
+    chunks: BTreeSet<String>,
+}
+
+impl Needed {
+    async fn add(&mut self, job: &Job, id: &str) -> Result<(), BackupError> {
+        let contents: Contents = job.read_json(&contents_name(id)).await?;
+        self.add_unindexed(job, contents.unindexed_topics(id)?).await?;
+        let mut unread = contents.index;
+        unread.retain(|chunk| self.chunks.insert(chunk.name.clone()));
+        let mut chunks = stream::iter(unread).map(|chunk| index::read(job, chunk)).buffered(CONCURRENCY);
+        while let Some((chunk, content)) = chunks.next().await {
+            let images = content?.images;
+            let mut progress = job.progress.lock();
+            progress.topics += images.len() as u64;
+            progress.topics_done += images.len() as u64;
+            self.keys.insert(object_key(&chunk.name));
+            for (_, image) in images {
+                self.keys.insert(object_key(&image.name));
+                self.keys.extend(image.ledgers);
+            }
+        }
+        Ok(())
     }
-    Ok(())
+
+    async fn add_unindexed(
+        &mut self,
+        job: &Job,
+        topics: Vec<(String, TopicName)>,
+    ) -> Result<(), BackupError> {
+        job.progress.lock().topics += topics.len() as u64;
+        let read = |(image, topic): (String, TopicName)| async move { job.ledger_keys(&image, &topic).await };
+        let mut images = stream::iter(topics).map(read).buffer_unordered(CONCURRENCY);
+        while let Some(keys) = images.try_next().await? {
+            self.keys.extend(keys);
+            job.progress.lock().topics_done += 1;
+        }
+        Ok(())
+    }
 }

@@ -23,6 +23,7 @@ use super::definitions::{
 };
 use super::error::BackupError;
 use super::hold;
+use super::index::{self, Listed};
 use super::job::{CONCURRENCY, Job, log_env};
 use super::moment::GroupOffsets;
 use super::peers::{PeerRequest, call_owner, groups_with};
@@ -40,7 +41,11 @@ pub async fn restore(job: &Job, id: &str, selection: Selection) -> Result<Manife
 
 /// Returns the newest backup that `id` can mean, and that has the selection. A part comes from the cluster's own backups if
 /// one has it, because another cluster, such as that of a drill, may use the same store.
-async fn choose(job: &Job, id: &str, selection: &Selection) -> Result<(Manifest, Contents), BackupError> {
+async fn choose(
+    job: &Job,
+    id: &str,
+    selection: &Selection,
+) -> Result<(Manifest, Contents, Listed), BackupError> {
     let instance = job.instance().await?;
     let source = selection.source().map(|namespace| namespace.as_str());
     let mut second_choice = None;
@@ -59,14 +64,19 @@ async fn choose(job: &Job, id: &str, selection: &Selection) -> Result<(Manifest,
             continue;
         }
         let contents: Contents = job.read_json(&contents_name(&known)).await?;
-        if selection.is_in(&contents.definitions, &contents.topics()?, &manifest.problems) {
+        let listed = index::topics(job, &known, &contents, selection.source()).await?;
+        if selection.is_in(&contents.definitions, &listed.topics, &manifest.problems) {
             if is_foreign_part {
-                of_other_cluster = Some((manifest, contents));
+                of_other_cluster = Some((manifest, contents, listed));
             } else if is_preferred {
-                return Ok((manifest, contents));
+                return Ok((manifest, contents, listed));
             } else {
-                second_choice = Some((manifest, contents));
+                second_choice = Some((manifest, contents, listed));
             }
+        } else if let Some(Problem { topic, reason }) = listed.problems.first() {
+            return Err(BackupError::Refused(format!(
+                "backup {known} may have {selection}, but is damaged at {topic}: {reason}; name another backup"
+            )));
         }
     }
     let subject = if id == "latest" { "no backup has" } else { "the backup does not have" };
@@ -75,9 +85,9 @@ async fn choose(job: &Job, id: &str, selection: &Selection) -> Result<(Manifest,
 
 async fn restore_locked(job: &Job, id: &str, selection: &Selection) -> Result<Manifest, BackupError> {
     let service = &job.service;
-    let (mut manifest, mut contents) = choose(job, id, selection).await?;
-    let renamed = |(number, topic): (usize, TopicName)| Some((number, selection.topic_after(&topic)?));
-    let topics = Vec::from_iter(contents.topics()?.into_iter().filter_map(renamed));
+    let (mut manifest, mut contents, listed) = choose(job, id, selection).await?;
+    let renamed = |(image, topic): (String, TopicName)| Some((image, selection.topic_after(&topic)?));
+    let topics = Vec::from_iter(listed.topics.into_iter().filter_map(renamed));
     let mut namesake = None;
     if let Selection::Topic { from, to } = selection {
         let records = &contents.definitions.records;
@@ -116,7 +126,8 @@ async fn restore_locked(job: &Job, id: &str, selection: &Selection) -> Result<Ma
     for problem in &mut manifest.problems {
         problem.reason = format!("the backup lacks it: {}", problem.reason);
     }
-    let checked = check_target(job, &manifest.id, &contents, &topics, selection).await;
+    manifest.problems.extend(listed.problems);
+    let checked = check_target(job, &contents, &topics, selection).await;
     // Someone who wants a deleted queue back must not take the advice to delete the topic of its name.
     if let (Err(BackupError::Refused(reason)), Some(namesake)) = (&checked, &namesake) {
         return Err(BackupError::Refused(format!("{reason}; {namesake}")));
@@ -167,8 +178,8 @@ async fn restore_locked(job: &Job, id: &str, selection: &Selection) -> Result<Ma
     manifest.warnings.extend(unmet_policies(service, &contents.definitions).await?);
     manifest.warnings.extend(expired_topics(service, &topics, manifest.started_ms).await?);
     let backup = &manifest;
-    let restore = |(number, topic): (usize, TopicName)| async move {
-        let outcome = job.retrying(|| restore_one(job, backup, number, &topic, selection)).await;
+    let restore = |(image, topic): (String, TopicName)| async move {
+        let outcome = job.retrying(|| restore_one(job, backup, &image, &topic, selection)).await;
         job.progress.lock().topics_done += 1;
         match outcome {
             Ok(()) => Ok(None),
@@ -227,11 +238,11 @@ fn has_offsets(groups: &GroupOffsets, selection: &Selection) -> bool {
 async fn restore_one(
     job: &Job,
     backup: &Manifest,
-    number: usize,
+    image: &str,
     topic: &TopicName,
     selection: &Selection,
 ) -> Result<(), BackupError> {
-    let image = job.image(&backup.id, number).await?;
+    let image = job.read_image(image).await?;
     let missing = image.missing_ledgers(&topic.managed_ledger_name(), &job.store).await?;
     let source = ImageSource {
         tier: &job.tier,
@@ -266,7 +277,7 @@ async fn leave_notice(job: &Job, id: &str) -> Result<(), BackupError> {
 /// Describes the topics whose messages would have expired if the time since the backup counted.
 async fn expired_topics(
     node: &Node,
-    topics: &[(usize, TopicName)],
+    topics: &[(String, TopicName)],
     backup_ms: u64,
 ) -> Result<Vec<String>, BackupError> {
     let age = Duration::from_millis(node.clock.unix_ms().saturating_sub(backup_ms));
@@ -324,9 +335,8 @@ async fn unmet_policies(node: &Node, definitions: &Definitions) -> Result<Vec<St
 /// earlier attempt has restored.
 async fn check_target(
     job: &Job,
-    id: &str,
     contents: &Contents,
-    topics: &[(usize, TopicName)],
+    topics: &[(String, TopicName)],
     selection: &Selection,
 ) -> Result<BTreeSet<NamespaceName>, BackupError> {
     let service = &job.service;
@@ -376,9 +386,9 @@ async fn check_target(
     if let Some(topic) = existing.first().or(foreign.map(|(_, topic)| topic)) {
         return Err(in_use(topic));
     }
-    let check = |(number, topic): (usize, TopicName)| async move {
+    let check = |(image, topic): (String, TopicName)| async move {
         let name = topic.managed_ledger_name();
-        let image = match job.image(id, number).await {
+        let image = match job.read_image(&image).await {
             // The damage is reported with the result.
             Err(BackupError::Refused(_)) => return Ok(()),
             image => image?,

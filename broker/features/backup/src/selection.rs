@@ -186,7 +186,7 @@ impl Selection {
     pub(super) fn is_in(
         &self,
         definitions: &Definitions,
-        topics: &[(usize, TopicName)],
+        topics: &[(String, TopicName)],
         left_out: &[Problem],
     ) -> bool {
         match self {

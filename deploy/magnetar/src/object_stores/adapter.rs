@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
 use futures::{FutureExt, TryFutureExt, TryStreamExt};
-use magnetar_broker_log::offload::{Attributes, ObjectError, ObjectStore, Upload};
+use magnetar_broker_log::offload::{Attributes, Inventory, ObjectError, ObjectStore, Upload};
 use magnetar_common::storage::read_into_pages;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
@@ -114,6 +114,30 @@ impl Adapter {
             (Attribute::Metadata(key.into()), utf8_percent_encode(&value, CONTROLS).to_string())
         })
         .collect()
+    }
+
+    /// Collects the name and size of each object whose name starts with `prefix`.
+    fn list_into<C: Default + Extend<(String, u64)> + Send + 'static>(
+        &self,
+        prefix: &str,
+    ) -> Request<'static, C> {
+        let store = self.clone();
+        let start = format!("{}{prefix}", self.prefix);
+        self.run(|clients| async move {
+            let (folder, rest) = start.rsplit_once('/').unwrap_or(("", &start));
+            let folder = Some(Path::from(folder)).filter(|_| !folder.is_empty());
+            let objects = match rest {
+                "" => clients.quick.list(folder.as_ref()),
+                _ => clients.quick.list_with_offset(folder.as_ref(), &Path::from(&*start)),
+            };
+            let is_match = |object: &ObjectMeta| object.location.as_ref().starts_with(&start);
+            let mut listing = Listing::new(&start, store.directory().is_none());
+            let objects =
+                objects.try_take_while(move |object| ready(Ok(listing.goes_on_at(object.location.as_ref()))));
+            let named =
+                |object: ObjectMeta| (object.location.as_ref()[store.prefix.len()..].to_owned(), object.size);
+            objects.try_filter(|object| ready(is_match(object))).map_ok(named).try_collect::<C>().await
+        })
     }
 
     /// Runs a request on the stores' runtime. Dropping the result cancels it.
@@ -232,23 +256,11 @@ impl ObjectStore for Adapter {
     }
 
     fn list<'a>(&'a self, prefix: &'a str) -> Request<'a, Vec<(String, u64)>> {
-        let store = self.clone();
-        let start = format!("{}{prefix}", self.prefix);
-        self.run(|clients| async move {
-            let (folder, rest) = start.rsplit_once('/').unwrap_or(("", &start));
-            let folder = Some(Path::from(folder)).filter(|_| !folder.is_empty());
-            let objects = match rest {
-                "" => clients.quick.list(folder.as_ref()),
-                _ => clients.quick.list_with_offset(folder.as_ref(), &Path::from(&*start)),
-            };
-            let is_match = |object: &ObjectMeta| object.location.as_ref().starts_with(&start);
-            let mut listing = Listing::new(&start, store.directory().is_none());
-            let objects =
-                objects.try_take_while(move |object| ready(Ok(listing.goes_on_at(object.location.as_ref()))));
-            let named =
-                |object: ObjectMeta| (object.location.as_ref()[store.prefix.len()..].to_owned(), object.size);
-            objects.try_filter(|object| ready(is_match(object))).map_ok(named).try_collect().await
-        })
+        self.list_into::<Vec<(String, u64)>>(prefix)
+    }
+
+    fn inventory<'a>(&'a self, prefix: &'a str) -> Request<'a, Inventory> {
+        self.list_into::<Inventory>(prefix)
     }
 }
 

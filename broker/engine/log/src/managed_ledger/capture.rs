@@ -173,7 +173,7 @@ impl Capture {
             let shape = Shape::of(info);
             let borrowed = info.offload.as_ref().filter(|context| is_borrowed(context));
             let borrowed = borrowed.and_then(|context| ObjectRef::of(*id, context));
-            // Only one owner ever writes to a ledger, so the owner identifies one that has no close time yet.
+            // An owner never replaces an entry, so the owner and the shape identify a ledger that has no close time yet.
             let version = if self.open == Some(*id) { self.record.owner } else { closed_at_ms };
             let object = borrowed
                 .filter(|object| object.bucket.as_ref() == Some(&store.info.bucket) && copier.has(object))
@@ -193,7 +193,8 @@ impl Capture {
 }
 
 impl Copier<'_> {
-    /// Names a ledger's objects after its content. `version` distinguishes the ledgers of clusters that were restored
+    /// Names a ledger's objects after its content. A ledger that has grown since a backup gets other objects, even if it
+    /// was closed then, so that backup stays whole. `version` distinguishes the ledgers of clusters that were restored
     /// from the same backup, which may have the same id and size.
     fn object(&self, ledger: LedgerId, shape: Shape, version: u64) -> ObjectRef {
         let lower = topic_hash(self.name, &[ledger.0, shape.entries, shape.bytes, version]);

@@ -17,7 +17,7 @@ use super::ledger_list::LedgerState;
 use super::mark_delete::MarkDelete;
 use super::pages::Pages;
 use crate::cursor::{Cursor, CursorError, StoredCursor, encode_snapshot};
-use crate::offload::{ObjectError, ObjectRef, Shape, Store, Tier, needs_backup};
+use crate::offload::{ObjectError, ObjectRef, Shape, Store, Tier, needs_backup, object_key};
 
 /// The folder of the ledgers of all backups in a store. Backups share the ledgers that they have in common.
 pub const BACKUP_LEDGERS: &str = "backups/ledgers/";
@@ -97,8 +97,9 @@ fn state_at_start() -> Bytes {
 
 /// The facts that a backup reads from the metadata records of a topic, without loading the topic.
 pub struct StoredState {
-    /// A number that changes with the topic's messages, its positions and its termination. It is `None` while the records
-    /// do not show those.
+    /// A number that changes with the topic's messages, its positions, its properties and its termination, but not with a
+    /// reload. It is `None` while the records do not show those. Backups store it, so if its definition changes, the next
+    /// backup copies every topic.
     pub digest: Option<u64>,
     pub properties: BTreeMap<String, String>,
     /// Whether the topic reads a ledger from a backup.
@@ -118,9 +119,16 @@ impl StoredState {
         let mut is_complete = true;
         incarnation.hash(&mut hasher);
         terminated.is_some().hash(&mut hasher);
+        properties.hash(&mut hasher);
+        (list.len(), list.last_deleted(), list.expired(), list.next_index()).hash(&mut hasher);
         for (id, info) in list.iter() {
-            is_complete &= matches!(info.state, LedgerState::Closed { .. });
-            (id.0, info.entries()).hash(&mut hasher);
+            // After etcd is restored from a snapshot, only the close time may tell a ledger from a lost one of the same id.
+            match info.state {
+                LedgerState::Closed { entries, size, closed_at_ms } => {
+                    (id.0, entries, size, closed_at_ms).hash(&mut hasher);
+                }
+                LedgerState::Open | LedgerState::Sealed { .. } => is_complete = false,
+            }
         }
         for cursor in cursors {
             let state = cursor.state(&list)?.map(|state| encode_snapshot(&state.snapshot()));
@@ -182,13 +190,9 @@ impl TopicImage {
         Ok(objects.iter().filter(is_missing).map(|(object, _)| object.ledger).collect())
     }
 
-    /// Returns the names of the objects of the topic's ledgers.
-    pub fn object_names(&self, name: &str, store: &Store) -> Result<Vec<String>, ImageError> {
-        Ok(self
-            .objects(name, store)?
-            .iter()
-            .flat_map(|(object, _)| [object.data(), object.index(), object.damage_notice()])
-            .collect())
+    /// Returns the [`object_key`] of each of the topic's ledgers.
+    pub fn ledger_keys(&self, name: &str, store: &Store) -> Result<Vec<u64>, ImageError> {
+        Ok(self.objects(name, store)?.iter().map(|(object, _)| object_key(&object.data())).collect())
     }
 
     /// Reads and checks all ledgers, and leaves a notice beside each damaged one. Calls `progress` with the size of each.

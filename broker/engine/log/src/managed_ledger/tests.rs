@@ -229,7 +229,7 @@ async fn a_terminated_topic_rejects_appends_and_keeps_its_properties() {
 }
 
 #[tokio::test]
-async fn a_backup_notices_an_append_and_a_termination_but_not_a_reload() {
+async fn a_backup_notices_an_append_a_property_and_a_termination_but_not_a_reload() {
     let cluster = Cluster::start().await;
     let metadata = &cluster.env.metadata;
     let digest_after = async |ml: ManagedLedger| {
@@ -246,8 +246,18 @@ async fn a_backup_notices_an_append_and_a_termination_but_not_a_reload() {
     assert_eq!(digest_after(cluster.open(MlConfig::default()).await).await, written);
 
     let mut ml = cluster.open(MlConfig::default()).await;
+    append(&mut ml, 3..4).await;
+    let grown = digest_after(ml).await;
+    assert_ne!(grown, written);
+
+    let mut ml = cluster.open(MlConfig::default()).await;
+    ml.set_property("team", "billing").await.unwrap();
+    let described = digest_after(ml).await;
+    assert_ne!(described, grown);
+
+    let mut ml = cluster.open(MlConfig::default()).await;
     ml.terminate().await.unwrap();
-    assert_ne!(digest_after(ml).await, written, "a backup must copy a topic again after its termination");
+    assert_ne!(digest_after(ml).await, described, "a backup must copy a topic again after its termination");
     cluster.stop().await;
 }
 

@@ -5,6 +5,7 @@
 
 mod cache;
 mod format;
+mod inventory;
 mod memory;
 mod object;
 mod plan;
@@ -14,7 +15,9 @@ mod tier;
 mod tombstones;
 mod upload;
 
+pub use inventory::{Inventory, object_key};
 pub use memory::MemoryObjects;
+pub use object::damage_notice;
 pub(crate) use object::{
     BookieCopy, ObjectRef, Shape, is_borrowed, is_complete, is_released, needs_backup, topic_hash,
 };

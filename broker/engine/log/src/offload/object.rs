@@ -9,6 +9,9 @@ use crate::managed_ledger::LedgerInfo;
 
 const BUCKET: &str = "bucket";
 
+pub(super) const INDEX_SUFFIX: &str = "-index";
+pub(super) const DAMAGE_SUFFIX: &str = "-damaged";
+
 /// The driver property of a restored ledger, whose objects belong to a backup. Its value is their folder.
 const BACKUP_FOLDER: &str = "magnetar.backup";
 
@@ -126,14 +129,18 @@ impl ObjectRef {
         )
     }
 
-    /// Returns the name of an empty object that asks the next backup to upload the ledger again.
     pub(crate) fn damage_notice(&self) -> String {
-        format!("{}-damaged", self.data())
+        damage_notice(&self.data())
     }
 
     pub(crate) fn index(&self) -> String {
-        format!("{}-index", self.data())
+        format!("{}{INDEX_SUFFIX}", self.data())
     }
+}
+
+/// Returns the name of an empty object that tells the next backup not to rely on the object `name`.
+pub fn damage_notice(name: &str) -> String {
+    format!("{name}{DAMAGE_SUFFIX}")
 }
 
 fn property<'a>(context: &'a OffloadContext, key: &str) -> Option<&'a str> {

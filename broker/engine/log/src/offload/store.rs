@@ -7,6 +7,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
+use super::inventory::Inventory;
+
 /// An error from an object store, or about an object. The text never contains a secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ObjectError {
@@ -43,6 +45,15 @@ pub trait ObjectStore: Send + Sync + 'static {
 
     /// Returns the name and size of each object whose name starts with `prefix`.
     fn list<'a>(&'a self, prefix: &'a str) -> Request<'a, Vec<(String, u64)>>;
+
+    /// Lists like [`Self::list`]. A store that can be large overrides it, so that it never holds all names at once.
+    fn inventory<'a>(&'a self, prefix: &'a str) -> Request<'a, Inventory> {
+        Box::pin(async move {
+            let mut inventory = Inventory::default();
+            inventory.extend(self.list(prefix).await?);
+            Ok(inventory)
+        })
+    }
 }
 
 /// An object that is being written in parts. Dropping the upload abandons it.
@@ -134,6 +145,10 @@ impl Store {
 
     pub async fn list(&self, prefix: &str) -> Result<Vec<(String, u64)>, ObjectError> {
         self.counted(self.objects.list(prefix).await, 0)
+    }
+
+    pub async fn inventory(&self, prefix: &str) -> Result<Inventory, ObjectError> {
+        self.counted(self.objects.inventory(prefix).await, 0)
     }
 
     /// Sends a request only to update the store's health. Fails if the store is unavailable.

@@ -37,8 +37,7 @@ use magnetar_broker_topic::{AtRest, COMPACTION_JOB, READER_GRACE_PERIOD};
 use magnetar_common::layout;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use namespaces::Namespaces;
-use records::Pages;
-pub use records::TopicRecords;
+pub use records::{Pages, TopicRecords};
 use serde_json::{Map, Value};
 use stored_topic::{RecordError, StoredTopic};
 

@@ -33,7 +33,7 @@ impl TopicRecords {
 }
 
 /// A paged reader of the records of a namespace's topics with one scheme.
-pub(super) struct Pages {
+pub struct Pages {
     metadata: SharedMetadata,
     namespace: NamespaceName,
     scheme: &'static str,
@@ -46,14 +46,14 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    pub(super) fn new(metadata: SharedMetadata, namespace: NamespaceName, scheme: &'static str) -> Self {
+    pub fn new(metadata: SharedMetadata, namespace: NamespaceName, scheme: &'static str) -> Self {
         let prefix = format!("{}/", layout::managed_ledgers_of(&namespace, scheme));
         Pages { metadata, namespace, scheme, prefix, last: None, begun: BTreeMap::new(), is_over: false }
     }
 
     /// Reads the next page and returns the topics whose records are now complete. Returns `None` after the
     /// last page.
-    pub(super) async fn next(&mut self) -> Result<Option<Vec<(TopicName, TopicRecords)>>, MetadataError> {
+    pub async fn next(&mut self) -> Result<Option<Vec<(TopicName, TopicRecords)>>, MetadataError> {
         if self.is_over {
             return Ok(None);
         }
