@@ -6,13 +6,12 @@ import shutil
 import threading
 import unittest
 import urllib.request
-from base64 import b64encode
 
 import confluent_kafka as rdkafka
 import pulsar
 import records
 from s3 import S3
-from stage import SOON, TOPICS, Stage, receive, wait_for
+from stage import SOON, TOPICS, Stage, metric, receive, scrape, wait_for
 
 ORDERS = "/admin/v2/persistent/shop/eu/orders"
 KEEP_ALL = "--time -1 --size -1"
@@ -134,7 +133,7 @@ class Backups(unittest.TestCase):
             on.admin(f"topics unload {topic}")
         first = backup(on, "create")
         on.admin("topics delete deleted")
-        on.send("kept", ["more"])
+        on.send("new", ["more"])
         second = backup(on, "create")
         self.assertEqual(second["bytes"] - second["newBytes"], first["bytes"] // 2)
         self.assertEqual([listed["id"] for listed in backup(on, "list")], [first["id"], second["id"]])
@@ -153,6 +152,128 @@ class Backups(unittest.TestCase):
             outcomes = [on.attempt(f"backup verify {name}") for name in (second["id"], "latest")]
             self.assertTrue(any("damaged" in outcome.stderr for outcome in outcomes), (path, outcomes))
             path.write_bytes(intact)
+
+    def unloaded(self, on, *topics):
+        for topic in topics:
+            on.send(topic, [topic])
+            on.call(None, "PUT", f"{TOPICS}/{topic}/unload")
+
+    def cluster(self):
+        on = self.enterContext(Stage())
+        etcd = on.etcd()
+        on.bookie(etcd, "b")
+        on.broker(f"broker {etcd} --ensemble 1 --write-quorum 1 --ack-quorum 1 --object-store {on.folder}/store")
+        on.admin(f"namespaces set-retention public/default {KEEP_ALL}")
+        return on
+
+    def written(self, on, manifest):
+        """Returns the names of the images and chunks in a backup's own folder."""
+        return sorted(path.name for path in (on.folder / "store/backups/parts" / manifest["id"]).iterdir() if path.name != "contents")
+
+    def test_an_unchanged_topic_costs_a_backup_and_a_pruning_no_request(self):
+        on = self.cluster()
+
+        def counts():
+            with urllib.request.urlopen(f"{on.etcd_url}/metrics", timeout=SOON) as response:
+                etcd = metric(response.read().decode(), "etcd_mvcc_(?:range|put)_total")
+            return etcd, metric(scrape(on.process), "magnetar_object_store_requests")
+
+        def cost():
+            before = counts()
+            backup(on, "create")
+            backup(on, "prune --keep 1")
+            return [after - earlier for after, earlier in zip(counts(), before, strict=True)]
+
+        def cost_with(numbers):
+            for number in numbers:
+                on.call(None, "PUT", f"{TOPICS}/t-{number}/subscription/s")
+                self.unloaded(on, f"t-{number}")
+            # The first run copies the new topics, and other jobs of the broker may add requests to any run.
+            return [min(runs) for runs in zip(*[cost() for _ in range(3)], strict=True)]
+
+        few, many = cost_with(range(2)), cost_with(range(2, 62))
+        self.assertLess(many[0] - few[0], 30)
+        self.assertLess(many[1] - few[1], 10)
+        unchanged = backup(on, "create")
+        self.assertEqual((unchanged["topics"], self.written(on, unchanged)), (62, []))
+        self.unloaded(on, "t-7")
+        self.assertEqual(len(self.written(on, backup(on, "create"))), 2)
+
+    def test_every_kind_of_change_reaches_the_next_backup_and_older_backups_stay_whole(self):
+        on = self.standalone("--object-store store")
+        topics = ("same", "grown", "skipped", "described", "replaced", "deleted")
+        for topic in topics:
+            on.admin(f"topics create-subscription {topic} -s s")
+        self.unloaded(on, *topics)
+        first = backup(on, "create")["id"]
+        on.admin("topics clear-backlog skipped -s s")
+        on.call(None, "PUT", f"{TOPICS}/described/properties", {"team": "billing"})
+        for topic in ("replaced", "deleted"):
+            on.admin(f"topics delete {topic} --force")
+        on.send("replaced", ["REPLACED"])
+        on.send("grown", ["more"])
+        for topic in topics[:-1]:
+            on.admin(f"topics unload {topic}")
+        self.assertEqual(backup(on, "create")["topics"], 5)
+        backup(on, f"verify {first}")
+        backup(on, f"restore {first} --topic grown --as earlier")
+        on.send("earlier", ["other"])
+        self.assertEqual(on.payloads("earlier"), ["grown", "other"])
+        backup(on, "detach")
+        self.assertEqual(backup(on, "prune --keep 1")["deleted"], [first])
+        backup(on, "verify latest")
+        backup(on, "restore latest --namespace public/default --as public/copy")
+        payloads = [on.payloads(f"public/copy/{topic}") for topic in ("same", "grown", "replaced")]
+        self.assertEqual(payloads, [["same"], ["grown", "more"], ["REPLACED"]])
+        self.assertEqual([on.backlog(f"public/copy/{topic}", "s") for topic in ("same", "skipped")], [1, 0])
+        self.assertEqual(json.loads(on.text("/admin/v2/persistent/public/copy/described/properties")), {"team": "billing"})
+
+    def test_the_next_backup_replaces_each_shared_object_that_is_missing_or_damaged(self):
+        on = self.standalone("--object-store store")
+        self.unloaded(on, "t")
+        backup(on, "create")
+        for pattern in ("ledgers/*/*[0-9]", "ledgers/*/*-index", "parts/*/[0-9]*", "parts/*/index-*"):
+            for is_missing in (True, False):
+                with self.subTest(pattern, is_missing=is_missing):
+                    (path,) = (on.folder / "store/backups").glob(pattern)
+                    if is_missing:
+                        path.unlink()
+                    else:
+                        path.write_bytes(path.read_bytes()[:-1])
+                        self.assertIn("damaged", on.attempt("backup verify latest").stderr)
+                    backup(on, "create")
+                    backup(on, "prune --keep 1")
+                    backup(on, "verify latest")
+
+    def test_a_lost_chunk_of_the_index_costs_only_its_topics_and_stops_pruning(self):
+        on = self.standalone("--object-store store")
+        self.shop(on)
+        self.unloaded(on, "t")
+        backup(on, "create")
+        for path in on.folder.glob("store/backups/parts/*/index-*"):
+            if b"shop/eu" in path.read_bytes():
+                path.unlink()
+        self.assertIn("was not found", on.attempt("backup prune --keep 1").stderr)
+        self.assertIn("is damaged", on.attempt("backup restore latest --topic shop/eu/orders --as copy").stderr)
+        new = self.standalone(f"--object-store {on.folder}/store")
+        restored = new.attempt("backup restore latest")
+        self.assertEqual((restored.returncode, "shop/eu" in restored.stdout, new.payloads("t")), (3, True, ["t"]))
+
+    def test_backups_without_an_index_are_restored_and_pruned_beside_newer_ones(self):
+        on = self.cluster()
+        self.unloaded(on, "kept", "deleted")
+        on.put_in_etcd("/magnetar/format-version", b"5")
+        old = backup(on, "create")
+        on.put_in_etcd("/magnetar/format-version", b"6")
+        on.admin("topics delete deleted")
+        new = backup(on, "create")
+        self.assertEqual((old["format"], new["format"], new["newBytes"]), (1, 2, 0))
+        self.assertEqual(backup(on, "prune --keep 2")["freedBytes"], 0)
+        backup(on, "restore latest --topic deleted")
+        self.assertEqual(on.payloads("deleted"), ["deleted"])
+        backup(on, "detach")
+        self.assertEqual(backup(on, "prune --keep 1")["deleted"], [old["id"]])
+        backup(on, "verify latest")
 
     def test_one_namespace_is_restored_beside_others(self):
         on = self.standalone("--object-store store")
@@ -380,18 +501,14 @@ class Backups(unittest.TestCase):
         self.assertIn(complete, new.run("backup list"))
 
     def test_a_damaged_definition_stops_only_the_backup_of_its_topic_and_the_export_of_its_namespace(self):
-        on = self.enterContext(Stage())
-        etcd = on.etcd()
-        on.bookie(etcd, "b")
-        on.broker(f"broker {etcd} --ensemble 1 --write-quorum 1 --ack-quorum 1 --object-store {on.folder}/store")
+        on = self.cluster()
         on.admin("namespaces create public/other")
         on.admin("topics create-partitioned-topic parts -p 2")
         for topic in ("parts", "ruled", "public/other/intact"):
             on.send(topic, VALUES)
         rule = "/magnetar/routing/public/default/rules/damaged"
         for key in ("/admin/partitioned-topics/public/default/persistent/parts", "/magnetar/topic-policies/public/default/persistent/ruled", rule):
-            record = {"key": b64encode(key.encode()).decode(), "value": b64encode(b"{damaged").decode()}
-            urllib.request.urlopen(etcd.split("etcd:")[1] + "/v3/kv/put", json.dumps(record).encode(), SOON).close()
+            on.put_in_etcd(key, b"{damaged")
         done = on.attempt("backup create --output json")
         self.assertEqual((done.returncode, json.loads(done.stdout)["topics"]), (3, 1))
         self.assertIn(rule, json.loads(done.stdout)["warnings"][0])

@@ -237,3 +237,26 @@ impl TopicImage {
             .collect())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use magnetar_common::metadata::MemoryStore;
+
+    use super::*;
+
+    async fn digest(closed_at_ms: u64, owner: u64) -> u64 {
+        let metadata: SharedMetadata = Arc::new(MemoryStore::new());
+        let mut record = Record { owner, ..Record::default() };
+        record.list.push_open(LedgerId(3));
+        record.list.set_state(LedgerId(3), LedgerState::Closed { entries: 5, size: 50, closed_at_ms });
+        StoredState::read(&metadata, "t", &record.encode(), &[]).await.unwrap().digest.unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_ledger_id_that_is_used_again_after_a_restore_of_etcd_changes_the_digest() {
+        assert_eq!(digest(9, 1).await, digest(9, 2).await);
+        assert_ne!(digest(9, 1).await, digest(10, 1).await);
+    }
+}
