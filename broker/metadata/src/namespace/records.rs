@@ -6,6 +6,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
+use crate::key_scan::KeyScan;
 use super::error::StoreError;
 use super::marks::Target;
 use super::written;
@@ -65,16 +66,14 @@ impl Records {
         prefix: &str,
         mut visit: impl FnMut(&str, Value) + Send,
     ) -> Result<(), StoreError> {
-        let mut last: Option<String> = None;
+        let mut scan = KeyScan::new(self.metadata.clone(), prefix, PAGE_SIZE);
         loop {
-            let page = self.metadata.scan(prefix, last.as_deref(), PAGE_SIZE).await?;
-            let is_last = page.len() < PAGE_SIZE;
+            let page = scan.next_page().await?;
+            if page.is_empty() {
+                return Ok(());
+            }
             for (key, value) in page {
                 visit(&key, value);
-                last = Some(key);
-            }
-            if is_last {
-                return Ok(());
             }
         }
     }
