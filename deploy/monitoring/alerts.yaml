@@ -202,7 +202,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.topic }} has a backlog that is over an hour old"
-          description: "Find the cause with: magnetar admin topics why TOPIC SUBSCRIPTION"
+          description: "Find the cause with: magnetar admin topics why TOPIC SUBSCRIPTION. For the topic (other), list the oldest backlogs of {{ $labels.namespace }} with: magnetar admin topics list NAMESPACE --sort age"
       - alert: MagnetarKafkaGroupStalled
         expr: sum by (namespace, consumergroup, topic) (kafka_consumergroup_lag{job=~"magnetar.*"} > 0 unless on (namespace, consumergroup, topic, partition) changes(kafka_consumergroup_current_offset[10m]) > 0)
         for: 10m

@@ -1,15 +1,18 @@
 //! Renders the two ways of copying between clusters: geo-replication, and the mirror of a Kafka cluster.
 
 use axum::http::StatusCode;
+use futures::stream::{self, StreamExt};
 use magnetar_broker_cluster::calls::routes::topic_path;
 use magnetar_common::text::age;
+use magnetar_common::topic_name::TopicName;
 use maud::{Markup, html};
 use serde_json::Value;
 
 use super::layout::Content;
 use super::parts::{cluster_head, field, figure, items, more, plain, rate, table};
+use super::readers::CONCURRENT_TOPICS;
 use super::topics::topics_with_readers;
-use super::visit::PageRequest;
+use super::visit::{PageError, PageRequest};
 
 const ROWS_MAX: usize = 200;
 
@@ -17,9 +20,10 @@ pub(super) async fn links(visit: PageRequest) -> Content {
     let (topics, remark) = topics_with_readers(&visit).await?;
     let mut rows = Vec::new();
     let mut failures = Vec::new();
-    for topic in topics {
-        let query = "perPartition=false&excludePublishers=true&excludeConsumers=true";
-        match visit.get::<Value>(&format!("{}/stats?{query}", topic_path(&topic))).await {
+    let responses = stream::iter(topics).map(|topic| stats_of(&visit, topic));
+    let responses: Vec<_> = responses.buffered(CONCURRENT_TOPICS).collect().await;
+    for (topic, response) in responses {
+        match response {
             Ok(stats) => {
                 for (cluster, link) in stats["replication"].as_object().into_iter().flatten() {
                     rows.push(link_row(&visit, topic.as_str(), cluster, link));
@@ -41,6 +45,12 @@ pub(super) async fn links(visit: PageRequest) -> Content {
         @else { (table("Links", &columns, html! { @for row in &rows { (row) } })) }
         (remark)
     })
+}
+
+async fn stats_of(visit: &PageRequest, topic: TopicName) -> (TopicName, Result<Value, PageError>) {
+    let query = "perPartition=false&excludePublishers=true&excludeConsumers=true";
+    let stats = visit.get(&format!("{}/stats?{query}", topic_path(&topic))).await;
+    (topic, stats)
 }
 
 fn link_row(visit: &PageRequest, topic: &str, cluster: &str, link: &Value) -> Markup {

@@ -1,6 +1,9 @@
 //! Renders the list of tenants, and the page on which a tenant is edited and gets its namespaces.
 
+use std::collections::HashSet;
+
 use axum::http::StatusCode;
+use futures::stream::{self, StreamExt};
 use magnetar_broker_admin::survey::Row;
 use magnetar_broker_admin::tenancy::storage_quotas::{AccountUsage, State};
 use magnetar_broker_metadata::namespace::TenantInfo;
@@ -16,6 +19,7 @@ use super::topics::summary;
 use super::visit::{PageError, PageRequest};
 
 const TENANTS_MAX: usize = 100;
+const CONCURRENT_TENANTS: usize = 32;
 const NAMESPACES_MAX: usize = 500;
 
 pub(super) async fn all(visit: PageRequest) -> Content {
@@ -25,27 +29,42 @@ pub(super) async fn all(visit: PageRequest) -> Content {
     if visit.parameter("in").is_none() {
         // Tenants without topics are added from the tenant list, which only a superuser may read.
         let mut names: Vec<String> = visit.get("/admin/v2/tenants").await.unwrap_or_default();
-        names.retain(|name| tenants.iter().all(|row| row.name != *name));
+        let listed = HashSet::<&str>::from_iter(tenants.iter().map(|row| row.name.as_str()));
+        names.retain(|name| !listed.contains(name.as_str()));
         tenants.extend(names.into_iter().map(|name| Row { name, usage: Default::default() }));
     }
-    let rows = html! {
-        @for Row { name, usage } in tenants.iter().take(TENANTS_MAX) {
-            @let limits = limits(&visit, name).await;
-            @let quotas = visit.get::<Vec<AccountUsage>>(&format!("/admin/v2/tenants/{name}/storage-quotas")).await.ok();
-            tr {
-                th scope="row" { a href=(visit.link("tenant", &[("name", name)])) { (name) } }
-                td { a href=(visit.link("topics", &[("in", name)])) aria-label={ (usage.topics) " topics of " (name) } { (count(usage.topics)) } } (usage_cells(usage)) td { (count(usage.throttled)) } td { (storage_quotas(name, quotas)) }
-                td { (limits) }
-            }
-        }
-    };
+    let all = tenants.len();
+    let skipped: usize = visit.parameter("skip").unwrap_or("0").parse().map_err(PageError::bad_request)?;
+    let shown = Vec::from_iter(tenants.into_iter().skip(skipped).take(TENANTS_MAX));
+    let next = skipped.saturating_add(TENANTS_MAX);
+    let next_page = visit.link("tenants", &[("skip", &next.to_string())]);
+    let rows = stream::iter(shown).map(|tenant| row(&visit, tenant));
+    let rows: Vec<Markup> = rows.buffered(CONCURRENT_TENANTS).collect().await;
+    let rows = html! { @for cells in &rows { (cells) } };
     Ok(html! {
         h1 { "Tenants" @if let Some(scope) = visit.parameter("in") { small { " in " (scope) } } }
         @if let Some(missing) = &missing { p.alert { (missing) "." } }
         (creation(&visit).await)
         (table("Tenants", &[&["Tenant", "Topics"][..], &USAGE, &["Throttled", "Storage quota", "Limits"]].concat(), rows))
-        @if tenants.len() > TENANTS_MAX { p.muted { "Showing the " (TENANTS_MAX) " tenants that store the most data." } }
+        @if next < all {
+            p.muted { "The tenants that store the most data come first. " a href=(next_page) { "Next page" } }
+        }
     })
+}
+
+async fn row(visit: &PageRequest, tenant: Row) -> Markup {
+    let name = tenant.name.as_str();
+    let usage = &tenant.usage;
+    let limits = limits(visit, name).await;
+    let quotas =
+        visit.get::<Vec<AccountUsage>>(&format!("/admin/v2/tenants/{name}/storage-quotas")).await.ok();
+    html! {
+        tr {
+            th scope="row" { a href=(visit.link("tenant", &[("name", name)])) { (name) } }
+            td { a href=(visit.link("topics", &[("in", name)])) aria-label={ (usage.topics) " topics of " (name) } { (count(usage.topics)) } } (usage_cells(usage)) td { (count(usage.throttled)) } td { (storage_quotas(name, quotas)) }
+            td { (limits) }
+        }
+    }
 }
 
 async fn limits(visit: &PageRequest, tenant: &str) -> Markup {

@@ -146,6 +146,8 @@ pub struct BrokerConfig {
     /// Maximum number of concurrent connections. Further connections are closed immediately. The default is
     /// derived from the available memory. A low open-file limit of the process can cap connections earlier.
     pub max_connections: usize,
+    /// Maximum number of objects of each kind, such as topics or subscriptions, that a scrape of the metrics names.
+    pub metrics_objects_max: usize,
     /// Maximum number of entries in a ledger before the topic rolls over to a new ledger.
     pub ledger_entries_max: u64,
     /// Maximum size of a ledger before the topic rolls over to a new ledger.
@@ -198,6 +200,7 @@ impl Default for BrokerConfig {
             max_partitions: 1024,
             idle_topics: Some(Duration::from_secs(5 * 60)),
             max_connections: usize::try_from(memory::limit() / CONNECTION_BYTES).unwrap_or(usize::MAX),
+            metrics_objects_max: 5_000,
             ledger_entries_max: 50_000,
             ledger_bytes_max: 2 * 1024 * 1024 * 1024,
             ledger_age_max: Duration::from_secs(4 * 60 * 60),

@@ -168,6 +168,7 @@ fn config(directory: &Path) -> standalone::Config {
             openwire: Default::default(),
             rocketmq: RocketMqSettings { port: Some(0), ..RocketMqSettings::default() },
         },
+        metrics_objects_max: BrokerConfig::default().metrics_objects_max,
         otlp_endpoint: None,
         object_stores: Default::default(),
         auth: None,

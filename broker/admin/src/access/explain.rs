@@ -1,6 +1,7 @@
 //! Answers what a user or a role may do, whether it may do one thing, and what was refused lately.
 
 use axum::{Extension, Json};
+use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_cluster::calls::Gathered;
 use magnetar_broker_cluster::node::Node;
 use magnetar_broker_metadata::access::rules::{Operation, Resource, WILDCARD};
@@ -20,7 +21,7 @@ use crate::http::extract::{Namespace, Params};
 use crate::http::responses::Collected;
 use crate::http::routes::Requirement::{AnyAdmin, TenantAdmin};
 use crate::http::routes::get;
-use crate::http::targets;
+use crate::http::targets::{self, TENANTS_AT_A_TIME};
 use crate::{Routes, Service};
 
 pub(super) fn routes() -> Routes {
@@ -73,30 +74,32 @@ async fn entitlements(
 ) -> AdminResult<Json<Vec<Entitlement>>> {
     let role = required_role(&service, &caller, &params).await?;
     let mut administered = service.access.administered_by(&caller);
-    let mut found = Vec::new();
     let as_superuser = service.access.explain(&role, Vec::new(), None, &Permission::Superuser).await?;
     if as_superuser.is_allowed() && administered.includes(None).await? {
         let what = format!("everything, because {as_superuser}");
         return Ok(Json(vec![Entitlement { scope: WILDCARD.into(), source: "configuration".into(), what }]));
     }
-    for tenant in service.store.tenants().await? {
-        if tenant == SYSTEM_TENANT || !administered.includes(Some(&tenant)).await? {
-            continue;
-        }
-        let as_administrator =
-            service.access.explain(&role, Vec::new(), None, &Permission::Administer(tenant.clone())).await?;
-        if as_administrator.is_allowed() {
-            let what = format!("everything, because {as_administrator}");
-            found.push(Entitlement { scope: tenant, source: "administrator".into(), what });
-            continue;
-        }
-        for namespace in service.store.namespaces(&tenant).await? {
-            for (source, what) in in_namespace(&service, &namespace, &role).await? {
-                found.push(Entitlement { scope: namespace.to_string(), source: source.into(), what });
-            }
+    let mut tenants = targets::administered_tenants(&service, &caller).await?;
+    tenants.retain(|tenant| tenant != SYSTEM_TENANT);
+    let read = |tenant: String| in_tenant(&service, tenant, &role);
+    let found: Vec<_> = stream::iter(tenants).map(read).buffered(TENANTS_AT_A_TIME).try_collect().await?;
+    Ok(Json(found.into_iter().flatten().collect()))
+}
+
+async fn in_tenant(node: &Node, tenant: String, role: &str) -> AdminResult<Vec<Entitlement>> {
+    let as_administrator =
+        node.access.explain(role, Vec::new(), None, &Permission::Administer(tenant.clone())).await?;
+    if as_administrator.is_allowed() {
+        let what = format!("everything, because {as_administrator}");
+        return Ok(vec![Entitlement { scope: tenant, source: "administrator".into(), what }]);
+    }
+    let mut found = Vec::new();
+    for namespace in node.store.namespaces(&tenant).await? {
+        for (source, what) in in_namespace(node, &namespace, role).await? {
+            found.push(Entitlement { scope: namespace.to_string(), source: source.into(), what });
         }
     }
-    Ok(Json(found))
+    Ok(found)
 }
 
 /// Returns the source and the description of each grant and rule of a namespace that applies to a role.

@@ -1,6 +1,6 @@
 //! Serves `/broker-stats`: this broker's load report, metrics and topic statistics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use axum::Json;
@@ -125,12 +125,17 @@ type ByName<T> = BTreeMap<String, T>;
 async fn topics(service: Service) -> AdminResult<JsonOf<ByName<ByName<ByName<ByName<TopicStats>>>>>> {
     let mut all = Map::new();
     let of_topics: Vec<(TopicName, TopicStats)> = metrics::stats_of(service.topics.loaded()).await;
-    for (topic, stats) in of_topics {
+    let namespaces = BTreeSet::from_iter(of_topics.iter().map(|(topic, _)| topic.namespace().clone()));
+    let mut by_namespace = BTreeMap::new();
+    for namespace in namespaces {
         // A broker's health check topic belongs to no stored namespace and is skipped.
-        if service.store.namespace(topic.namespace()).await?.is_none() {
-            continue;
+        if service.store.namespace(&namespace).await?.is_some() {
+            let bundles = targets::bundles(&service, &namespace).await?;
+            by_namespace.insert(namespace, bundles);
         }
-        let bundles = targets::bundles(&service, topic.namespace()).await?;
+    }
+    for (topic, stats) in of_topics {
+        let Some(bundles) = by_namespace.get(topic.namespace()) else { continue };
         let place =
             [topic.namespace().to_string(), bundles.find(topic.bundle_hash()), topic.scheme().to_owned()];
         let mut at = &mut all;

@@ -13,6 +13,7 @@ use crate::http::error::{AdminError, AdminResult};
 use crate::http::extract::Params;
 use crate::http::routes::Requirement::{Metrics, Superuser};
 use crate::http::routes::{get, put};
+use crate::survey::recent_replicas;
 use crate::{Routes, Service};
 
 pub(crate) fn routes() -> Routes {
@@ -54,7 +55,7 @@ async fn topic(node: &Node, params: &Params) -> AdminResult<Option<TopicName>> {
 async fn count(service: Service, params: Params) -> AdminResult<Json<Census>> {
     let counted = match topic(&service, &params).await? {
         Some(topic) => service.replicas.count(Scope::Topic(&topic)).await,
-        None if params.flag("cached") => service.replicas.recent().await,
+        None if params.flag("cached") => recent_replicas(&service).await,
         None => service.replicas.count(Scope::Cluster).await,
     };
     counted.map(Json).map_err(|reason| unavailable(format!("the state of the replicas is unknown: {reason}")))

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use axum::Json;
 use futures::future::join4;
+use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_cluster::calls::{Gathered, routes};
 use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
@@ -18,6 +19,7 @@ use crate::cluster::brokers;
 use crate::http::error::AdminResult;
 use crate::http::routes::Requirement::Superuser;
 use crate::http::routes::{for_brokers, get};
+use crate::http::targets::TENANTS_AT_A_TIME;
 use crate::survey::{Demands, LedgerQuorums, Storage};
 use crate::{Routes, Service};
 
@@ -90,16 +92,16 @@ fn own(service: &BrokerService) -> BrokerSetup {
 }
 
 async fn tenants_without_quota(node: &Node) -> Result<Vec<String>, StoreError> {
-    let mut tenants = Vec::new();
     if has_quota(node, &format!("cluster:{}", node.config.cluster)).await? {
-        return Ok(tenants);
+        return Ok(Vec::new());
     }
-    for tenant in node.store.tenants().await? {
-        if tenant != SYSTEM_TENANT && !has_quota(node, &format!("tenant:{tenant}")).await? {
-            tenants.push(tenant);
-        }
-    }
-    Ok(tenants)
+    let check = |tenant: String| async move {
+        let lacks_quota = tenant != SYSTEM_TENANT && !has_quota(node, &format!("tenant:{tenant}")).await?;
+        Ok::<_, StoreError>(lacks_quota.then_some(tenant))
+    };
+    let tenants = node.store.tenants().await?;
+    let checked: Vec<_> = stream::iter(tenants).map(check).buffered(TENANTS_AT_A_TIME).try_collect().await?;
+    Ok(checked.into_iter().flatten().collect())
 }
 
 async fn has_quota(node: &Node, group: &str) -> Result<bool, StoreError> {

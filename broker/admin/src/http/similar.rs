@@ -4,12 +4,14 @@
 //! exists.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::RequestPartsExt;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use magnetar_broker_cluster::jobs::within;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::access::{Caller, Permission, Scope};
 use magnetar_common::text::did_you_mean;
@@ -21,6 +23,8 @@ use crate::plan::Planning;
 
 /// The request header with which the command line and the console opt in to hints.
 pub const HINTS: &str = "x-magnetar-hints";
+/// Time after which a 404 is sent without a hint.
+const HINT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn suggest(
     State(service): State<Arc<BrokerService>>,
@@ -36,7 +40,9 @@ pub(crate) async fn suggest(
     else {
         return response;
     };
-    match hint(&service, &mut head).await {
+    let timeout = service.inventory.timeout(HINT_TIMEOUT);
+    let found = within(&service.clock, timeout, hint(&service, &mut head)).await;
+    match found.flatten() {
         Some(hint) => {
             let mut hinted = error.with_hint(hint).into_response();
             if let Some(planning) = response.extensions().get::<Planning>() {

@@ -1,11 +1,12 @@
 //! Resolves the topics that a request applies to, such as the partitions of a partitioned topic, and calls
 //! their owners.
 
-use futures::stream::{self, StreamExt};
+use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_cluster::balance::BrokerRecord;
 use magnetar_broker_cluster::calls::routes::THIS_BROKER;
 use magnetar_broker_cluster::node::Node;
 pub(crate) use magnetar_broker_cluster::node::partitions::TOPICS_AT_A_TIME;
+use magnetar_broker_metadata::access::{Caller, Permission};
 use magnetar_broker_metadata::namespace::Policies;
 use magnetar_broker_topic::Handle;
 use magnetar_common::bundles::Bundles;
@@ -13,6 +14,9 @@ use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 
 use crate::http::error::{AdminError, AdminResult};
 use crate::http::extract::Params;
+
+/// Number of tenants whose records are read concurrently. The metadata store combines such reads into one request.
+pub(crate) const TENANTS_AT_A_TIME: usize = 64;
 
 /// Returns a topic's handle, loading the topic if necessary. Never creates the topic.
 pub(crate) async fn load(node: &Node, topic: &TopicName) -> AdminResult<Handle> {
@@ -36,13 +40,15 @@ pub(crate) async fn added_since(node: &Node, topic: &TopicName, count: usize) ->
 /// Returns the topic itself or its partitions, omitting partitions that were never used. Those are empty, and
 /// loading one would create it.
 pub(crate) async fn used(node: &Node, topic: &TopicName) -> AdminResult<Vec<TopicName>> {
-    let mut used = Vec::new();
-    for name in expand(node, topic).await? {
-        if name == *topic || is_used(node, &name).await? {
-            used.push(name);
-        }
-    }
-    Ok(used)
+    let names = expand(node, topic).await?;
+    if names.first() == Some(topic) { Ok(names) } else { keep_used(node, names).await }
+}
+
+async fn keep_used(node: &Node, partitions: Vec<TopicName>) -> AdminResult<Vec<TopicName>> {
+    let check = |name: TopicName| async move { AdminResult::Ok(is_used(node, &name).await?.then_some(name)) };
+    let checked: Vec<_> =
+        stream::iter(partitions).map(check).buffered(TOPICS_AT_A_TIME).try_collect().await?;
+    Ok(checked.into_iter().flatten().collect())
 }
 
 /// Returns whether a partition may hold data. Always true for a non-persistent partition, which has no
@@ -69,13 +75,19 @@ pub(crate) async fn bundles(node: &Node, namespace: &NamespaceName) -> AdminResu
 /// Returns the topics of a namespace that exist in storage. Partitions that were never used are omitted,
 /// because operating on one would create it.
 pub(crate) async fn stored(node: &Node, namespace: &NamespaceName) -> AdminResult<Vec<TopicName>> {
-    let mut stored = Vec::new();
-    for topic in node.store.topics(namespace).await? {
-        if node.store.topic_exists(&topic).await? {
-            stored.push(topic);
-        }
-    }
-    Ok(stored)
+    let topics = node.store.topics(namespace).await?;
+    keep_used(node, topics).await
+}
+
+/// Returns the tenants that a caller administers, in the order of their names.
+pub(crate) async fn administered_tenants(node: &Node, caller: &Caller) -> AdminResult<Vec<String>> {
+    let check = |tenant: String| async move {
+        let is_allowed = node.access.allows(caller, &Permission::Administer(tenant.clone())).await?;
+        AdminResult::Ok(is_allowed.then_some(tenant))
+    };
+    let tenants = node.store.tenants().await?;
+    let checked: Vec<_> = stream::iter(tenants).map(check).buffered(TENANTS_AT_A_TIME).try_collect().await?;
+    Ok(checked.into_iter().flatten().collect())
 }
 
 /// Unloads the topics concurrently, and returns the first error after all have been attempted. Their clients

@@ -4,8 +4,10 @@ use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::protocol::Metric;
 use magnetar_broker_topic::accounts::{Accounts, Limit, Owner, Purpose};
 
-/// Returns the metrics of the accounts. An amount of zero is left out.
-pub(super) fn metrics(accounts: &Accounts) -> Vec<Metric> {
+use super::protocols::keep_largest;
+
+/// Returns the metrics of the accounts, each with its `most` largest amounts. An amount of zero is left out.
+pub(super) fn metrics(accounts: &Accounts, most: usize) -> Vec<Metric> {
     let mut memory = Vec::new();
     let mut objects = Vec::new();
     for account in accounts.all() {
@@ -25,6 +27,7 @@ pub(super) fn metrics(accounts: &Accounts) -> Vec<Metric> {
     }
     memory.retain(|(_, bytes)| *bytes > 0);
     objects.retain(|(_, count)| *count > 0);
+    let omitted = keep_largest(&mut memory, most) + keep_largest(&mut objects, most);
     let shares = Purpose::ALL
         .map(|purpose| (vec![("purpose", purpose.name().into())], accounts.share(purpose) as u64));
     vec![
@@ -43,14 +46,23 @@ pub(super) fn metrics(accounts: &Accounts) -> Vec<Metric> {
             help: "Amount that counts against a tenant's limit",
             values: objects,
         },
+        Metric::omitted("account_amounts", omitted),
     ]
 }
 
-/// Returns the storage quotas and the usage under them. Only the leader reports them, so that they can be summed.
-pub(super) fn storage_metrics(service: &BrokerService) -> Vec<Metric> {
+/// Returns the `most` fullest storage quotas and the usage under them. Only the leader reports them, so that they can be
+/// summed.
+pub(super) fn storage_metrics(service: &BrokerService, most: usize) -> Vec<Metric> {
+    let mut accounts =
+        Vec::from_iter(service.storage.quotas.usage().into_iter().filter(|_| service.is_leader()));
+    let omitted = Metric::keep_first(&mut accounts, most, |one, other| {
+        let [one_part, other_part] = [&one.1, &other.1]
+            .map(|usage| usage.used_bytes.unwrap_or(0) as f64 / usage.quota_bytes.max(1) as f64);
+        other_part.total_cmp(&one_part).then_with(|| one.0.cmp(&other.0))
+    });
     let mut quotas = Vec::new();
     let mut used = Vec::new();
-    for (account, usage) in service.storage.quotas.usage().into_iter().filter(|_| service.is_leader()) {
+    for (account, usage) in accounts {
         let kind = if account.contains('/') { "namespace" } else { "tenant" };
         let labels = vec![("kind", kind.to_owned()), ("name", account)];
         used.extend(usage.used_bytes.map(|bytes| (labels.clone(), bytes)));
@@ -67,5 +79,6 @@ pub(super) fn storage_metrics(service: &BrokerService) -> Vec<Metric> {
             help: "Bytes that a tenant or namespace with a quota stores on the bookies",
             values: used,
         },
+        Metric::omitted("storage_quotas", omitted),
     ]
 }

@@ -1,10 +1,12 @@
 //! Exports the broker-wide metrics to page on: the state of the metadata store, latencies and errors.
 
+use std::cmp::Reverse;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use magnetar_broker_cluster::fitness::{Lack, Stance};
 use magnetar_broker_cluster::node::Node;
+use magnetar_broker_core::service::protocol::Metric;
 use magnetar_broker_topic::meters::{BOUNDS_MICROS, Latencies};
 use magnetar_common::layout;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeMetric, MetricEncoder, NoLabelSet};
@@ -147,15 +149,6 @@ pub(super) fn register(registry: &mut Registry, node: &Node, probe: Probe) {
         oversized.get_or_create(&ProtocolLabels { protocol }).inc_by(count);
     }
     registry.register("magnetar_oversized_messages", "Messages that were refused for their size", oversized);
-    let unread = Family::<UnreadLabels, Counter>::default();
-    for ((namespace, policy), count) in meters.unread() {
-        unread.get_or_create(&UnreadLabels { namespace: namespace.to_string(), policy }).inc_by(count);
-    }
-    registry.register(
-        "magnetar_removed_unread",
-        "Messages that a policy has removed before they were read, or whose ledger no bookie had",
-        unread,
-    );
     let dropped = Counter::<u64>::default();
     dropped.inc_by(meters.dropped_traces.load(Ordering::Relaxed));
     registry.register(
@@ -163,4 +156,24 @@ pub(super) fn register(registry: &mut Registry, node: &Node, probe: Probe) {
         "Entries and spans whose traces could not be exported",
         dropped,
     );
+}
+
+/// Registers the counters of the messages that were removed unread, and returns the count of those beyond the limit. Lost
+/// entries come first, because an alert names them.
+pub(super) fn register_unread(registry: &mut Registry, node: &Node) -> Metric {
+    let mut counts = Vec::new();
+    for ((namespace, policy), count) in node.meters.unread() {
+        counts.push((policy != "missing_ledger", Reverse(count), namespace, policy));
+    }
+    let omitted = Metric::keep_first(&mut counts, node.config.metrics_objects_max, Ord::cmp);
+    let unread = Family::<UnreadLabels, Counter>::default();
+    for (_, Reverse(count), namespace, policy) in counts {
+        unread.get_or_create(&UnreadLabels { namespace: namespace.to_string(), policy }).inc_by(count);
+    }
+    registry.register(
+        "magnetar_removed_unread",
+        "Messages that a policy has removed before they were read, or whose ledger no bookie had",
+        unread,
+    );
+    Metric::omitted("unread_counters", omitted)
 }

@@ -1,14 +1,13 @@
 //! Exports the offsets and the lag of Kafka topics and groups under kafka_exporter's metric names. A partition's owner
 //! exports the lag in it, and a group's coordinator exports its members.
 
-use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::sync::Arc;
 
 use futures::future::OptionFuture;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::protocol::Metric;
-use magnetar_broker_maintenance::inventory::Census;
-use magnetar_broker_maintenance::inventory::group_lag::{self, GroupName, Lag};
+use magnetar_broker_maintenance::inventory::group_lag::{self, GroupName, Lag, Members};
+use magnetar_broker_maintenance::inventory::{Census, LagSum, whole_name};
 use magnetar_broker_topic::TopicStats;
 use magnetar_common::topic_name::TopicName;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -57,12 +56,6 @@ impl OffsetLabels {
     }
 }
 
-/// Works like [`TopicName::without_partition`], but does not allocate.
-fn whole_name(topic: &TopicName) -> &str {
-    let whole = topic.partition().and_then(|_| topic.as_str().rsplit_once("-partition-"));
-    whole.map_or(topic.as_str(), |(whole, _)| whole)
-}
-
 #[derive(Default)]
 struct Families {
     /// The only tenant whose groups are recorded, or `None` for all tenants.
@@ -86,32 +79,38 @@ impl Families {
         self.current.get_or_create(&labels).set(end.cast_signed());
     }
 
-    /// Records the `most` largest lags with the offsets of their partitions, and returns them.
-    fn lags<'a>(&self, census: &'a Census, most: usize) -> Vec<&'a Lag> {
-        let mut lags =
-            Vec::from_iter(census.lags.known.iter().filter(|lag| self.includes(&lag.group.namespace)));
-        let key = |lag: &'a Lag| (Reverse(lag.messages), &census.topics[lag.at].0, &lag.group);
-        Metric::keep_first(&mut lags, most, |one, other| key(one).cmp(&key(other)));
-        for lag in &lags {
+    /// Records the `most` largest lags with the offsets of their partitions, and the `most` largest sums of a group's lag
+    /// in a topic. The lags that pass `has_committed` are recorded with their committed offsets.
+    fn lags(&self, census: &Census, most: usize, has_committed: fn(&Lag) -> bool) -> Omitted {
+        let (lags, omitted_lags) = census.largest_lags(self.tenant.as_deref(), most);
+        for lag in lags {
             let (topic, gauges) = &census.topics[lag.at];
+            let labels = OffsetLabels::new(lag, census);
             self.partition(topic, gauges.indexes);
-            self.lag.get_or_create(&OffsetLabels::new(lag, census)).set(lag.messages.cast_signed());
+            self.lag.get_or_create(&labels).set(lag.messages.cast_signed());
+            if let Some(offset) = lag.committed.filter(|_| has_committed(lag)) {
+                self.committed.get_or_create(&labels).set(offset.cast_signed());
+            }
         }
-        lags
-    }
-
-    /// Records the `most` largest sums of a group's lag in a topic, and returns the number of the others.
-    fn lag_sums(&self, census: &Census, most: usize) -> usize {
-        let mut sums = HashMap::<(&GroupName, &str), u64>::new();
-        for lag in census.lags.known.iter().filter(|lag| self.includes(&lag.group.namespace)) {
-            *sums.entry((&*lag.group, whole_name(&census.topics[lag.at].0))).or_default() += lag.messages;
-        }
-        let mut sums = Vec::from_iter(sums.into_iter().map(|(key, sum)| (Reverse(sum), key)));
-        let omitted = Metric::keep_first(&mut sums, most, Ord::cmp);
-        for (Reverse(sum), (group, topic)) in sums {
+        let (sums, omitted_sums) = census.largest_lag_sums(self.tenant.as_deref(), most);
+        for LagSum { messages, group, topic } in sums {
             let GroupName { namespace, name } = group.clone();
             let labels = GroupTopicLabels { namespace, consumergroup: name, topic: topic.to_owned() };
-            self.lag_sum.get_or_create(&labels).set(sum.cast_signed());
+            self.lag_sum.get_or_create(&labels).set(messages.cast_signed());
+        }
+        Omitted { lags: omitted_lags, lag_sums: omitted_sums, groups: 0 }
+    }
+
+    /// Records the `most` groups with the fewest members, because users alert on a group that has none. Returns the number of
+    /// the others.
+    fn members(&self, mut groups: Vec<Members>, most: usize) -> usize {
+        let omitted = Metric::keep_first(&mut groups, most, |one, other| {
+            (one.count, &one.group).cmp(&(other.count, &other.group))
+        });
+        for members in groups {
+            let GroupName { namespace, name } = GroupName::clone(&members.group);
+            let labels = GroupLabels { namespace, consumergroup: name };
+            self.members.get_or_create(&labels).set(members.count as i64);
         }
         omitted
     }
@@ -150,18 +149,39 @@ impl Families {
     }
 }
 
-/// Registers the metrics of the `loaded` topics, and of this broker's groups of one tenant or of all. Returns the count of
-/// the unknown lags.
+/// The numbers of objects that a scrape's limit has left out.
+pub(super) struct Omitted {
+    lags: usize,
+    lag_sums: usize,
+    groups: usize,
+}
+
+impl Omitted {
+    pub(super) fn by_kind(&self) -> [(&'static str, usize); 3] {
+        [("kafka_lags", self.lags), ("kafka_lag_sums", self.lag_sums), ("kafka_groups", self.groups)]
+    }
+
+    /// Returns the counts for a scrape of the whole broker, which include the unknown lags.
+    pub(super) fn metrics(self, census: &Census) -> [Metric; 3] {
+        let all = Omitted { lags: self.lags + census.lags.unknown, ..self };
+        all.by_kind().map(|(kind, count)| Metric::omitted(kind, count))
+    }
+}
+
+/// Registers the metrics of the `loaded` topics, and of this broker's groups of one tenant or of all, with at most
+/// `--metrics-objects-max` lags and groups.
 pub(super) async fn register_all(
     registry: &mut Registry,
     service: &BrokerService,
     census: &Census,
     loaded: &[(TopicName, TopicStats)],
     tenant: Option<&str>,
-) -> Vec<Metric> {
+) -> Omitted {
+    let most = service.config.metrics_objects_max;
     let families = Families { tenant: tenant.map(str::to_owned), ..Families::default() };
-    families.lags(census, usize::MAX);
-    families.lag_sums(census, usize::MAX);
+    // The alert on a stalled group needs the committed offset of every lag that is named.
+    let mut omitted = families.lags(census, most, |lag| !lag.is_exported_by_coordinator);
+    let has_many_offsets = group_lag::has_many_offsets(&service.inventory);
     for (topic, stats) in loaded {
         if let Some(index) = stats.kafka {
             families.partition(topic, (index.start_offset, index.end_offset));
@@ -169,58 +189,41 @@ pub(super) async fn register_all(
     }
     let groups = service.groups.of(crate::readers::kafka_groups::PROTOCOL);
     let groups = OptionFuture::from(groups.map(|groups| groups.in_memory(super::STATS_TIMEOUT)));
+    let mut members = Vec::new();
     for group in groups.await.unwrap_or_default() {
         if !families.includes(group.namespace.as_str()) {
             continue;
         }
-        let namespace = group.namespace.to_string();
-        let consumergroup = group.name;
-        for ((topic, partition), offset) in group.offsets {
-            let labels = OffsetLabels {
-                namespace: namespace.clone(),
-                consumergroup: consumergroup.clone(),
-                topic: topic.to_string(),
-                partition,
-            };
-            families.committed.get_or_create(&labels).set(offset);
+        let name = GroupName { namespace: group.namespace.to_string(), name: group.name };
+        if !has_many_offsets {
+            for ((topic, partition), offset) in group.offsets {
+                let labels = OffsetLabels {
+                    namespace: name.namespace.clone(),
+                    consumergroup: name.name.clone(),
+                    topic: topic.to_string(),
+                    partition,
+                };
+                families.committed.get_or_create(&labels).set(offset);
+            }
         }
-        families.members.get_or_create(&GroupLabels { namespace, consumergroup }).set(group.members as i64);
+        members.push(Members { group: Arc::new(name), count: group.members });
     }
+    omitted.groups = families.members(members, most);
     families.register(registry);
-    vec![Metric::omitted("kafka_lags", census.lags.unknown)]
+    omitted
 }
 
-/// Registers at most `most` series of each metric, without a request to a topic or a coordinator. Returns the counts
-/// of the other series.
+/// Registers at most `most` series of each metric, without a request to a topic or a coordinator.
 pub(super) fn register_largest(
     registry: &mut Registry,
     service: &BrokerService,
     census: &Census,
     most: usize,
-) -> Vec<Metric> {
+) -> Omitted {
     let families = Families::default();
-    let lags = families.lags(census, most);
-    // The owner exports the committed offsets here, because a coordinator does not know which lags are the largest.
-    for lag in &lags {
-        if let Some(offset) = lag.committed {
-            families.committed.get_or_create(&OffsetLabels::new(lag, census)).set(offset.cast_signed());
-        }
-    }
-    let omitted_sums = families.lag_sums(census, most);
-    // The groups with the fewest members are kept, because users alert on a group that has none.
-    let mut groups = group_lag::members(&service.inventory);
-    let omitted_groups = Metric::keep_first(&mut groups, most, |one, other| {
-        (one.count, &one.group).cmp(&(other.count, &other.group))
-    });
-    for members in groups {
-        let GroupName { namespace, name } = GroupName::clone(&members.group);
-        let labels = GroupLabels { namespace, consumergroup: name };
-        families.members.get_or_create(&labels).set(members.count as i64);
-    }
+    // The owner exports all committed offsets here, because a coordinator does not know which lags are the largest.
+    let mut omitted = families.lags(census, most, |_| true);
+    omitted.groups = families.members(group_lag::members(&service.inventory), most);
     families.register(registry);
-    vec![
-        Metric::omitted("kafka_lags", census.lags.unknown + census.lags.known.len() - lags.len()),
-        Metric::omitted("kafka_lag_sums", omitted_sums),
-        Metric::omitted("kafka_groups", omitted_groups),
-    ]
+    omitted
 }

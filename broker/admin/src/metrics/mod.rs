@@ -2,7 +2,7 @@
 //!
 //! All values are collected from the topics at scrape time, so metrics add no cost to the hot path. A scrape
 //! must never load a topic or wait for a slow one. Unloaded topics are reported with their last known values,
-//! because a backlog matters most when no consumer is connected.
+//! because a backlog matters most when no consumer is connected. The size of every scrape is bounded.
 
 mod accounts;
 mod families;
@@ -12,35 +12,34 @@ mod kafka;
 mod lines;
 mod object_stores;
 mod protocols;
+mod series;
 mod storage;
 mod summary;
 pub(crate) mod tenant;
+mod topics;
 mod traffic;
 mod transactions;
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use families::Families;
 use futures::stream::{self, StreamExt};
 pub(crate) use lines::parse_line;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::protocol::Metric;
 use magnetar_broker_maintenance::inventory::Census;
 use magnetar_broker_topic::{Handle, TopicStats};
+use magnetar_common::runtime::spawn_blocking;
 use magnetar_common::telemetry::process;
 use magnetar_common::topic_name::TopicName;
-use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 
 use crate::cluster::broker_pools;
 use crate::http::error::{AdminError, AdminResult};
 use crate::http::responses::MetricsText;
-use crate::survey::Usage;
 
 /// Number of topics whose stats are requested concurrently.
 const CONCURRENT_TOPICS: usize = 64;
@@ -82,21 +81,14 @@ async fn register_broker(
     metrics.extend(unserved);
     metrics.extend(traffic::metrics(&service.meters, objects_max));
     metrics.extend(jobs::metrics(service));
-    metrics.extend(accounts::metrics(&service.accounts));
-    metrics.extend(accounts::storage_metrics(service));
+    metrics.extend(accounts::metrics(&service.accounts, service.config.metrics_objects_max));
+    metrics.extend(accounts::storage_metrics(service, service.config.metrics_objects_max));
+    metrics.push(health::register_unread(registry, service));
     health::register(registry, service, probe);
     if let Some(tier) = &service.tier {
         object_stores::register(registry, tier);
     }
     metrics
-}
-
-fn total(census: &Census, now_ms: u64) -> Usage {
-    let mut total = Usage::default();
-    for (_, gauges) in &census.topics {
-        total.add(&Usage::of(gauges, now_ms));
-    }
-    total
 }
 
 fn response(text: Result<String, std::fmt::Error>) -> Response {
@@ -121,55 +113,29 @@ pub(crate) async fn stats_of(handles: Vec<Handle>) -> Vec<(TopicName, TopicStats
         .await
 }
 
-/// Records the metrics of the topics that pass a test. `topics` has the stats of those that are loaded.
-fn record_topics(
-    families: &Families,
-    service: &BrokerService,
-    census: &Census,
-    topics: &[(TopicName, TopicStats)],
-    is_wanted: &dyn Fn(&TopicName) -> bool,
-) {
-    let cluster = &service.config.cluster;
-    let now_ms = service.clock.unix_ms();
-    for (topic, stats) in topics {
-        families.topic(cluster, topic, stats);
-    }
-    let loaded: HashSet<&TopicName> = topics.iter().map(|(topic, _)| topic).collect();
-    for (topic, figures) in service.inventory.unloaded.figures(is_wanted) {
-        if !loaded.contains(&topic) && service.ownership.is_held(&topic) {
-            families.unloaded(cluster, &topic, &figures);
-        }
-    }
-    for (topic, gauges) in census.topics.iter().filter(|(topic, _)| is_wanted(topic)) {
-        if gauges.backlog > 0 {
-            families.age(cluster, topic, &Usage::of(gauges, now_ms));
-        }
-        // Only the census includes the lag of consumer groups.
-        if gauges.indexes.1 > 0 {
-            families.backlog(cluster, topic, gauges.backlog);
-        }
-    }
-}
-
-/// Renders all metrics in the Prometheus text format.
+/// Renders the metrics in the Prometheus text format, with at most `--metrics-objects-max` objects of each kind.
 pub(crate) async fn exposition(service: &Arc<BrokerService>) -> Result<String, std::fmt::Error> {
-    let handles = service.topics.loaded();
-    let asked = handles.len();
-    let topics = stats_of(handles).await;
-    let mut registry = Registry::default();
-    let families = Families::register(&mut registry);
     let census = service.inventory.census().await.ok_or(std::fmt::Error)?;
-    let now_ms = service.clock.unix_ms();
-    families.broker(service, topics.len(), &total(&census, now_ms));
-    record_topics(&families, service, &census, &topics, &|_| true);
-    let mut metrics = register_broker(&mut registry, service, &census, usize::MAX).await;
-    metrics.push(Metric::omitted("topics", asked - topics.len() + census.unmeasured.len()));
+    let mut registry = Registry::default();
+    let (recorded, mut metrics) = tokio::join!(
+        topics::record(service, &census, None),
+        register_broker(&mut registry, service, &census, service.config.metrics_objects_max)
+    );
+    let mut recorded = recorded.ok_or(std::fmt::Error)?;
+    metrics.push(Metric::omitted("topics", recorded.omitted_topics + census.unmeasured.len()));
+    metrics.push(Metric::omitted("subscriptions", recorded.omitted_subscriptions));
     if service.serves(crate::readers::kafka_groups::PROTOCOL) {
-        metrics.extend(kafka::register_all(&mut registry, service, &census, &topics, None).await);
+        let loaded = &recorded.statistics.loaded;
+        metrics.extend(
+            kafka::register_all(&mut registry, service, &census, loaded, None).await.metrics(&census),
+        );
     }
-    protocols::register(&mut registry, metrics);
-    process::register(&mut registry);
-    let mut text = String::new();
-    encode(&mut text, &registry)?;
-    Ok(text)
+    let service = Arc::clone(service);
+    let render = move || {
+        recorded.families.broker(&service, recorded.loaded, &census.total(service.clock.unix_ms()));
+        protocols::register(&mut registry, metrics);
+        process::register(&mut registry);
+        recorded.families.render(&registry)
+    };
+    spawn_blocking(render).await.map_err(|_| std::fmt::Error)?
 }

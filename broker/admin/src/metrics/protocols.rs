@@ -20,12 +20,22 @@ pub(super) async fn metrics(
     objects_max: usize,
 ) -> Vec<Metric> {
     let mut metrics = Links::of(service).metrics();
+    let mut omitted_links = 0;
+    for metric in metrics.iter_mut().filter(|metric| metric.values.len() > 1) {
+        omitted_links = omitted_links.max(keep_largest(&mut metric.values, objects_max));
+    }
+    metrics.push(Metric::omitted("replicated_namespaces", omitted_links));
     for protocol in &service.protocols {
         if let Some(monitoring) = protocol.monitoring() {
             metrics.extend(monitoring.metrics(service, census, objects_max).await);
         }
     }
     metrics
+}
+
+/// Keeps the `most` series with the largest values, and returns the number of the others.
+pub(super) fn keep_largest(values: &mut Vec<(Labels, u64)>, most: usize) -> usize {
+    Metric::keep_first(values, most, |one, other| other.1.cmp(&one.1).then_with(|| one.0.cmp(&other.0)))
 }
 
 /// Registers metrics. Those with the same name become one family, because the format allows a name only once.

@@ -9,7 +9,7 @@ use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::protocol::Metric;
 use magnetar_broker_maintenance::losses::Census;
 
-use crate::survey::{BookieState, Storage, restore_mode};
+use crate::survey::{BookieState, Storage, recent_replicas, restore_mode};
 
 /// The numbers of replicas up to this one are reported even if no ledger has them, so that their series always exist.
 const REPLICAS_ALWAYS_REPORTED: usize = 3;
@@ -17,10 +17,10 @@ const REPLICAS_ALWAYS_REPORTED: usize = 3;
 /// Returns the metrics. In a cluster only the leader counts the replicas, and the bookies export their own disks.
 pub(super) async fn metrics(service: &Arc<BrokerService>) -> Vec<Metric> {
     let mut metrics = match &service.cluster {
-        Some(cluster) if cluster.is_leader() => replicas(service.replicas.recent().await.ok()),
+        Some(cluster) if cluster.is_leader() => replicas(recent_replicas(service).await.ok()),
         Some(_) => Vec::new(),
         None => {
-            let (census, storage) = tokio::join!(service.replicas.recent(), Storage::read(service));
+            let (census, storage) = tokio::join!(recent_replicas(service), Storage::read(service));
             replicas(census.ok()).into_iter().chain(disks(&storage)).collect()
         }
     };

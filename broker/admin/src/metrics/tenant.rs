@@ -12,13 +12,12 @@ use futures::future::join;
 use magnetar_broker_cluster::calls::{Endpoint, Route};
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_core::service::protocol::Metric;
-use magnetar_common::topic_name::{NamespaceName, TopicName};
-use prometheus_client::encoding::text::encode;
+use magnetar_common::topic_name::NamespaceName;
 use prometheus_client::registry::Registry;
 use serde::{Deserialize, Serialize};
 
-use super::families::Families;
-use super::{accounts, kafka, parse_line, protocols, record_topics, response, stats_of, traffic};
+use super::families::BACKLOG_AGE;
+use super::{accounts, kafka, parse_line, protocols, response, topics, traffic};
 use crate::Service;
 use crate::http::error::{AdminError, AdminResult};
 use crate::http::extract::Tenant;
@@ -41,7 +40,7 @@ pub(crate) struct Family {
 
 impl Family {
     fn omitted(kind: &str, count: usize) -> Family {
-        let help = "Number of brokers or bundles whose series this response lacks.";
+        let help = "Number of objects whose series this response lacks.";
         Family {
             header: format!("# HELP {OMITTED} {help}\n# TYPE {OMITTED} gauge\n"),
             series: BTreeMap::from([(format!("{OMITTED}{{kind=\"{kind}\"}}"), count as f64)]),
@@ -62,7 +61,7 @@ pub(crate) async fn scrape(service: Service, Tenant(tenant): Tenant) -> AdminRes
     service.store.tenant(&tenant).await?.ok_or_else(|| AdminError::not_found(format!("tenant {tenant}")))?;
     let call = OWN_PART.call(&tenant);
     let own = own_part(Arc::clone(&service.0), tenant.clone()).await?;
-    let unowned = service.inventory.unloaded.unowned_bundles(&service.node);
+    let unowned = service.inventory.unowned_bundles();
     let (mut all, unowned) = join(service.calls.gather(own, call), unowned).await;
     let unowned = unowned.map(|namespaces| namespaces.iter().filter(|name| name.tenant() == tenant).count());
     all.items.push(Family::omitted_bundles(unowned));
@@ -73,29 +72,30 @@ pub(crate) async fn scrape(service: Service, Tenant(tenant): Tenant) -> AdminRes
 pub(crate) async fn own_part(service: Arc<BrokerService>, tenant: String) -> AdminResult<Vec<Family>> {
     // Every broker may ask at once, each for as many scrapes as it admits.
     let _turn = service.searches.wait_for_turn(&tenant, "part of metrics").await;
-    // This comes before the census, which would lack the topics of an inspection that ends in between.
+    let stopping = || AdminError::internal("the broker is stopping");
     let is_selected = |name: &NamespaceName| name.tenant() == tenant;
-    let uninspected = service.inventory.unloaded.uninspected_bundles(&service.node, is_selected).await;
-    let is_own = |topic: &TopicName| topic.namespace().tenant() == tenant;
-    let mut handles = service.topics.loaded();
-    handles.retain(|handle| handle.name().parse::<TopicName>().is_ok_and(|topic| is_own(&topic)));
-    let topics = stats_of(handles).await;
-    let census =
-        service.inventory.census().await.ok_or_else(|| AdminError::internal("the broker is stopping"))?;
+    let (census, uninspected) = service.inventory.census_with_gaps(is_selected).await.ok_or_else(stopping)?;
+    let recorded = topics::record(&service, &census, Some(tenant.as_str())).await.ok_or_else(stopping)?;
     let mut registry = Registry::default();
-    record_topics(&Families::register(&mut registry), &service, &census, &topics, &is_own);
+    let mut omitted = vec![
+        Family::omitted_bundles(uninspected),
+        Family::omitted("topics", recorded.omitted_topics),
+        Family::omitted("subscriptions", recorded.omitted_subscriptions),
+    ];
     let mut metrics = protocols::metrics(&service, &census, usize::MAX).await;
-    metrics.extend(accounts::storage_metrics(&service));
+    metrics.extend(accounts::storage_metrics(&service, usize::MAX));
     metrics.extend(traffic::metrics(&service.meters, usize::MAX));
     keep_own(&mut metrics, &tenant);
     if service.serves(crate::readers::kafka_groups::PROTOCOL) {
-        kafka::register_all(&mut registry, &service, &census, &topics, Some(tenant.as_str())).await;
+        let loaded = &recorded.statistics.loaded;
+        let kafka =
+            kafka::register_all(&mut registry, &service, &census, loaded, Some(tenant.as_str())).await;
+        omitted.extend(kafka.by_kind().map(|(kind, count)| Family::omitted(kind, count)));
     }
     protocols::register(&mut registry, metrics);
-    let mut text = String::new();
-    encode(&mut text, &registry).map_err(AdminError::internal)?;
+    let text = recorded.families.render(&registry).map_err(AdminError::internal)?;
     let mut families = select(&text, &tenant);
-    families.push(Family::omitted_bundles(uninspected));
+    families.append(&mut omitted);
     Ok(families)
 }
 
@@ -154,15 +154,18 @@ fn belongs_to<'a>(tenant: &str, metric: &str, labels: impl Iterator<Item = (&'a 
     tenants.len() == 1 && tenants.contains(tenant)
 }
 
-/// Adds up the parts of all brokers, because a series such as a namespace's count of topics has a part on each.
+/// Adds up the parts of all brokers, because a series such as a namespace's count of topics has a part on each. Of the
+/// ages of the topics that are not named, the greatest counts.
 fn render(parts: Vec<Family>) -> Result<String, fmt::Error> {
     // Brokers of two releases can have different help texts, so the metric's name is the key.
     let mut families = BTreeMap::<String, Family>::new();
     for Family { header, series } in parts {
         let name = header.split(' ').nth(2).unwrap_or_default().to_owned();
+        let is_age = name == BACKLOG_AGE;
         let family = families.entry(name).or_insert_with(|| Family { header, series: BTreeMap::new() });
         for (series, value) in series {
-            *family.series.entry(series).or_default() += value;
+            let merged = family.series.entry(series).or_default();
+            *merged = if is_age { value.max(*merged) } else { *merged + value };
         }
     }
     let mut text = String::new();

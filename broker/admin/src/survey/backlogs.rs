@@ -7,11 +7,11 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use magnetar_broker_cluster::node::Node;
-use magnetar_broker_maintenance::inventory::Census;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_maintenance::inventory::{Census, whole_name};
 use magnetar_common::topic_name::TopicName;
 
-use super::summary::{Row, Summary, Usage, whole_name};
+use super::{Row, Summary, Usage};
 
 /// Maximum number of partitions that a broker counts for one summary.
 const PARTITIONS_MAX: usize = 1_000;
@@ -36,13 +36,17 @@ pub(super) fn listed(census: &Census, rows: &[Row]) -> Vec<(TopicName, u64)> {
 }
 
 /// Returns each partition that could be counted in time, with the usage to add to its gauges.
-pub(super) async fn count(node: &Node, partitions: Vec<(TopicName, u64)>) -> Vec<(TopicName, Usage)> {
+pub(super) async fn count(
+    service: &BrokerService,
+    partitions: Vec<(TopicName, u64)>,
+) -> Vec<(TopicName, Usage)> {
     let count_one = |(topic, entries): (TopicName, u64)| async move {
-        let backlog_messages = node.topics.get(&topic)?.count_backlogs().await.ok()??;
+        let backlog_messages = service.topics.get(&topic)?.count_backlogs().await.ok()??;
         Some((topic, Usage { counted_backlog: entries, backlog_messages, ..Usage::default() }))
     };
     let counted = stream::iter(partitions).map(count_one).buffer_unordered(CONCURRENCY);
-    let counted = counted.take_until(node.clock.sleep(TIMEOUT)).collect::<Vec<_>>().await;
+    let counted =
+        counted.take_until(service.clock.sleep(service.inventory.timeout(TIMEOUT))).collect::<Vec<_>>().await;
     counted.into_iter().flatten().collect()
 }
 

@@ -10,13 +10,13 @@ use std::time::Duration;
 use futures::future::join;
 use futures::stream::{self, StreamExt};
 use magnetar_broker_core::service::BrokerService;
-use magnetar_broker_maintenance::inventory::Census;
+use magnetar_broker_maintenance::inventory::{Census, whole_name};
 use magnetar_broker_topic::{TopicStats, is_internal_cursor};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::checksum::crc32c;
 use serde::{Deserialize, Serialize};
 
-use super::summary::{Row, Summary, SummaryQuery, whole_name};
+use super::{Row, Summary, SummaryQuery};
 use crate::readers::kafka_groups;
 
 /// Maximum number of partitions, and of attachments, that a broker examines for one summary. The others keep their gauges.
@@ -107,7 +107,8 @@ impl Tallies {
             Some((whole_name(&topic).to_owned(), Tally::of_partition(attachments, &stats)))
         };
         let examined = stream::iter(attached).map(examine).buffer_unordered(CONCURRENCY);
-        let examined = examined.take_until(service.clock.sleep(TIMEOUT)).collect::<Vec<_>>();
+        let examined =
+            examined.take_until(service.clock.sleep(service.inventory.timeout(TIMEOUT))).collect::<Vec<_>>();
         let (examined, mut tallies) = join(examined, Tallies::of_groups(service, query)).await;
         for (topic, tally) in examined.into_iter().flatten() {
             tallies.0.entry(topic).or_default().add(tally);

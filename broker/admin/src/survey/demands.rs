@@ -234,7 +234,7 @@ impl RecentDemands {
         tokio::select! {
             biased;
             _ = self.scanning.lock() => {}
-            () = service.clock.sleep(SCAN_WAIT) => {}
+            () = service.clock.sleep(service.inventory.timeout(SCAN_WAIT)) => {}
         }
         let pending = || Demands { known: Vec::new(), error: Some("they are still being read".to_owned()) };
         self.valid_at(asked.saturating_sub(GRACE_PERIOD)).unwrap_or_else(pending)

@@ -20,13 +20,14 @@ pub(crate) mod top;
 pub use alerts::Alert;
 pub(crate) use demands::RecentDemands;
 pub use demands::{Demand, Demands, LedgerQuorums};
+pub(crate) use magnetar_broker_maintenance::inventory::SummaryQuery;
+pub use magnetar_broker_maintenance::inventory::{Row, Sort, Usage};
 use magnetar_broker_maintenance::losses::Census;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-pub(crate) use storage::too_few_bookies;
 pub use storage::{Bookie, BookieState, Storage};
-pub use summary::{Broker, Row, Sort, Summary, Usage};
-pub(crate) use summary::{SummaryQuery, largest};
+pub(crate) use storage::{recent_replicas, too_few_bookies};
+pub use summary::{Broker, Summary};
 
 /// The response to `GET /admin/v2/broker-stats/overview`.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]

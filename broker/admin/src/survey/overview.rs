@@ -13,6 +13,7 @@ use futures::stream::StreamExt;
 use magnetar_broker_cluster::balance::BrokerRecord;
 use magnetar_broker_cluster::calls::{Answer, routes};
 use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_maintenance::inventory::TROUBLED_MAX;
 use magnetar_broker_metadata::access::Caller;
 use magnetar_broker_topic::FailingJob;
 use magnetar_common::runtime::spawn_blocking;
@@ -27,10 +28,9 @@ use crate::http::routes::get;
 use crate::http::targets;
 use crate::http::targets::other_brokers;
 use crate::survey::consumers::{self, Tallies};
-use crate::survey::summary::TROUBLED_MAX;
 use crate::survey::{
     Broker, LedgerQuorums, Overview, RecentDemands, Storage, Summary, SummaryQuery, backlogs, object_stores,
-    restore_mode,
+    recent_replicas, restore_mode,
 };
 use crate::topics::why::restrict_errors;
 use crate::{Routes, Service};
@@ -91,7 +91,7 @@ async fn overview(
         crate::cluster::sizing::alerts(&service),
     );
     let (summary, storage, replicas, stores, (demands, restore, mut further, of_transactions, of_sizing)) =
-        join5(summary, storage, service.replicas.recent(), stores, further).await;
+        join5(summary, storage, recent_replicas(&service), stores, further).await;
     further.extend(of_transactions);
     further.extend(of_sizing);
     let Collected { is_partial, body: summary } = summary?;
@@ -177,7 +177,7 @@ async fn summary(
         if params.flag(routes::THIS_BROKER) {
             return Some(0);
         }
-        let namespaces = service.inventory.unloaded.unowned_bundles(&service.node).await?;
+        let namespaces = service.inventory.unowned_bundles().await?;
         Some(namespaces.iter().filter(|name| query.includes_namespace(name)).count())
     };
     let (own, others, unowned) = join3(own(service, query.clone()), others, unowned).await;
@@ -194,10 +194,8 @@ async fn summary(
 }
 
 async fn own(service: &Arc<BrokerService>, query: SummaryQuery) -> Option<Summary> {
-    // This comes before the census, which would lack the topics of an inspection that ends in between.
     let is_selected = |name: &NamespaceName| query.includes_namespace(name);
-    let uninspected = service.inventory.unloaded.uninspected_bundles(&service.node, is_selected).await;
-    let census = service.inventory.census().await?;
+    let (census, uninspected) = service.inventory.census_with_gaps(is_selected).await?;
     let time_ms = service.clock.unix_ms();
     let is_cluster_wide = query.tenant.is_none() && query.namespace.is_none();
     let skipped = service.meters.skipped(time_ms);

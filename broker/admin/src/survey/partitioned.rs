@@ -7,11 +7,12 @@ use std::time::Duration;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_cluster::jobs::within;
 use magnetar_broker_cluster::node::Node;
+use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::namespace::{PartitionedTopicMetadata, SYSTEM_TENANT, StoreError};
 use magnetar_common::layout;
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, decode};
 
-use super::summary::{Row, Summary, SummaryQuery, Usage};
+use super::{Row, Summary, SummaryQuery, Usage};
 use crate::http::targets::TOPICS_AT_A_TIME;
 
 /// Maximum number of records that are read for one summary.
@@ -21,10 +22,11 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Summary {
     /// Gives whole topics their number of partitions, and fills the free rows with the topics that were never used.
-    pub(crate) async fn add_partitioned(&mut self, node: &Node, query: &SummaryQuery) {
+    pub(crate) async fn add_partitioned(&mut self, service: &BrokerService, query: &SummaryQuery) {
         let has_free_rows = self.topics.len() < query.limit;
         if has_free_rows || (query.is_whole && !self.topics.is_empty()) {
-            let outcome = within(&node.clock, TIMEOUT, self.add_records(node, query)).await;
+            let timeout = service.inventory.timeout(TIMEOUT);
+            let outcome = within(&service.clock, timeout, self.add_records(service, query)).await;
             self.may_lack_unused = has_free_rows && !matches!(outcome, Some(Ok(true)));
         }
     }

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
 use magnetar_broker_cluster::node::Node;
+use magnetar_broker_core::service::BrokerService;
+use magnetar_broker_maintenance::losses::{Census, Replicas};
 use magnetar_common::bookies::{Bookies, ServiceInfo};
 use magnetar_common::layout;
 use magnetar_common::metadata::MetadataError;
@@ -73,6 +75,11 @@ impl Bookie {
     pub fn used_percent(&self) -> Option<u64> {
         self.total_bytes.saturating_sub(self.free_bytes).saturating_mul(100).checked_div(self.total_bytes)
     }
+}
+
+/// Returns a recent count of the cluster's replicas, or the reason why they are unknown.
+pub(crate) async fn recent_replicas(service: &BrokerService) -> Result<Census, String> {
+    service.replicas.recent(service.inventory.timeout(Replicas::WAIT)).await
 }
 
 /// Returns an explanation with advice if fewer than `needed` of a pool's bookies are writable, and `None` otherwise.

@@ -15,6 +15,8 @@ use crate::metrics;
 use crate::{Routes, Service};
 
 const ROWS_MAX: usize = 50;
+/// Number of topics that a broker asks for their statistics. It selects them by gauges that can be a few seconds old.
+const CANDIDATES_MAX: usize = 10 * ROWS_MAX;
 
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -35,7 +37,7 @@ pub(crate) fn routes() -> Routes {
 async fn top(service: Service, params: Params) -> Collected<Vec<Row>> {
     let own = brokers::id(&service);
     let mut rows = Vec::new();
-    for (topic, stats) in metrics::stats_of(service.topics.loaded()).await {
+    for (topic, stats) in metrics::stats_of(service.inventory.busiest_loaded(CANDIDATES_MAX)).await {
         rows.push(Row {
             broker: own.to_owned(),
             topic: topic.to_string(),

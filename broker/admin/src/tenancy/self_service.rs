@@ -14,6 +14,7 @@ use crate::http::error::AdminResult;
 use crate::http::extract::Tenant;
 use crate::http::routes::Requirement::{AnyAdmin, TenantAdmin};
 use crate::http::routes::get;
+use crate::http::targets;
 use crate::{Routes, Service, metrics};
 
 /// The part of the cluster that a caller administers.
@@ -42,12 +43,8 @@ async fn administration(
     if administered.includes(None).await? {
         return Ok(Json(Administration { tenants: None, partitions_max }));
     }
-    let mut tenants = Vec::new();
-    for tenant in service.store.tenants().await? {
-        if tenant != SYSTEM_TENANT && administered.includes(Some(&tenant)).await? {
-            tenants.push(tenant);
-        }
-    }
+    let mut tenants = targets::administered_tenants(&service, &caller).await?;
+    tenants.retain(|tenant| tenant != SYSTEM_TENANT);
     Ok(Json(Administration { tenants: Some(tenants), partitions_max }))
 }
 

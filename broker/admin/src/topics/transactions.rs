@@ -28,6 +28,7 @@ use crate::http::error::{AdminError, AdminResult};
 use crate::http::extract::{InPath, JsonBody, Last, Params, Subscription, Topic};
 use crate::http::routes::Requirement::{AnyAdmin, Login, Lookup, Superuser};
 use crate::http::routes::{get, post, undescribed};
+use crate::http::targets::administered_tenants;
 use crate::survey::Alert;
 use crate::{Routes, Service};
 
@@ -355,13 +356,7 @@ async fn listing_for(node: &Node, caller: &Caller) -> AdminResult<Request> {
     if administered.includes(None).await? {
         return Ok(Request::Overview);
     }
-    let mut tenants = BTreeSet::new();
-    for tenant in node.store.tenants().await? {
-        if administered.includes(Some(&tenant)).await? {
-            tenants.insert(tenant);
-        }
-    }
-    Ok(Request::OldestOf(tenants))
+    Ok(Request::OldestOf(BTreeSet::from_iter(administered_tenants(node, caller).await?)))
 }
 
 /// Lists the transactions that began at least `age_ms` ago. Each coordinator reports only its oldest ones.

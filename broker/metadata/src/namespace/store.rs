@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures::future::join_all;
 use magnetar_broker_log::managed_ledger::Quorums;
 use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata};
@@ -16,6 +17,9 @@ use super::marks::Target;
 use super::policies::{ClusterData, Policies, TenantInfo};
 use super::pools::{check_names_no_pool, keep_pools};
 use super::records::{PolicyChanges, Records};
+
+/// Number of records that a listing reads concurrently. The metadata store combines such reads into one request.
+const CONCURRENT_READS: usize = 64;
 
 /// A cached value, with the policy change count at which it was read.
 type Cached<T> = Arc<Mutex<Option<(u64, Arc<T>)>>>;
@@ -304,10 +308,18 @@ impl NamespaceStore {
     pub async fn topics(&self, namespace: &NamespaceName) -> Result<Vec<TopicName>, StoreError> {
         let stored = self.records.names(&layout::managed_ledgers(namespace)).await?;
         let mut topics = parse_topics(Domain::Persistent, namespace, &stored);
-        for topic in self.partitioned_topics(Domain::Persistent, namespace).await? {
-            // A topic that was deleted after it was listed has no partitions.
-            let partitions = self.partitions(&topic).await?.map_or(0, |record| record.partitions);
-            topics.extend((0..partitions).map(|partition| topic.with_partition(partition)));
+        let partitioned = self.partitioned_topics(Domain::Persistent, namespace).await?;
+        for chunk in partitioned.chunks(CONCURRENT_READS) {
+            let mut reads = Vec::new();
+            for topic in chunk {
+                reads.push(self.partitions(topic));
+            }
+            let records = join_all(reads).await;
+            for (topic, record) in chunk.iter().zip(records) {
+                // A topic that was deleted after it was listed has no partitions.
+                let partitions = record?.map_or(0, |record| record.partitions);
+                topics.extend((0..partitions).map(|partition| topic.with_partition(partition)));
+            }
         }
         topics.sort();
         topics.dedup();

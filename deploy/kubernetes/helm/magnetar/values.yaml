@@ -153,7 +153,7 @@ serviceMonitor:
   # Labels by which your Prometheus selects ServiceMonitors.
   labels: {}
   interval: 30s
-  # /metrics/summary has a bounded size. /metrics/ has every topic and subscription.
+  # /metrics/summary is small. /metrics/ has up to 5,000 topics and subscriptions of each broker.
   brokerPath: /metrics/summary
   # With auth.enabled, set one of these two, for a role in auth.metricsRoles. Otherwise Prometheus gets a generated certificate.
   # Name of a Secret with a token under the key "token". `helm test` uses it too, for a standalone with authentication.

@@ -48,6 +48,7 @@ pub(crate) struct Config {
     pub(crate) buffers: BufferSizes,
     pub(crate) tls: Option<TlsPorts>,
     pub(crate) protocols: Protocols,
+    pub(crate) metrics_objects_max: usize,
     pub(crate) otlp_endpoint: Option<crate::traces::Endpoint>,
     pub(crate) object_stores: crate::object_stores::Settings,
     pub(crate) security: Security,
@@ -159,6 +160,7 @@ impl Role {
             sign_on: config.logins.sign_on,
             peer_tls: config.security.peer_tls.clone(),
             peer_credentials: config.own_credentials,
+            metrics_objects_max: config.metrics_objects_max,
             ..config.buffers.broker_config()
         };
         let client = magnetar_ledger::ClientConfig { tls: config.security.peer_tls, ..Default::default() };

@@ -90,6 +90,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     log: super::telemetry::Log,
     #[command(flatten)]
+    metrics: super::telemetry::Metrics,
+    #[command(flatten)]
     traces: super::telemetry::Traces,
     #[command(flatten)]
     tls_ports: super::security::Ports,
@@ -156,6 +158,7 @@ pub(crate) async fn run(mut args: Args) -> anyhow::Result<()> {
     }
     let tls = args.tls_ports.with(&security)?;
     let config = Config {
+        metrics_objects_max: args.metrics.metrics_objects_max,
         otlp_endpoint: args.traces.otlp_endpoint,
         object_stores: args.object_stores.into(),
         protocols: magnetar_broker_server::Protocols {

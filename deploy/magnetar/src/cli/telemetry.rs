@@ -1,5 +1,6 @@
-//! Declares the flags for a server's logs and traces.
+//! Declares the flags for a server's logs, metrics and traces.
 
+use magnetar_broker_metadata::config::BrokerConfig;
 use magnetar_common::telemetry;
 
 use crate::traces::Endpoint;
@@ -26,6 +27,16 @@ impl Log {
             Format::Json => telemetry::init_json(),
         }
     }
+}
+
+/// The `--metrics-objects-max` flag.
+#[derive(Debug, clap::Args)]
+#[group(id = "metrics-limit")]
+pub(super) struct Metrics {
+    /// Maximum number of topics, and of each other kind of object, that a scrape of /metrics/ names; beyond it, the busiest
+    /// are named and the other topics are summed
+    #[arg(long, default_value_t = BrokerConfig::default().metrics_objects_max, value_name = "COUNT")]
+    pub(super) metrics_objects_max: usize,
 }
 
 /// The `--otlp-endpoint` flag.

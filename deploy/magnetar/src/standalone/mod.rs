@@ -58,6 +58,7 @@ pub(crate) struct Config {
     pub(crate) cluster: String,
     pub(crate) tls: Option<TlsPorts>,
     pub(crate) protocols: Protocols,
+    pub(crate) metrics_objects_max: usize,
     pub(crate) otlp_endpoint: Option<crate::traces::Endpoint>,
     pub(crate) object_stores: crate::object_stores::Settings,
     pub(crate) auth: Option<AuthConfig>,
@@ -140,6 +141,7 @@ impl Standalone {
             principal_rules: config.logins.principal_rules,
             secret_keys: config.logins.secret_keys,
             sign_on: config.logins.sign_on,
+            metrics_objects_max: config.metrics_objects_max,
             ..config.buffers.broker_config()
         };
         let mut recoveries = Vec::new();

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use magnetar_broker_admin::cluster::upgrade::UpgradeStatus;
-use magnetar_broker_admin::survey::{Alert, Broker, Overview};
+use magnetar_broker_admin::survey::{Alert, BookieState, Broker, Overview, Storage};
+use magnetar_broker_maintenance::inventory::LARGE_TOPICS_MIN;
 use magnetar_broker_maintenance::losses::Census;
 use magnetar_broker_metadata::namespace::UNREAD_TIME;
 use magnetar_common::clock::{Clock, SystemClock};
@@ -30,16 +31,17 @@ pub fn reach(rest: &Rest, is_expected: bool) -> Result<(), Finding> {
 pub fn brokers(rest: &Rest) -> Vec<Finding> {
     let clock = SystemClock::default();
     let asked_ms = clock.unix_ms();
-    let Overview { alerts, summary, .. } = match rest.get("/admin/v2/broker-stats/overview?limit=0") {
-        Ok(overview) => overview,
-        Err(error) => {
-            return vec![
-                Finding::new("cluster", error)
-                    .fail("connect to a broker of this version, and log in as a superuser or a metrics role"),
-            ];
-        }
-    };
+    let Overview { alerts, summary, storage, .. } =
+        match rest.get("/admin/v2/broker-stats/overview?limit=0") {
+            Ok(overview) => overview,
+            Err(error) => {
+                return vec![Finding::new("cluster", error).fail(
+                    "connect to a broker of this version, and log in as a superuser or a metrics role",
+                )];
+            }
+        };
     let jobs = super::jobs::check(&summary);
+    let is_large = summary.total.topics + summary.unmeasured >= LARGE_TOPICS_MIN as u64;
     let answering: Vec<_> = summary.brokers.into_iter().filter(|broker| broker.error.is_none()).collect();
     let mut findings =
         vec![clocks(&answering, asked_ms, clock.unix_ms()), versions(rest.get("/admin/v2/upgrade"))];
@@ -47,7 +49,11 @@ pub fn brokers(rest: &Rest) -> Vec<Finding> {
     findings.push(jobs);
     findings.extend(unread_messages(rest));
     findings.extend(super::secrets::check(rest));
-    findings.push(replicas(rest.get("/admin/v2/bookies/replicas")));
+    findings.push(if is_large {
+        recent_replicas(rest.get("/admin/v2/bookies/replicas?cached=true"), &storage)
+    } else {
+        replicas(rest.get("/admin/v2/bookies/replicas"))
+    });
     findings.push(match rest.text("/admin/v2/brokers/health") {
         Ok(_) => Finding::new("storage", "a test message was stored and read back"),
         Err(error) => Finding::new("storage", error).fail(
@@ -100,6 +106,33 @@ fn replicas(counted: anyhow::Result<Census>) -> Finding {
     } else {
         finding
     }
+}
+
+/// Judges the broker's latest count, because a new one reads every ledger of a large cluster. The count can be older than a
+/// fault, so it passes only if the present state of the bookies agrees with it.
+fn recent_replicas(counted: anyhow::Result<Census>, storage: &Storage) -> Finding {
+    const COUNT: &str = "run `magnetar admin bookies replicas`, which counts every ledger now";
+    let is_missing = |state| matches!(state, BookieState::Silent | BookieState::Away);
+    let is_doubtful =
+        storage.error.is_some() || storage.bookies.iter().any(|bookie| is_missing(bookie.state));
+    let mut finding = match counted {
+        Ok(census) => {
+            let mut finding = replicas(Ok(census));
+            finding.seen += ", at the broker's latest count";
+            finding
+        }
+        Err(error) => {
+            Finding::new("replicas", format!("they were not checked: {error}")).warn_if(true, COUNT)
+        }
+    };
+    if finding.is_failure() {
+        return finding;
+    }
+    if !storage.under_replicated_ledgers.is_empty() {
+        finding.seen += "; some ledgers are under-replicated now";
+        return finding.fail(COUNT);
+    }
+    finding.warn_if(is_doubtful, COUNT)
 }
 
 /// Checks for clock skew between this machine and the brokers. Each broker read its clock between `asked_ms`
@@ -197,6 +230,20 @@ mod tests {
     fn replicas_that_cannot_be_counted_are_a_failure() {
         assert!(replicas(Err(anyhow::anyhow!("no response"))).is_failure());
         assert!(!replicas(Ok(Census::default())).is_failure());
+    }
+
+    #[test]
+    fn an_earlier_count_of_the_replicas_passes_only_if_nothing_contradicts_it() {
+        let judge = |counted: anyhow::Result<Census>, storage: Storage| {
+            recent_replicas(counted, &storage).to_string()
+        };
+        let healthy = || Ok(Census::default());
+        assert!(judge(healthy(), Storage::default()).starts_with("ok"));
+        assert!(judge(Err(anyhow::anyhow!("still being counted")), Storage::default()).starts_with("WARN"));
+        let unreadable = Storage { error: Some("no response".into()), ..Storage::default() };
+        assert!(judge(healthy(), unreadable).starts_with("WARN"));
+        let marked = Storage { under_replicated_ledgers: vec![7], ..Storage::default() };
+        assert!(judge(healthy(), marked).starts_with("FAIL"));
     }
 
     #[test]

@@ -163,6 +163,34 @@ class Metrics(unittest.TestCase):
             kept, whole = (series(brokers, path, name) for path in PATHS)
             self.assertEqual(kept, whole[omitted:], name)
 
+    def test_a_full_scrape_beyond_its_limit_names_the_busiest_topics_and_sums_the_others(self):
+        on = self.on.broker("standalone --metrics-objects-max 5")
+        brokers = [on.process]
+        for number in range(1, 13):
+            on.admin(f"topics create-subscription t{number} -s s")
+            on.send(f"t{number}", "x" * number)
+        for topic in ("t2", "t12"):
+            on.admin(f"topics unload {topic}")
+        for name in ("pulsar_msg_backlog", "pulsar_subscription_back_log"):
+            def backlogs(name=name):
+                found = dict(series(brokers, "/metrics/", name, "topic"))
+                return len(found), sum(found.values()), found.get("t12"), "(other)" in found
+
+            wait_for(lambda backlogs=backlogs: backlogs() == (6, 78, 12, True), backlogs)
+        omitted = dict(series(brokers, "/metrics/", "magnetar_metrics_omitted", "kind"))
+        self.assertEqual((omitted["topics"], omitted["subscriptions"]), (7, 7))
+        self.assertIn("(other)", dict(series(brokers, "/metrics/", "pulsar_storage_backlog_age_seconds", "topic")))
+        self.assertNotIn("(other)", dict(series(brokers, "/metrics/", "pulsar_in_messages_total", "topic")))
+        self.assertEqual(series(brokers, "/metrics/", "magnetar_broker_in_messages_total"), [(78,)])
+        self.assertRegex(on.text("/admin/v2/tenants/public/metrics"), r'pulsar_msg_backlog\{.*topic="\(other\)"\} [1-9]')
+
+    def test_each_named_lag_keeps_its_committed_offset_beyond_the_limit(self):
+        on = self.on.broker("standalone --kafka-port 0 --metrics-objects-max 2")
+        produce(on, "t", [5, 6, 7, 8])
+        commit(on, "g", "t", dict.fromkeys(range(4), 1))
+        expect([on.process], "kafka_consumergroup_lag", ["partition"], [("2", 6), ("3", 7)], ["/metrics/"])
+        expect([on.process], "kafka_consumergroup_current_offset", ["partition"], [("2", 1), ("3", 1)], ["/metrics/"])
+
     def test_names_with_quotes_backslashes_and_newlines_survive_a_scrape(self):
         on = self.on.broker(f"standalone {LISTENERS}")
         prometheuses = [Prometheus(on, [on.process], path=path) for path in PATHS]

@@ -66,6 +66,8 @@ struct Metered {
 pub struct TrafficMeters {
     is_metered: OnceLock<fn(&TopicName) -> bool>,
     by_namespace: Mutex<BTreeMap<NamespaceName, Metered>>,
+    /// The traffic of the namespaces that were removed from `by_namespace`. Only a holder of that lock changes it.
+    of_deleted: Mutex<Volume>,
 }
 
 impl TrafficMeters {
@@ -92,6 +94,16 @@ impl TrafficMeters {
         existing.map(|(namespace, metered)| (namespace.clone(), metered.meter.total())).collect()
     }
 
+    /// Returns the traffic of all namespaces since the broker started, including deleted ones. It never decreases.
+    pub fn sum(&self) -> Volume {
+        let all = self.by_namespace.lock();
+        let mut sum = *self.of_deleted.lock();
+        for metered in all.values() {
+            sum.add_from(metered.meter.total());
+        }
+        sum
+    }
+
     /// Returns the traffic since the previous call. A deleted namespace is dropped once all its traffic is taken.
     pub fn take_new(&self) -> Vec<(NamespaceName, Volume)> {
         let mut new = Vec::new();
@@ -102,6 +114,9 @@ impl TrafficMeters {
             if total != metered.taken {
                 new.push((namespace.clone(), total.zip(metered.taken, u64::saturating_sub)));
                 metered.taken = total;
+            }
+            if !stays {
+                self.of_deleted.lock().add_from(total);
             }
             stays
         });
@@ -118,6 +133,19 @@ impl TrafficMeters {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_sum_keeps_the_traffic_of_a_deleted_namespace() {
+        let meters = TrafficMeters::default();
+        meters.start(|_| true);
+        let topic: TopicName = "persistent://a/b/t".parse().unwrap();
+        meters.of(&topic).unwrap().count_in(2, 20);
+        meters.forget(topic.namespace());
+        assert_eq!(meters.sum().messages_in, 2);
+        meters.take_new();
+        meters.of(&topic).unwrap().count_in(1, 10);
+        assert_eq!(meters.sum().messages_in, 3);
+    }
 
     #[test]
     fn traffic_is_taken_once_even_after_its_namespace_is_deleted() {

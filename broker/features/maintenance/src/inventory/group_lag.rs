@@ -60,6 +60,9 @@ pub struct Report {
     /// The group of each offset in `topics`, in the same order. A topic's list is empty if the names are too large
     /// for one report.
     readers: Vec<Vec<Reader>>,
+    /// Whether the sender has too many offsets for its metrics, so that the owners export them instead.
+    #[serde(default)]
+    has_many_offsets: bool,
 }
 
 /// A group's offset in one partition, and whether the group has members.
@@ -101,6 +104,8 @@ pub struct Lag {
     pub at: usize,
     pub group: Arc<GroupName>,
     pub committed: Option<u64>,
+    /// Whether the full scrape of the group's coordinator has the committed offset.
+    pub is_exported_by_coordinator: bool,
     /// Number of stored messages that the group has yet to commit.
     pub messages: u64,
 }
@@ -118,7 +123,11 @@ pub(super) struct Reports {
     topics: Mutex<HashMap<TopicName, Reported>>,
     /// This broker's groups as of its latest round of reports.
     members: Mutex<Vec<Members>>,
+    /// The brokers that have too many offsets for their metrics, each with the time at which its report expires.
+    with_many_offsets: Mutex<ManyOffsets>,
 }
+
+type ManyOffsets = BTreeMap<String, Duration>;
 
 /// The offsets from each broker, with the time at which they expire.
 type ByBroker = BTreeMap<Arc<str>, (Duration, Vec<Offset>)>;
@@ -161,15 +170,17 @@ impl Reported {
         self.by_broker.values().map(|(_, offsets)| offsets.len()).sum()
     }
 
-    fn list_lags(&self, at: usize, indexes: (u64, u64), lags: &mut Lags) {
-        for offset in self.by_broker.values().chain(self.requested.values()).flat_map(|(_, offsets)| offsets)
-        {
-            if let Some(group) = &offset.group {
+    fn list_lags(&self, at: usize, indexes: (u64, u64), many: &ManyOffsets, lags: &mut Lags) {
+        for (broker, (_, offsets)) in self.by_broker.iter().chain(&self.requested) {
+            let is_exported_by_coordinator = !many.contains_key(&**broker);
+            for offset in offsets {
+                let Some(group) = &offset.group else { continue };
                 let committed = offset.is_committed.then_some(offset.next);
                 lags.known.push(Lag {
                     at,
                     group: Arc::clone(group),
                     committed,
+                    is_exported_by_coordinator,
                     messages: offset.lag(indexes),
                 });
             }
@@ -212,21 +223,20 @@ impl Reported {
 impl Reports {
     /// Lists each group's lag in the census, and adds it to the backlog of its topic.
     pub(super) fn add_to(&self, census: &mut Census, clock: &dyn Clock) {
+        let many = self.with_many_offsets.lock().clone();
         let mut reports = self.topics.lock();
         let now_ms = clock.unix_ms();
         let lags = &mut census.lags;
-        lags.known.clear();
-        lags.unknown = 0;
         if reports.is_empty() {
             return;
         }
         for (at, (topic, gauges)) in census.topics.iter_mut().enumerate() {
             let Some(reported) = reports.get_mut(topic) else { continue };
             if gauges.indexes.1 > 0 {
-                reported.list_lags(at, gauges.indexes, lags);
+                reported.list_lags(at, gauges.indexes, &many, lags);
                 reported.add_to(gauges, now_ms);
             } else if gauges.storage_bytes == 0 {
-                reported.list_lags(at, gauges.indexes, lags);
+                reported.list_lags(at, gauges.indexes, &many, lags);
             } else {
                 // The topic's messages have not been counted yet.
                 lags.unknown += reported.count();
@@ -283,7 +293,17 @@ impl Reports {
         wanted
     }
 
+    fn note_many_offsets(&self, broker: &str, expires: Duration, has_many: bool) {
+        let mut brokers = self.with_many_offsets.lock();
+        if has_many {
+            brokers.insert(broker.to_owned(), expires);
+        } else {
+            brokers.remove(broker);
+        }
+    }
+
     fn expire(&self, now: Duration) {
+        self.with_many_offsets.lock().retain(|_, expires| *expires > now);
         self.topics.lock().retain(|_, reported| {
             reported.by_broker.retain(|_, (expires, _)| *expires > now);
             reported.requested.retain(|_, (expires, _)| *expires > now);
@@ -302,9 +322,16 @@ pub fn members(inventory: &Inventory) -> Vec<Members> {
     inventory.group_lag.members.lock().clone()
 }
 
+/// Returns whether this broker's groups have too many offsets for its metrics. The topics' owners then export the offsets
+/// that belong to the largest lags.
+pub fn has_many_offsets(inventory: &Inventory) -> bool {
+    inventory.group_lag.with_many_offsets.lock().contains_key(&inventory.node.advertised.http_url)
+}
+
 /// Records a report, which replaces its sender's earlier offsets in the same topics.
 pub fn receive(inventory: &Inventory, report: Report) {
     let expires = inventory.node.clock.now().saturating_add(report.valid_for);
+    inventory.group_lag.note_many_offsets(&report.broker, expires, report.has_many_offsets);
     inventory.group_lag.record(&report.broker, expires, decode(report.topics, report.readers));
 }
 
@@ -387,8 +414,16 @@ async fn unread_partitions(inventory: &Inventory, group: &Group) -> Vec<(TopicNa
     unread
 }
 
-/// Returns the offsets and the members of the groups that this broker coordinates.
-async fn local_groups(inventory: &Inventory) -> (Offsets, Vec<Members>) {
+/// The groups that this broker coordinates.
+struct LocalGroups {
+    offsets: Offsets,
+    members: Vec<Members>,
+    /// Number of offsets that the groups have committed.
+    committed: usize,
+}
+
+async fn local_groups(inventory: &Inventory) -> LocalGroups {
+    let mut committed = 0;
     let mut offsets = Offsets::new();
     let mut members = Vec::new();
     for (_, groups) in inventory.groups.all() {
@@ -403,6 +438,7 @@ async fn local_groups(inventory: &Inventory) -> (Offsets, Vec<Members>) {
                     add_offset(&mut offsets, &topic, partition, unread.clone());
                 }
             }
+            committed += group.offsets.len();
             for ((topic, partition), next) in group.offsets {
                 if let Ok(next) = u64::try_from(next) {
                     let offset = Offset { next, is_committed: true, ..unread.clone() };
@@ -411,7 +447,7 @@ async fn local_groups(inventory: &Inventory) -> (Offsets, Vec<Members>) {
             }
         }
     }
-    (offsets, members)
+    LocalGroups { offsets, members, committed }
 }
 
 /// The part of a broker's answer to `kafkaGroups` that [`request_names`] needs.
@@ -461,7 +497,8 @@ async fn offsets_at(inventory: &Inventory, broker: &Owner, topic: &TopicName) ->
 
 /// Sends one round of reports, and returns the interval until the next. A failed report is repeated then.
 async fn report_all(inventory: &Arc<Inventory>) -> Duration {
-    let (offsets, members) = local_groups(inventory).await;
+    let LocalGroups { offsets, members, committed } = local_groups(inventory).await;
+    let has_many_offsets = committed > inventory.node.config.metrics_objects_max;
     *inventory.group_lag.members.lock() = members;
     let mut interval = INTERVAL_PER_TOPIC * offsets.len() as u32;
     let (own, others): (Offsets, Offsets) =
@@ -477,10 +514,12 @@ async fn report_all(inventory: &Arc<Inventory>) -> Duration {
     interval = INTERVAL_MIN.max(interval + INTERVAL_PER_BUNDLE * by_bundle.len() as u32);
     let valid_for = 3 * interval;
     let broker = &inventory.node.advertised.http_url;
-    inventory.group_lag.record(broker, inventory.node.clock.now().saturating_add(valid_for), own);
+    let expires = inventory.node.clock.now().saturating_add(valid_for);
+    inventory.group_lag.note_many_offsets(broker, expires, has_many_offsets);
+    inventory.group_lag.record(broker, expires, own);
     if let Some(cluster) = &inventory.node.cluster {
         let sends = stream::iter(by_bundle).map(|(key, offsets)| async move {
-            let send = send(inventory, cluster, &key, encode(broker, offsets, valid_for));
+            let send = send(inventory, cluster, &key, encode(broker, offsets, valid_for, has_many_offsets));
             tokio::select! {
                 biased;
                 _ = send => {}
@@ -498,7 +537,7 @@ fn reader_bytes(group: &GroupName) -> usize {
     40 + group.namespace.len() + group.name.bytes().map(escaped).sum::<usize>()
 }
 
-fn encode(broker: &str, topics: Offsets, valid_for: Duration) -> Vec<Report> {
+fn encode(broker: &str, topics: Offsets, valid_for: Duration, has_many_offsets: bool) -> Vec<Report> {
     let mut reports = Vec::<Report>::new();
     let mut bytes = REPORT_BYTES_MAX;
     for (topic, offsets) in topics {
@@ -521,6 +560,7 @@ fn encode(broker: &str, topics: Offsets, valid_for: Duration) -> Vec<Report> {
                 valid_for,
                 topics: Vec::new(),
                 readers: Vec::new(),
+                has_many_offsets,
             });
             bytes = size;
         }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use magnetar_broker_cluster::jobs::{Job, JobError, JobKind};
 use magnetar_broker_cluster::node::Node;
 use magnetar_broker_topic::Gauges;
+use magnetar_common::runtime::spawn_blocking;
 use magnetar_common::topic_name::TopicName;
 use parking_lot::Mutex;
 use schemars::JsonSchema;
@@ -154,7 +155,9 @@ impl Job for RecordHistory {
 
     async fn round(&mut self, _: &Arc<Node>) -> Result<(), JobError> {
         if let Some(census) = self.inventory.census().await {
-            self.inventory.history.record(self.next_ms / 1_000, &census.topics);
+            let inventory = Arc::clone(&self.inventory);
+            let time = self.next_ms / 1_000;
+            _ = spawn_blocking(move || inventory.history.record(time, &census.topics)).await;
         }
         Ok(())
     }

@@ -5,6 +5,9 @@
 mod census;
 pub mod group_lag;
 pub mod history;
+mod selection;
+mod summary;
+mod totals;
 
 use std::sync::Arc;
 
@@ -12,7 +15,10 @@ use magnetar_broker_cluster::groups::GroupStores;
 use magnetar_broker_cluster::node::Node;
 use magnetar_common::runtime::BackgroundThreads;
 
-pub use self::census::Census;
+pub use self::census::{Census, LARGE_TOPICS_MIN};
+pub use self::selection::{LagSum, Others, Selection};
+pub use self::summary::{SummaryQuery, TROUBLED_MAX, Totals, whole_name};
+pub use self::totals::{Row, Sort, Usage};
 use crate::unloaded::Unloaded;
 
 pub struct Inventory {

@@ -11,8 +11,6 @@ use super::{Census, Scope, count_replicas};
 /// A count is reused for this many times its own duration, and at least for `REUSE_MIN`.
 const REUSE_FACTOR: u32 = 20;
 const REUSE_MIN: Duration = Duration::from_secs(2);
-/// Time for which a caller waits for a new count. It is well below Prometheus's default scrape timeout.
-const WAIT_MAX: Duration = Duration::from_secs(2);
 /// Time for which an expired count is still returned while the next one is running.
 const GRACE_PERIOD: Duration = Duration::from_secs(300);
 
@@ -28,6 +26,9 @@ pub struct Replicas {
 }
 
 impl Replicas {
+    /// The usual time for which a caller waits for a new count. It is well below Prometheus's default scrape timeout.
+    pub const WAIT: Duration = Duration::from_secs(2);
+
     pub fn new(node: &Arc<Node>) -> Self {
         Replicas {
             node: Arc::clone(node),
@@ -43,8 +44,8 @@ impl Replicas {
     }
 
     /// Returns the previous outcome if the running count has taken too long already for another caller to wait for it.
-    fn overdue_at(&self, now: Duration) -> Option<Result<Census, String>> {
-        (now >= *self.started.lock() + WAIT_MAX).then(|| self.latest_at(now))
+    fn overdue_at(&self, now: Duration, wait: Duration) -> Option<Result<Census, String>> {
+        (now >= *self.started.lock() + wait).then(|| self.latest_at(now))
     }
 
     fn latest_at(&self, now: Duration) -> Result<Census, String> {
@@ -58,8 +59,8 @@ impl Replicas {
         self.count_in_turn(scope).await
     }
 
-    /// Returns a recent count of the cluster's replicas, or the reason why they are unknown. Takes two seconds at most.
-    pub async fn recent(self: &Arc<Self>) -> Result<Census, String> {
+    /// Returns a recent count of the cluster's replicas, or the reason why they are unknown. Takes `wait` at most.
+    pub async fn recent(self: &Arc<Self>, wait: Duration) -> Result<Census, String> {
         if let Some(outcome) = self.valid_at(self.node.clock.now()) {
             return outcome;
         }
@@ -70,13 +71,13 @@ impl Replicas {
                 _ = replicas.count_in_turn(Scope::Cluster).await;
                 drop(turn);
             });
-        } else if let Some(outcome) = self.overdue_at(self.node.clock.now()) {
+        } else if let Some(outcome) = self.overdue_at(self.node.clock.now(), wait) {
             return outcome;
         }
         tokio::select! {
             biased;
             _ = self.counting.lock() => {}
-            () = self.node.clock.sleep(WAIT_MAX) => {}
+            () = self.node.clock.sleep(wait) => {}
         }
         self.latest_at(self.node.clock.now())
     }

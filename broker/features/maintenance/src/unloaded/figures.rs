@@ -178,11 +178,9 @@ impl Unloaded {
         due.map(|(name, _)| name.clone()).take(most).collect()
     }
 
-    /// Returns the statistics of every wanted unloaded topic that has any, in no particular order.
-    pub fn figures(&self, is_wanted: impl Fn(&TopicName) -> bool) -> Vec<(TopicName, Figures)> {
-        let known = self.known();
-        let wanted = known.topics.iter().filter(|(name, _)| is_wanted(name));
-        wanted.filter_map(|(name, topic)| Some((name.clone(), topic.figures.clone()?))).collect()
+    /// Returns the statistics of an unloaded topic, if they are known.
+    pub(crate) fn figures_of(&self, topic: &TopicName) -> Option<Figures> {
+        self.known().topics.get(topic)?.figures.clone()
     }
 
     /// Calls `visit` for every tracked topic, with its statistics if they are known.
