@@ -6,10 +6,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
-use crate::key_scan::KeyScan;
 use super::error::StoreError;
 use super::marks::Target;
 use super::written;
+use crate::key_scan::KeyScan;
 
 /// Maximum number of compare-and-set attempts for one update. Each conflict means that another update has succeeded, and
 /// tools such as Terraform send ten changes of one namespace at a time.

@@ -48,9 +48,9 @@ mod offload_tests;
 #[cfg(test)]
 mod ownership_tests;
 #[cfg(test)]
-mod resuming_tests;
-#[cfg(test)]
 mod recovery_tests;
+#[cfg(test)]
+mod resuming_tests;
 #[cfg(any(test, feature = "testing"))]
 pub mod test_cluster;
 #[cfg(any(test, feature = "testing"))]

@@ -221,17 +221,6 @@ impl Unloaded {
         self.known().namespaces.get(namespace).map_or(0, |of_namespace| of_namespace.topics.len())
     }
 
-    /// Returns the statistics of every wanted unloaded topic that has any, in no particular order.
-    pub fn figures(&self, is_wanted: impl Fn(&TopicName) -> bool) -> Vec<(TopicName, Figures)> {
-        let mut wanted = Vec::new();
-        self.each(|name, figures| {
-            if let Some(figures) = figures.filter(|_| is_wanted(name)) {
-                wanted.push((name.clone(), figures.clone()));
-            }
-        });
-        wanted
-    }
-
     /// Returns the statistics of an unloaded topic, if they are known.
     pub fn figures_of(&self, topic: &TopicName) -> Option<Figures> {
         self.known().get(topic)?.figures.clone()
