@@ -77,11 +77,11 @@ impl ManagedLedger {
         let Tail::Writing { writer, .. } = &self.tail else { return Ok(false) };
         let Some((closed, close)) = writer.closing() else { return Ok(false) };
         let id = writer.id();
-        let closed_at_ms = self.env.clock.unix_ms();
+        let now_ms = self.env.clock.unix_ms();
         let (put, end) = match closed.last_entry {
             None => (self.info.last_put(|record| record.list.remove(id)), Client::deletion(id)),
             Some(last) => {
-                let state = LedgerState::Closed { entries: last.0 + 1, size: closed.length, closed_at_ms };
+                let state = self.closed_state(id, last.0 + 1, closed.length);
                 let mut list = self.ledgers().clone();
                 list.set_state(id, state);
                 let released = |slowest| {
@@ -90,7 +90,7 @@ impl ManagedLedger {
                         Some(slowest),
                         self.config.retention,
                         LastLedger::MayDelete,
-                        closed_at_ms,
+                        now_ms,
                     )
                 };
                 let is_last = list.iter().next_back().is_some_and(|(last, _)| last == id);

@@ -26,6 +26,14 @@ pub enum LastLedgerUse {
     Resumable,
 }
 
+/// The ledger that this owner has reopened.
+pub(super) struct Resumed {
+    id: LedgerId,
+    created_ms: u64,
+    /// The state in which the ledger was found.
+    state: LedgerState,
+}
+
 /// Returns whether a stored record permits to resume its last ledger.
 pub(super) fn is_resumable(name: &str, record: &[u8], now_ms: u64) -> bool {
     let record = pages::split(name, record).and_then(|(info, _)| Record::from_wire(name, info));
@@ -88,8 +96,12 @@ impl ManagedLedger {
 
     /// Reopens the last ledger, unless a trim, an expiry or an upload has taken it while the draft was prepared.
     pub(super) fn on_reopening_drafted(&mut self, draft: Draft) {
-        if self.resumable_ledger().is_some_and(|(id, _)| id == draft.id()) {
-            self.resumed = self.ledgers().resumable();
+        let id = draft.id();
+        if self.resumable_ledger().is_some_and(|(resumable, _)| resumable == id)
+            && let Some(Resumable { created_ms, .. }) = self.ledgers().resumable()
+            && let Some(state) = self.state_of(id)
+        {
+            self.resumed = Some(Box::new(Resumed { id, created_ms, state }));
             self.info.reopen_ledger(&draft);
             self.prepared = Some(Box::new(draft));
         } else {
@@ -98,12 +110,24 @@ impl ManagedLedger {
         }
     }
 
-    /// Returns the age of the ledger that has just been opened, which is zero unless it was resumed.
-    pub(super) fn take_earlier_age(&mut self) -> Duration {
+    /// Returns the age of a ledger that has just been opened, which is zero unless it was resumed.
+    pub(super) fn earlier_age(&self, id: LedgerId) -> Duration {
+        let resumed = self.resumed.as_ref().filter(|resumed| resumed.id == id);
         let now_ms = self.env.clock.unix_ms();
-        Duration::from_millis(
-            self.resumed.take().map_or(0, |resumed| now_ms.saturating_sub(resumed.created_ms)),
-        )
+        Duration::from_millis(resumed.map_or(0, |resumed| now_ms.saturating_sub(resumed.created_ms)))
+    }
+
+    /// Returns the state of a ledger that is closed now. A resumed ledger without new entries keeps its earlier closing time,
+    /// so that a producer that sends nothing prolongs no retention and causes no backup.
+    pub(super) fn closed_state(&self, id: LedgerId, entries: u64, size: u64) -> LedgerState {
+        match self.resumed.as_deref() {
+            Some(&Resumed {
+                id: resumed,
+                state: state @ LedgerState::Closed { entries: earlier, .. },
+                ..
+            }) if resumed == id && earlier == entries => state,
+            _ => LedgerState::Closed { entries, size, closed_at_ms: self.env.clock.unix_ms() },
+        }
     }
 
     /// Returns the bytes of the entries that are in no closed ledger.

@@ -115,6 +115,18 @@ async fn an_unloaded_topic_continues_its_ledger_also_after_a_load_without_entrie
 }
 
 #[tokio::test]
+async fn a_producer_that_sends_nothing_does_not_prolong_the_retention() {
+    let mut fixture = Fixture::start().await;
+    let id = fixture.visit().await.ledger_id;
+    let mut ml = fixture.open().await;
+    let span = ml.ledgers().span(id);
+    fixture.clock.advance(MINUTE);
+    ml.make_writable().await.unwrap();
+    unload(ml).await;
+    assert_eq!(fixture.open().await.ledgers().span(id), span);
+}
+
+#[tokio::test]
 async fn the_indexes_of_a_resumed_ledger_go_on() {
     let mut fixture = Fixture::start().await;
     let mut ml = fixture.open().await;

@@ -18,11 +18,12 @@ use super::config::{MlConfig, MlEnv};
 use super::error::{AppendErrorKind, AppendRefused, MlError};
 use super::idle::Idle;
 use super::info_store::{InfoStore, Recorded};
-use super::ledger_list::{LedgerList, LedgerState, Resumable};
+use super::ledger_list::{LedgerList, LedgerState};
 use super::mark_delete::MarkDelete;
 use super::offloading::{self, Offloader};
 use super::quota::LedgerLimit;
 use super::reader::{MlReader, Shared};
+use super::resuming::Resumed;
 use super::tail::{NextLedger, Tail, TailEvent};
 use crate::failure_log::FailureLog;
 
@@ -81,8 +82,7 @@ pub struct ManagedLedger {
     pub(super) creating: Option<BoxFuture<'static, Result<Draft, LedgerError>>>,
     /// The next ledger, until the write that lists and opens it is durable.
     pub(super) prepared: Option<Box<Draft>>,
-    /// The lifetime of `prepared`, if that is the last ledger being reopened.
-    pub(super) resumed: Option<Resumable>,
+    pub(super) resumed: Option<Box<Resumed>>,
     create_not_before: Duration,
     /// The record generation that deletes ledgers, until it is durable. Only one deletion is in progress at a
     /// time.
@@ -412,7 +412,7 @@ impl ManagedLedger {
             }
             _ => {
                 self.assert_closed_before(writer.id());
-                let earlier_age = self.take_earlier_age();
+                let earlier_age = self.earlier_age(writer.id());
                 self.tail = Tail::Writing { writer, opened_at: self.env.clock.now(), earlier_age };
                 self.events.push_back(MlEvent::Writable);
             }
@@ -441,7 +441,6 @@ impl ManagedLedger {
             Some(LedgerState::Sealed { entries }),
             "ledger {id} must be closed with exactly the entries that were appended to it"
         );
-        let closed_at_ms = self.env.clock.unix_ms();
         if entries == 0 && self.pending_deletion.is_none() {
             assert!(
                 self.ledgers().confirmed_in(id).is_none(),
@@ -449,7 +448,7 @@ impl ManagedLedger {
             );
             self.pending_deletion = Some(self.info.drop_ledgers(&[id]));
         } else {
-            let state = LedgerState::Closed { entries, size: closed.length, closed_at_ms };
+            let state = self.closed_state(id, entries, closed.length);
             self.info.change(|record| record.list.set_state(id, state));
         }
     }
