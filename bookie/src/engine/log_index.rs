@@ -25,6 +25,10 @@ pub(super) struct LiveRange {
 }
 
 impl LiveRange {
+    pub(super) fn new(ledger: LedgerId, part: Part, log: Arc<Log>) -> Self {
+        LiveRange { ledger, from: part.first(), part, log }
+    }
+
     fn is_done(&self) -> bool {
         self.from > self.part.last()
     }
@@ -110,7 +114,7 @@ impl State {
         let ledger = self.ledgers.get(run.ledger);
         let parts = ledger.map_or(&[][..], |ledger| ledger.runs().within(run.first, run.last()));
         let parts = parts.iter().filter(|part| part.log() == log.id);
-        parts.map(|part| LiveRange { ledger: run.ledger, from: part.first(), part: *part, log: log.clone() })
+        parts.map(|part| LiveRange::new(run.ledger, *part, log.clone()))
     }
 }
 

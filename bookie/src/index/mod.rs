@@ -124,7 +124,8 @@ impl Ledgers {
         }
     }
 
-    /// Points the index at `log` for the entries that compaction has copied to it from the logs in `from`.
+    /// Points the index at `log` for the entries that compaction has copied to it from the logs in `from`, which
+    /// must be sorted.
     pub(crate) fn move_runs(&mut self, log: &Log, runs: &[Run], from: &[u64]) {
         for run in runs {
             if let Some(ledger) = self.table.get_mut(run.ledger) {

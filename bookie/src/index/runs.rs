@@ -141,7 +141,7 @@ impl Runs {
         );
     }
 
-    /// Redirects to `copy` the parts that it covers and that are currently in one of `logs`.
+    /// Redirects to `copy` the parts that it covers and that are currently in one of `logs`, which must be sorted.
     pub(super) fn move_to(&mut self, copy: &Part, logs: &[u64], usage: &mut Usage) {
         let from = self.parts().partition_point(|part| part.last() < copy.first());
         let to = from + self.within(copy.first(), copy.last()).len();
@@ -153,7 +153,7 @@ impl Runs {
         for part in &mut parts[from..to] {
             // A part that extends beyond the copy was written after the copy was made, so it is not moved.
             let whole = copy.first() <= part.first() && part.last() <= copy.last();
-            if whole && logs.contains(&part.log()) {
+            if whole && logs.binary_search(&part.log()).is_ok() {
                 usage.remove(part);
                 *part = part.moved_to(copy);
                 usage.add(part);
@@ -282,7 +282,7 @@ mod tests {
         );
         assert_eq!(runs.find(EntryId(7)).map(|part| part.slot_of(EntryId(7))), Some(107));
         assert_eq!([usage.of(1).bytes, usage.of(3).bytes, usage.of(4).bytes], [0, 0, 130]);
-        runs.move_to(&Part::of(6, 6, 9, 0, 90), &[4, 2], &mut usage);
+        runs.move_to(&Part::of(6, 6, 9, 0, 90), &[2, 4], &mut usage);
         assert_eq!(summary(&runs), [(4, 0, 4, 40), (5, 4, 2, 20), (6, 6, 9, 90), (4, 15, 5, 50)]);
     }
 }

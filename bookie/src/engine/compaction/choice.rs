@@ -6,7 +6,7 @@ use super::LogSpace;
 
 /// Maximum number of live bytes copied into one new log. This bounds the free space and the time that one
 /// rewrite needs.
-const LIVE_BYTES_MAX: u64 = 256 << 20;
+pub(super) const LIVE_BYTES_MAX: u64 = 256 << 20;
 
 /// Minimum number of small logs of similar size that triggers a merge. An entry is therefore copied once for
 /// each eightfold growth of its log, and only a few small logs of each size remain.

@@ -1,10 +1,13 @@
 //! Compacts entry logs: removes logs without live entries, rewrites logs with few live entries, and merges
-//! small logs. Compaction runs periodically and whenever garbage collection has removed ledgers. It must
-//! never drop an entry that it could not read, so a log with an unreadable entry is left unchanged until
-//! that entry is restored.
+//! small logs and the short runs of quiet ledgers. Compaction runs periodically and whenever garbage collection has
+//! removed ledgers. It must never drop an entry that it could not read, so a log with an unreadable entry is left
+//! unchanged until that entry is restored.
 
 mod choice;
 mod freeing;
+mod merging;
+#[cfg(test)]
+mod merging_tests;
 mod rewrite;
 #[cfg(test)]
 mod rewrite_tests;
@@ -20,6 +23,7 @@ use tokio::sync::Notify;
 
 use self::choice::{small, sparse};
 pub(super) use self::freeing::RetiredLogs;
+use self::merging::{SWEEP_INTERVAL, Sweep};
 use self::rewrite::{CompactError, Compaction, LogSpace};
 use crate::engine::Engine;
 use crate::engine::background::{RateLimit, StopSignal, blocking};
@@ -88,6 +92,8 @@ impl<T: Send + 'static> Compactor<T> {
     async fn run_passes(&self) {
         let mut unreadable = HashSet::new();
         let mut repaired_ledgers = 0;
+        let mut sweep = Sweep::default();
+        let mut next_sweep = self.clock.now() + SWEEP_INTERVAL;
         while !self.stop.requested() {
             tokio::select! {
                 () = self.freed.notified() => {}
@@ -98,7 +104,12 @@ impl<T: Send + 'static> Compactor<T> {
                 repaired_ledgers = self.engine.repaired_ledgers();
                 unreadable.clear();
             }
-            if let Err(error) = self.pass(&mut unreadable).await {
+            if self.settings.bytes_per_second > 0 && sweep.is_finished() && self.clock.now() >= next_sweep {
+                next_sweep = self.clock.now() + SWEEP_INTERVAL;
+                // This fails only if the runtime is shutting down.
+                sweep = blocking(&self.engine, |engine| engine.begin_sweep()).await.unwrap_or_default();
+            }
+            if let Err(error) = self.pass(&mut unreadable, &mut sweep).await {
                 self.engine.fail(error);
                 return;
             }
@@ -109,9 +120,9 @@ impl<T: Send + 'static> Compactor<T> {
         }
     }
 
-    /// Removes and rewrites entry logs until no log is worth compacting. Logs in `unreadable` are skipped,
-    /// and newly found unreadable logs are added to it.
-    async fn pass(&self, unreadable: &mut HashSet<u64>) -> Result<(), FatalError> {
+    /// Removes and rewrites entry logs until no log is worth compacting, and then runs one step of `sweep`. Logs in
+    /// `unreadable` are skipped, and newly found unreadable logs are added to it.
+    async fn pass(&self, unreadable: &mut HashSet<u64>, sweep: &mut Sweep) -> Result<(), FatalError> {
         let counts = &self.engine.metrics().gc;
         self.wait_for_flush().await;
         let is_low = self.engine.mode().borrow().is_low_on_space();
@@ -119,6 +130,8 @@ impl<T: Send + 'static> Compactor<T> {
         counts.reclaimed_deletion_bytes.add(dropped);
         self.free_retired_logs().await?;
         if is_low {
+            // Merging runs needs more space, and keeps their old logs from being rewritten.
+            *sweep = Sweep::default();
             // A read-only bookie's write cache never fills up, so flush explicitly to let the journal free
             // its segments.
             blocking(&self.engine, |engine| engine.flush_now()).await??;
@@ -128,47 +141,67 @@ impl<T: Send + 'static> Compactor<T> {
             let free_bytes = free_bytes.unwrap_or(0);
             let free_bytes = free_bytes - FREE_BYTES_MARGIN.min(free_bytes / 4);
             let mut spaces = self.engine.log_spaces();
-            spaces.retain(|space| !unreadable.contains(&space.log));
+            spaces.retain(|space| !unreadable.contains(&space.log) && !sweep.is_emptying(space.log));
             let victims = sparse(spaces.clone(), self.live_ratio(is_low), free_bytes);
             let victims = if victims.is_empty() {
                 small(spaces, self.settings.small_bytes, free_bytes)
             } else {
                 victims
             };
+            let begun = self.clock.now();
             if victims.is_empty() {
+                if !sweep.is_finished() {
+                    let merged = self.merge_runs(sweep, unreadable.clone(), free_bytes).await;
+                    if self.record_outcome(begun, merged, unreadable).await? {
+                        // The next step follows in the next pass, so that reclaiming space comes first.
+                        self.freed.notify_one();
+                    }
+                }
                 return Ok(());
             }
-            let begun = self.clock.now();
-            let rewritten = self.rewrite(&victims).await;
-            counts.compaction.ended(self.clock.now() - begun, &rewritten);
-            match rewritten {
-                Ok(None) => return Ok(()),
-                Ok(Some(freed)) => {
-                    tracing::info!(?victims, freed, "compacted entry logs");
-                    counts.minor_compactions.add(1);
-                    counts.reclaimed_compaction_bytes.add(freed);
-                    self.free_retired_logs().await?;
-                }
-                Err(CompactError::Fatal(error)) => return Err(error),
-                Err(error) => match error.unreadable_log() {
-                    Some(log) => {
-                        tracing::error!(
-                            log,
-                            %error,
-                            "could not compact an entry log because part of it is unreadable; skipping \
-                             that log until its entries are restored"
-                        );
-                        self.engine.findings.suspect(log);
-                        unreadable.insert(log);
-                    }
-                    None => {
-                        tracing::warn!(%error, "could not compact entry logs; retrying in the next pass");
-                        return Ok(());
-                    }
-                },
+            let rewritten = self.rewrite(victims).await;
+            if !self.record_outcome(begun, rewritten, unreadable).await? {
+                return Ok(());
             }
         }
         Ok(())
+    }
+
+    /// Records the result of a rewrite, and frees the logs that it has replaced. Returns whether another rewrite may
+    /// follow at once.
+    async fn record_outcome(
+        &self,
+        begun: Duration,
+        rewritten: Result<Option<u64>, CompactError>,
+        unreadable: &mut HashSet<u64>,
+    ) -> Result<bool, FatalError> {
+        let counts = &self.engine.metrics().gc;
+        counts.compaction.ended(self.clock.now() - begun, &rewritten);
+        match rewritten {
+            Ok(None) => Ok(false),
+            Ok(Some(freed)) => {
+                counts.minor_compactions.add(1);
+                counts.reclaimed_compaction_bytes.add(freed);
+                self.free_retired_logs().await?;
+                Ok(true)
+            }
+            Err(CompactError::Fatal(error)) => Err(error),
+            Err(error) => {
+                let Some(log) = error.unreadable_log() else {
+                    tracing::warn!(%error, "could not compact entry logs; retrying in the next pass");
+                    return Ok(false);
+                };
+                tracing::error!(
+                    log,
+                    %error,
+                    "could not compact an entry log because part of it is unreadable; skipping that log until its \
+                     entries are restored"
+                );
+                self.engine.findings.suspect(log);
+                unreadable.insert(log);
+                Ok(true)
+            }
+        }
     }
 
     /// Returns the share of live bytes below which a log is rewritten now.
@@ -193,12 +226,40 @@ impl<T: Send + 'static> Compactor<T> {
         }
     }
 
-    /// Rewrites the `victims` logs into one log, within the rate limit. Returns the number of bytes freed, or
-    /// `None` if the task was stopped first.
-    async fn rewrite(&self, victims: &[u64]) -> Result<Option<u64>, CompactError> {
-        let logs = victims.to_vec();
+    /// Rewrites the `victims` logs into one log. Returns the same as [`Self::copy`].
+    async fn rewrite(&self, victims: Vec<u64>) -> Result<Option<u64>, CompactError> {
+        let logs = victims.clone();
         self.wait_for_flush().await;
-        let mut job = blocking(&self.engine, move |engine| engine.begin_compaction(&logs)).await??;
+        let job = blocking(&self.engine, move |engine| engine.begin_compaction(&logs)).await??;
+        let freed = self.copy(job).await?;
+        if let Some(freed) = freed {
+            tracing::info!(?victims, freed, "compacted entry logs");
+        }
+        Ok(freed)
+    }
+
+    /// Runs one step of a sweep. Returns the same as [`Self::copy`], or `None` if nothing is left to merge.
+    async fn merge_runs(
+        &self,
+        sweep: &mut Sweep,
+        unreadable: HashSet<u64>,
+        free_bytes: u64,
+    ) -> Result<Option<u64>, CompactError> {
+        self.wait_for_flush().await;
+        let mut rest = std::mem::take(sweep);
+        let begin = move |engine: &Engine<T>| {
+            let job = engine.begin_merge(&mut rest, &unreadable, free_bytes);
+            (rest, job)
+        };
+        let (rest, job) = blocking(&self.engine, begin).await?;
+        *sweep = rest;
+        let Some(job) = job? else { return Ok(None) };
+        self.copy(job).await
+    }
+
+    /// Completes a rewrite within the rate limit. Returns the number of bytes freed, or `None` if the task was stopped
+    /// first.
+    async fn copy(&self, mut job: Compaction) -> Result<Option<u64>, CompactError> {
         let mut pace = RateLimit::new(self.clock.clone(), self.settings.bytes_per_second);
         let step = pace.step(STEP_BYTES);
         loop {

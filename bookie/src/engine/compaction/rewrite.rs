@@ -10,7 +10,7 @@ use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use crate::checkpoint::LogRow;
 use crate::engine::disk::OpenLog;
-use crate::engine::log_index::{LiveParts, RUNS_PER_TURN};
+use crate::engine::log_index::{LiveParts, LiveRange, RUNS_PER_TURN};
 use crate::engine::{Engine, State};
 use crate::entry_log::format::{self, ENTRY_HEADER_BYTES, RUN_BYTES, SLOT_BYTES};
 use crate::entry_log::{self, Log, Run, Unreadable, Writer};
@@ -33,8 +33,9 @@ pub(crate) struct LogSpace {
 pub(crate) struct Compaction {
     log: u64,
     dir: usize,
+    /// The logs from which entries are copied. Those that have no live entries afterwards are removed.
     victims: Vec<Arc<Log>>,
-    /// The live entry ranges of the logs being rewritten, sorted by ledger id and entry id.
+    /// The live entry ranges to copy, sorted by ledger id and entry id.
     live: LiveParts,
     writer: Writer,
 }
@@ -86,20 +87,34 @@ impl<T: Send + 'static> Engine<T> {
 
     /// Starts rewriting the `victims` logs into one new log. Blocks on disk I/O.
     pub(crate) fn begin_compaction(&self, victims: &[u64]) -> Result<Compaction, CompactError> {
-        let (log, victims) = {
-            // Allocate the log id while no flush is running. Every later flush then gets a higher id, so its
-            // copy of an entry overrides the compacted copy, even after the index is rebuilt at startup.
-            let _no_flush = self.flush.hold();
-            let mut state = self.lock();
-            let open = victims.iter().filter_map(|log| Some(state.logs.get(log)?.log.clone()));
-            let victims: Vec<_> = open.collect();
-            (state.take_log_id(), victims)
+        let log = self.take_compaction_log_id();
+        let victims: Vec<_> = {
+            let state = self.lock();
+            victims.iter().filter_map(|log| Some(state.logs.get(log)?.log.clone())).collect()
         };
         let mut live = Vec::new();
         for victim in &victims {
             let parts = self.live_ranges(victim);
             live.extend(parts.map_err(|reason| CompactError::Index { log: victim.id, reason })?);
         }
+        self.create_compaction(log, victims, live)
+    }
+
+    /// Allocates a log id while no flush is running. Every later flush then gets a higher id, so its copy of an entry
+    /// overrides the compacted copy, even after the index is rebuilt at startup. Blocks until the running flush ends.
+    pub(super) fn take_compaction_log_id(&self) -> u64 {
+        let _no_flush = self.flush.hold();
+        self.lock().take_log_id()
+    }
+
+    /// Creates the new log for `live`, which must have been read from the index after the id `log` was allocated. Blocks
+    /// on disk I/O.
+    pub(super) fn create_compaction(
+        &self,
+        log: u64,
+        victims: Vec<Arc<Log>>,
+        mut live: Vec<LiveRange>,
+    ) -> Result<Compaction, CompactError> {
         live.sort_unstable_by_key(|live| (live.ledger, live.from));
         let dir = self.dirs.candidates(log).first().copied().unwrap_or(0);
         let path = self.dirs.path(dir).join(format::temporary_name(log));
@@ -135,7 +150,7 @@ impl<T: Send + 'static> Engine<T> {
         Ok(copied)
     }
 
-    /// Replaces the old logs with the new log and deletes their files. Returns the number of bytes freed. All
+    /// Points the index at the new log and deletes the emptied logs. Returns the number of bytes freed. All
     /// live entries must have been copied. Blocks on disk I/O.
     pub(crate) fn finish_compaction(&self, done: Compaction) -> Result<u64, CompactError> {
         let Compaction { log, dir, victims, mut live, writer } = done;
@@ -146,7 +161,8 @@ impl<T: Send + 'static> Engine<T> {
         let sealed = self.seal(writer, log, dir);
         let (open, runs) = sealed.inspect_err(|_| self.disk.discard_log(log, dir))?;
         let bytes = open.log.bytes;
-        let victims: Vec<u64> = victims.iter().map(|victim| victim.id).collect();
+        let mut victims: Vec<u64> = victims.iter().map(|victim| victim.id).collect();
+        victims.sort_unstable();
         let mut progress = self.flush.hold();
         self.switch_to(open, &runs, &victims);
         let dropped: Vec<OpenLog> = {

@@ -214,6 +214,32 @@ async fn small_logs_are_merged_though_everything_in_them_lives_and_large_ones_ar
     }
 }
 
+#[tokio::test]
+async fn short_runs_are_merged_only_after_the_sweep_interval() {
+    let (storage, store) = empty(&MemoryStorage::new());
+    for entry in 0..6 {
+        store.add(1, [entry]);
+        store.flush();
+    }
+    let fixture = Fixture::over(
+        storage,
+        store,
+        Settings { live_ratio: 0.8, bytes_per_second: 1 << 30, small_bytes: 0 },
+    );
+    let runs = || fixture.store.engine.ledger_summary(LedgerId(1)).unwrap().runs;
+    for _ in 0..300 {
+        fixture.step().await;
+    }
+    assert_eq!(runs(), 6);
+    fixture.clock.advance(SWEEP_INTERVAL);
+    while runs() > 1 {
+        fixture.step().await;
+        assert!(fixture.clock.now() < 2 * SWEEP_INTERVAL);
+    }
+    fixture.store.holds(1, 0..6);
+    fixture.background.end().await;
+}
+
 #[test]
 fn small_logs_are_merged_once_a_size_class_has_enough() {
     const KIB: u64 = 1 << 10;
