@@ -58,6 +58,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// waiting for the space of deleted ledgers, including deletions that the watch missed.
 const LOW_SPACE_INTERVAL: Duration = Duration::from_secs(30);
 
+/// Delay of the second reads for every thousand candidates. A mass deletion is then confirmed in large batches, each of
+/// which costs one check of the metadata store and one log line.
+const BATCH_DELAY: Duration = Duration::from_millis(10);
+
 /// The timing settings of garbage collection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings {
@@ -127,6 +131,8 @@ struct Candidates {
     new: BTreeSet<LedgerId>,
     /// Candidates whose first metadata read found nothing, each with the time of that read.
     absent: HashMap<LedgerId, Duration>,
+    /// The same candidates as in `absent`, oldest first.
+    absent_by_time: BTreeSet<(Duration, LedgerId)>,
 }
 
 impl<T: Send + 'static> Collector<T> {
@@ -252,7 +258,7 @@ impl<T: Send + 'static> Collector<T> {
         for (ledger, present) in self.read(new).await? {
             candidates.new.remove(&ledger);
             if !present {
-                candidates.absent.entry(ledger).or_insert(self.clock.now());
+                candidates.note_absent(ledger, self.clock.now());
             }
         }
         let due = candidates.due(self.clock.now(), self.settings.grace);
@@ -263,7 +269,7 @@ impl<T: Send + 'static> Collector<T> {
         self.check_may_drop(Raise::IfRestored).await?;
         let dead: Vec<_> = read.iter().filter(|(_, present)| !present).map(|(ledger, _)| *ledger).collect();
         for (ledger, _) in &read {
-            candidates.absent.remove(ledger);
+            candidates.remove_absent(*ledger);
         }
         tracing::info!(ledgers = dead.len(), "dropping the data of deleted ledgers");
         let engine = self.engine.clone();
@@ -276,12 +282,11 @@ impl<T: Send + 'static> Collector<T> {
     /// Returns this bookie's ledgers that are missing from the metadata store's listings. A complete sweep
     /// also returns those whose folders were not worth listing.
     async fn unlisted(&self, sweep: Sweep) -> Result<BTreeSet<LedgerId>, GcError> {
-        let mut folders: BTreeMap<String, Vec<LedgerId>> = BTreeMap::new();
         // Collect the local ledgers before listing the store. A ledger's metadata exists before its first
         // add, so in this order a new ledger cannot appear to be deleted.
-        for ledger in self.engine.ledgers() {
-            folders.entry(folder_and_name(ledger).0).or_default().push(ledger);
-        }
+        let engine = self.engine.clone();
+        // The blocking task fails only if the runtime is shutting down.
+        let folders = spawn_blocking(move || by_folder(engine.ledgers())).await.unwrap_or_default();
         let mut unlisted = BTreeSet::new();
         // List the folders one at a time, because a sweep is not urgent.
         let mut names = 0;
@@ -328,15 +333,40 @@ impl<T: Send + 'static> Collector<T> {
 }
 
 impl Candidates {
-    /// Returns the earliest time at which a candidate's grace period ends.
-    fn next_due(&self, grace: Duration) -> Option<Duration> {
-        self.absent.values().min().map(|since| *since + grace)
+    fn note_absent(&mut self, ledger: LedgerId, now: Duration) {
+        let since = *self.absent.entry(ledger).or_insert(now);
+        self.absent_by_time.insert((since, ledger));
     }
 
-    fn due(&self, now: Duration, grace: Duration) -> Vec<LedgerId> {
-        let due = self.absent.iter().filter(|(_, since)| now >= **since + grace);
-        due.map(|(ledger, _)| *ledger).collect()
+    fn remove_absent(&mut self, ledger: LedgerId) {
+        if let Some(since) = self.absent.remove(&ledger) {
+            self.absent_by_time.remove(&(since, ledger));
+        }
     }
+
+    /// Returns the time at which the next batch of candidates is read again.
+    fn next_due(&self, grace: Duration) -> Option<Duration> {
+        let (since, _) = self.absent_by_time.first()?;
+        Some(*since + grace + BATCH_DELAY * (self.absent.len() / 1000) as u32)
+    }
+
+    /// Returns the candidates whose grace period has ended, if the next batch is due.
+    fn due(&self, now: Duration, grace: Duration) -> Vec<LedgerId> {
+        if self.next_due(grace).is_none_or(|due| now < due) {
+            return Vec::new();
+        }
+        let due = self.absent_by_time.iter().take_while(|(since, _)| now >= *since + grace);
+        due.map(|(_, ledger)| *ledger).collect()
+    }
+}
+
+/// Groups ledgers by the folder of their metadata.
+fn by_folder(ledgers: Vec<LedgerId>) -> BTreeMap<String, Vec<LedgerId>> {
+    let mut folders: BTreeMap<String, Vec<LedgerId>> = BTreeMap::new();
+    for ledger in ledgers {
+        folders.entry(folder_and_name(ledger).0).or_default().push(ledger);
+    }
+    folders
 }
 
 fn folder_and_name(ledger: LedgerId) -> (String, String) {

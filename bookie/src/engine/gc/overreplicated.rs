@@ -111,7 +111,7 @@ impl<T: Send + 'static> Collector<T> {
             .buffer_unordered(READS_MAX);
         while let Some((ledger, record)) = reads.try_next().await? {
             if record.is_none() {
-                candidates.absent.entry(ledger).or_insert(self.clock.now());
+                candidates.note_absent(ledger, self.clock.now());
             }
             let version =
                 record.filter(|record| self.is_overreplicated(&record.bytes)).map(|record| record.version);
