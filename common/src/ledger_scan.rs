@@ -2,6 +2,7 @@
 //! throttled to limit the load on the metadata store.
 
 use crate::clock::SharedClock;
+use crate::dense_scan::{self, DenseScan, Grouping};
 use crate::metadata::{MetadataError, SharedMetadata};
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
@@ -9,8 +10,8 @@ use magnetar_proto_bookkeeper::paths::{ROOT, parse_ledger_path};
 use std::time::Duration;
 
 /// Maximum number of ledger metadata records that one request reads.
-pub const PAGE_SIZE: usize = 500;
-/// Delay between two pages, which limits a scan to 5,000 records per second.
+pub const PAGE_SIZE: usize = dense_scan::PAGE_SIZE;
+/// Delay after a full page, which limits a scan to 5,000 records per second.
 const PAGE_DELAY: Duration = Duration::from_millis(100);
 
 /// A resumable scan over the metadata of all ledgers.
@@ -20,8 +21,9 @@ pub struct LedgerScan {
     /// The first digit of the ledger directories that are being scanned. Scanning by digit skips the other
     /// keys below the root, which start with letters.
     digit: u8,
-    after: Option<String>,
-    pages: u64,
+    keys: DenseScan,
+    /// Number of records in the previous page.
+    last_page_len: usize,
     pause: Duration,
     undecodable: Vec<LedgerId>,
 }
@@ -29,10 +31,18 @@ pub struct LedgerScan {
 impl LedgerScan {
     /// Creates a scan that starts at the first ledger.
     pub fn new(store: SharedMetadata, clock: SharedClock) -> Self {
-        Self { store, clock, digit: 0, after: None, pages: 0, pause: PAGE_DELAY, undecodable: Vec::new() }
+        Self {
+            store,
+            clock,
+            digit: 0,
+            keys: keys_from(0),
+            last_page_len: 0,
+            pause: PAGE_DELAY,
+            undecodable: Vec::new(),
+        }
     }
 
-    /// Slows the scan down, so that it waits at least `pause` between two pages.
+    /// Slows the scan down, so that it waits at least `pause` after a full page.
     pub fn with_pause(self, pause: Duration) -> Self {
         Self { pause: PAGE_DELAY.max(pause), ..self }
     }
@@ -46,15 +56,15 @@ impl LedgerScan {
     /// retries the same page. Cancel-safe.
     pub async fn next(&mut self) -> Result<Option<Vec<(LedgerId, LedgerMetadata)>>, MetadataError> {
         while self.digit < 10 {
-            if self.pages > 0 && self.after.is_some() {
-                self.clock.sleep(self.pause).await;
+            if self.last_page_len > 0 {
+                self.clock.sleep(self.pause * self.last_page_len as u32 / PAGE_SIZE as u32).await;
             }
-            let prefix = format!("{ROOT}/{}", self.digit);
-            let page = self.store.scan(&prefix, self.after.as_deref(), PAGE_SIZE).await?;
-            self.pages += 1;
-            match page.last() {
-                Some((last, _)) if page.len() == PAGE_SIZE => self.after = Some(last.clone()),
-                _ => (self.digit, self.after) = (self.digit + 1, None),
+            let page = self.keys.next_page(&self.store).await?;
+            self.last_page_len = page.len();
+            if self.keys.is_finished() {
+                self.digit += 1;
+                self.keys = keys_from(self.digit);
+                self.last_page_len = 0;
             }
             let mut ledgers = Vec::with_capacity(page.len());
             for (key, value) in page {
@@ -74,6 +84,24 @@ impl LedgerScan {
         }
         Ok(None)
     }
+}
+
+/// Returns a scan of the ledger directories that start with `digit`.
+fn keys_from(digit: u8) -> DenseScan {
+    DenseScan::new(format!("{ROOT}/{digit}"), Grouping { group_of: folder_of, next_group: next_folder })
+}
+
+/// Returns the folder of a ledger's key with its final slash. A folder holds 10,000 consecutive ids.
+fn folder_of(key: &str) -> Option<String> {
+    parse_ledger_path(key)?;
+    Some(format!("{}/", key.rsplit_once('/')?.0))
+}
+
+/// Returns the next folder with the same parent. The keys of short and long ids interleave between parents.
+fn next_folder(folder: &str) -> Option<String> {
+    let (parent, name) = folder.strip_suffix('/')?.rsplit_once('/')?;
+    let next = name.parse::<u32>().ok()? + 1;
+    (next < 10_000).then(|| format!("{parent}/{next:04}/"))
 }
 
 #[cfg(test)]
@@ -107,7 +135,16 @@ mod tests {
         };
         let put = async |key: &str, value: Bytes| store.put(key, value, Expect::Any).await.expect("put");
         let mut ids: Vec<u64> = (0..PAGE_SIZE as u64 + 20).collect();
-        ids.extend([2_147_483_646, 2_147_483_647, i64::MAX as u64]);
+        ids.extend([
+            10_000,
+            29_999,
+            50_000,
+            99_999_999,
+            100_000_000,
+            2_147_483_646,
+            2_147_483_647,
+            i64::MAX as u64,
+        ]);
         for id in &ids {
             put(&ledger_path(LedgerId(*id)), record.encode()).await;
         }

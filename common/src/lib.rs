@@ -15,6 +15,7 @@ pub mod clock;
 pub mod cluster;
 pub mod collections;
 pub mod crash_points;
+pub mod dense_scan;
 mod environment;
 pub mod format_version;
 pub mod guards;
