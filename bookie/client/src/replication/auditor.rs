@@ -7,7 +7,7 @@
 use super::audit::{Audit, AuditMachine, AuditResult, AuditSettings};
 use super::drain;
 use super::metrics::Metrics;
-use super::queue::Queue;
+use super::queue::{MarkRequest, Queue};
 use super::rebalance::{self, AutoRebalance};
 use super::session::Session;
 use crate::client::Client;
@@ -199,6 +199,7 @@ impl Auditor {
         let mut news = false;
         while let Some(page) = walk.next().await? {
             self.metrics.ledgers_checked.add(page.len() as u64);
+            let mut marks = Vec::new();
             for (ledger, record) in page {
                 let mut missing = BTreeSet::new();
                 for bookie in record.segments.values().flatten() {
@@ -211,12 +212,12 @@ impl Auditor {
                 }
                 if !missing.is_empty() {
                     let renewed = !missing.is_disjoint(&audit.fresh);
-                    let now_ms = self.client.env().clock.unix_ms();
-                    let marked = self.queue.mark(ledger, &missing, renewed, now_ms).await?;
-                    self.metrics.ledgers_marked.add(u64::from(marked));
-                    news |= marked;
+                    marks.push(MarkRequest { ledger, replicas: missing, renewed });
                 }
             }
+            let marked = self.queue.mark_all(&marks, self.client.env().clock.unix_ms()).await?;
+            self.metrics.ledgers_marked.add(marked);
+            news |= marked > 0;
         }
         self.metrics.ledgers_unreadable_record.add(walk.undecodable().len() as u64);
         Ok(AuditResult { named, news })

@@ -2,7 +2,7 @@
 //! the bookie, the auditor and the workers act on. The request stays until it is cancelled.
 
 use super::names::{self, NameError, UnknownBookie};
-use super::queue::Queue;
+use super::queue::{MarkRequest, Queue};
 use super::readmission;
 use crate::client::Client;
 use crate::error::LedgerError;
@@ -214,11 +214,13 @@ pub async fn mark_ledgers(client: &Client, bookie: &BookieId) -> Result<(), Meta
     let lost = BTreeSet::from([bookie.clone()]);
     let mut scan = LedgerScan::new(client.metadata_store().clone(), clock.clone());
     while let Some(page) = scan.next().await? {
+        let mut marks = Vec::new();
         for (ledger, record) in page {
             if record.segments.values().any(|ensemble| ensemble.contains(bookie)) {
-                queue.mark(ledger, &lost, true, clock.unix_ms()).await?;
+                marks.push(MarkRequest { ledger, replicas: lost.clone(), renewed: true });
             }
         }
+        queue.mark_all(&marks, clock.unix_ms()).await?;
     }
     Ok(())
 }

@@ -3,6 +3,8 @@
 //!
 //! A mark is removed only at the version that was read before the repair, so a newer mark is never lost.
 
+use futures::future::try_join_all;
+use magnetar_common::dense_scan::{DenseScan, Grouping};
 use magnetar_common::metadata::{Expect, LeaseId, MetadataError, SharedMetadata, Value, Version, Watch};
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::BookieId;
@@ -10,8 +12,8 @@ use magnetar_proto_bookkeeper::underreplication::{self as layout, Mark};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Maximum number of under-replication marks that one request reads.
-const PAGE_SIZE: usize = 500;
+/// Maximum number of marks that are written concurrently.
+const MARKS_AT_A_TIME: usize = 32;
 
 /// The start of the line in a lock that has its holder's copy rate. Apache's parser takes the line for a comment.
 const RATE_COMMENT: &str = "# bytesPerSecond: ";
@@ -21,6 +23,13 @@ pub(crate) struct LockHolder {
     pub(crate) bookie: String,
     /// The rate at which the worker expects to copy, or 0 if that is unknown.
     pub(crate) bytes_per_second: u64,
+}
+
+/// The arguments of one call of [`Queue::mark`].
+pub(crate) struct MarkRequest {
+    pub(crate) ledger: LedgerId,
+    pub(crate) replicas: BTreeSet<BookieId>,
+    pub(crate) renewed: bool,
 }
 
 /// A handle to the queue of under-replicated ledgers in the metadata store. Cloning is cheap.
@@ -89,6 +98,24 @@ impl Queue {
         }
     }
 
+    /// Writes several marks concurrently, like [`Self::mark`]. Returns how many of them are new or gained a bookie.
+    pub(crate) async fn mark_all(
+        &self,
+        requests: &[MarkRequest],
+        unix_ms: u64,
+    ) -> Result<u64, MetadataError> {
+        let mut changed = 0;
+        for batch in requests.chunks(MARKS_AT_A_TIME) {
+            let mut writes = Vec::new();
+            for request in batch {
+                writes.push(self.mark(request.ledger, &request.replicas, request.renewed, unix_ms));
+            }
+            let results = try_join_all(writes).await?;
+            changed += results.into_iter().map(u64::from).sum::<u64>();
+        }
+        Ok(changed)
+    }
+
     /// Returns the ledger's under-replication mark and its version, if the ledger is marked.
     pub(crate) async fn get(&self, ledger: LedgerId) -> Result<Option<(Mark, Version)>, MetadataError> {
         let value = self.store.get(&layout::mark_path(ledger)).await?;
@@ -111,18 +138,15 @@ impl Queue {
     pub(crate) async fn marks(&self) -> Result<BTreeMap<LedgerId, (Mark, Version)>, MetadataError> {
         let prefix = format!("{}/", layout::marks_path());
         let mut marks = BTreeMap::new();
-        let mut after = None;
-        loop {
-            let page = self.store.scan(&prefix, after.as_deref(), PAGE_SIZE).await?;
+        let mut scan = DenseScan::new(prefix, Grouping { group_of, next_group });
+        while !scan.is_finished() {
+            let page = scan.next_page(&self.store).await?;
             let decoded = |(key, value): &(String, Value)| {
                 Some((layout::parse_mark_path(key)?, (decode(&value.bytes), value.version)))
             };
             marks.extend(page.iter().filter_map(decoded));
-            match page.into_iter().last() {
-                Some((last, _)) => after = Some(last),
-                None => return Ok(marks),
-            }
         }
+        Ok(marks)
     }
 
     /// Returns the ledgers that are being repaired or moved, each with the holder of its lock.
@@ -194,6 +218,19 @@ impl Queue {
     }
 }
 
+/// Returns the group of a mark's key: its folder without the last three hexadecimal digits, which covers 4,096 ledger ids.
+fn group_of(key: &str) -> Option<String> {
+    layout::parse_mark_path(key)?;
+    let (folder, _) = key.rsplit_once('/')?;
+    Some(folder[..folder.len() - 3].to_owned())
+}
+
+fn next_group(group: &str) -> Option<String> {
+    let digits = group.strip_prefix(layout::marks_path().as_str())?.replace('/', "");
+    let next = (u64::from_str_radix(&digits, 16).ok()? + 1).checked_mul(0x1000)?;
+    group_of(&layout::mark_path(LedgerId(next)))
+}
+
 fn decode(bytes: &[u8]) -> Mark {
     Mark::decode(&String::from_utf8_lossy(bytes))
 }
@@ -231,6 +268,18 @@ mod tests {
         assert_eq!(mark.replicas.into_iter().collect::<Vec<_>>(), ["a", "b"]);
         assert!(queue.unmark(LEDGER, version).await.expect("removed"));
         assert_eq!(queue.all().await.expect("listed"), BTreeSet::new());
+    }
+
+    #[tokio::test]
+    async fn many_marks_are_all_listed() {
+        let queue = Queue::new(Arc::new(MemoryStore::new()));
+        let ledgers = BTreeSet::from_iter((0..80_000).step_by(100).chain([1 << 32]).map(LedgerId));
+        let request =
+            |ledger: &LedgerId| MarkRequest { ledger: *ledger, replicas: ids(&["a"]), renewed: false };
+        let requests = Vec::from_iter(ledgers.iter().map(request));
+        assert_eq!(queue.mark_all(&requests, 1).await, Ok(801));
+        assert_eq!(queue.mark_all(&requests, 2).await, Ok(0));
+        assert_eq!(queue.all().await, Ok(ledgers));
     }
 
     #[tokio::test]

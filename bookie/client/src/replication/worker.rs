@@ -195,7 +195,9 @@ impl Worker {
         self.jobs.sort(&mut due);
         let mut repaired = 0;
         let mut misses = 0;
-        for ledger in due {
+        // Counting the waiting ledgers takes time for each of them, so a long pass does it only a hundred times.
+        let count_interval = 1 + due.len() / 100;
+        for (at, ledger) in due.into_iter().enumerate() {
             let is_foreign = share.is_in_large_cluster() && !share.has(ledger);
             if is_foreign && misses >= MISSES_MAX {
                 continue;
@@ -209,9 +211,16 @@ impl Worker {
             } else {
                 misses += usize::from(is_foreign)
             }
-            self.metrics.waiting.set(self.jobs.reasons().count() as u64);
+            if at.is_multiple_of(count_interval) {
+                self.count_waiting();
+            }
         }
+        self.count_waiting();
         Ok(ScanOutcome::Completed { marked: marked.len(), repaired })
+    }
+
+    fn count_waiting(&self) {
+        self.metrics.waiting.set(self.jobs.reasons().count() as u64);
     }
 
     /// Locks one ledger and attempts to repair it. Returns whether this worker completed the repair.
