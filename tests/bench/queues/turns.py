@@ -20,6 +20,8 @@ RATES = {"1,000/s": 1_000, "5,000/s": 5_000, "flat-out": 0}
 JMS_LOADS = {"1,000/s": (1_000, 10), "one producer": (0, 1), "fifty producers": (0, 50)}
 # The load's first seconds are not measured, because its JVM is still compiling.
 SETTLE_SECONDS = 10
+# A turn at a fixed rate is reported as unequal if it misses the rate by more than this share.
+RATE_TOLERANCE = 0.03
 
 
 def cpu_seconds(pid):
@@ -73,6 +75,9 @@ def main():
             ratios = [", ".join(f"{turns[0][column] / turns[index][column]:.2f}" for turns in rounds) for column in (0, 1)]
             compared = f"; the first side has {ratios[0]} of its rate and {ratios[1]} of its CPU" if index else ""
             print(f"{row}, {name}: {received:.0f} messages/s, {cpu:.1f} µs of CPU each, {memory:.0f} MB{compared}", flush=True)
+            target = rate[0] if options.protocol == "openwire" else rate
+            if missed := [f"{turns[index][0]:.0f}" for turns in rounds if target and abs(turns[index][0] / target - 1) > RATE_TOLERANCE]:
+                print(f"The loads of this row are unequal, because {name} had turns at {', '.join(missed)} messages/s.", flush=True)
 
 
 if __name__ == "__main__":
