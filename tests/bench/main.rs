@@ -5,7 +5,7 @@
 //! duration of each load. The subcommands are:
 //! - `bookie`: one bookie.
 //! - `peer`: one bookie compared with Apache BookKeeper's.
-//! - `cluster`: many topics on two brokers.
+//! - `scale`: a million topics on two brokers, with faults and a restart.
 //! - `compare`: this build compared with another binary of Magnetar.
 //! - `depth`: each kind of reader and queue option beside a small and a large backlog.
 //! - `fanout`: the cost of consumers.
@@ -14,6 +14,7 @@
 //! - `security`: TLS, QUIC and noisy neighbours.
 //! - `pulsar`: a standalone compared with Apache Pulsar's.
 //! - `kafka`: a standalone compared with Apache Kafka.
+//! - `natives`: Magnetar compared with NATS and Valkey.
 //! - `topics`: a standalone with 100,000 topics.
 //! - `transactions`: transactions compared with plain publishes, and with Apache Pulsar's.
 //! - `scalable`: the suite for scalable topics, against Magnetar or Apache Pulsar.
@@ -24,8 +25,6 @@
 //! not measured, and links the code that it runs.
 
 mod bookie;
-mod cluster;
-mod depth;
 mod fanout;
 mod floor;
 mod kafka;
@@ -33,6 +32,7 @@ mod ledger;
 mod load;
 mod peer;
 mod pulsar;
+mod script;
 mod security;
 mod server;
 mod sim;
@@ -59,16 +59,17 @@ fn main() -> Result<()> {
     let arguments = std::env::args().skip(1).collect::<Vec<_>>();
     match arguments.split_first() {
         Some((command, rest)) if command == "bookie" => bookie::run(rest),
-        Some((command, rest)) if command == "cluster" => cluster::run(rest),
         Some((command, rest)) if command == "compare" => pulsar::compare(rest),
-        Some((command, rest)) if command == "depth" => depth::run(rest),
+        Some((command, rest)) if command == "depth" => script::run(command, rest),
         Some((command, rest)) if command == "fanout" => fanout::run(rest),
         Some((command, rest)) if command == "floor" => floor::run(rest),
         Some((command, rest)) if command == "kafka" => kafka::run(rest),
         Some((command, rest)) if command == "ledger" => ledger::run(rest),
+        Some((command, rest)) if command == "natives" => script::run(command, rest),
         Some((command, rest)) if command == "peer" => peer::run(rest),
         Some((command, rest)) if command == "pulsar" => pulsar::run(rest),
         Some((command, rest)) if command == "scalable" => pulsar::scalable::run(rest),
+        Some((command, rest)) if command == "scale" => script::run(command, rest),
         Some((command, rest)) if command == "topics" => topics::run(rest),
         Some((command, rest)) if command == "transactions" => pulsar::transactions::run(rest),
         Some((command, rest)) if command == "security" => security::run(rest),
@@ -148,7 +149,7 @@ fn parse_seconds(arguments: &[String]) -> Result<u64> {
         [] => Ok(LOAD_SECONDS),
         ["--seconds", number] => number.parse().context("--seconds takes a whole number"),
         _ => anyhow::bail!(
-            "usage: bench [--seconds N] | bench bookie | bench cluster | bench compare | bench depth | bench fanout | bench floor | bench kafka | bench ledger | bench peer | bench pulsar | bench scalable | bench security | bench sim | bench soak | bench topics (each with --help)"
+            "usage: bench [--seconds N] | bench bookie | bench compare | bench depth | bench fanout | bench floor | bench kafka | bench ledger | bench natives | bench peer | bench pulsar | bench scalable | bench scale | bench security | bench sim | bench soak | bench topics (each with --help)"
         ),
     }
 }

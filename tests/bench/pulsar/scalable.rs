@@ -9,7 +9,6 @@ use magnetar_tests::{driver, etcd, java, process, scalable, usage, wait};
 
 use super::apache::Apache;
 use super::contender::{Contender, Program};
-use crate::cluster::Sample;
 
 const USAGE: &str = "usage: bench scalable [--apache] [-DNAME=VALUE…] [SUBJECT…]
   --apache     run against Apache Pulsar 5.0.1; cases that kill a broker kill its only process
@@ -81,18 +80,20 @@ pub(crate) fn run(arguments: &[String]) -> Result<()> {
 fn measure_idle_brokers(cluster: &Cluster) -> Result<()> {
     let cpu =
         || cluster.brokers.iter().map(|broker| usage::cpu_seconds(broker.role.pid())).sum::<Result<f64>>();
+    let requests = || cluster.etcd.metric("grpc_server_started_total");
     wait::pause(IDLE_PERIOD * 2);
-    let before = Sample::of(cluster)?;
+    let requests_before = requests();
     let cpu_before = cpu()?;
     wait::pause(IDLE_PERIOD);
-    let after = Sample::of(cluster)?;
+    let rss_mb =
+        cluster.brokers.iter().map(|broker| usage::rss_mb(broker.role.pid())).sum::<Result<f64>>()?;
     let seconds = IDLE_PERIOD.as_secs_f64();
     println!(
         "both brokers: {:.1} MB, {:.2} % of a core, {:.1} etcd requests per second; etcd database: {:.1} MB",
-        after.rss_mb,
+        rss_mb,
         (cpu()? - cpu_before) * 100.0 / seconds,
-        (after.requests - before.requests) / seconds,
-        after.db_mb
+        (requests() - requests_before) / seconds,
+        cluster.etcd.metric("etcd_mvcc_db_total_size_in_bytes") / 1e6
     );
     Ok(())
 }

@@ -1,6 +1,4 @@
-//! Implements `bench depth`, which times each kind of reader and queue option beside a small and a large backlog.
-//!
-//! The rows and the options are in `main.py`, because they use the official Python clients.
+//! Runs the benchmarks that are written in Python. Each has its options in the `main.py` of its folder.
 
 use std::process::Command;
 
@@ -8,13 +6,11 @@ use anyhow::{Context, Result, ensure};
 
 use crate::server;
 
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/bench/depth/main.py");
-
-/// Runs `bench depth` with these arguments.
-pub(super) fn run(arguments: &[String]) -> Result<()> {
+/// Runs `bench NAME` with these arguments.
+pub(super) fn run(name: &str, arguments: &[String]) -> Result<()> {
     let python = magnetar_tests::python::variable("MAGNETAR_PYTHON").map_err(anyhow::Error::msg)?;
     let mut script = Command::new(python);
-    script.arg(SCRIPT).args(arguments);
+    script.arg(format!("{}/bench/{name}/main.py", env!("CARGO_MANIFEST_DIR"))).args(arguments);
     if !arguments.iter().any(|argument| argument == "--help") {
         script.env("MAGNETAR_BIN", server::build()?);
     }
