@@ -20,7 +20,7 @@ import records
 from stage import BINARY, SOON, Stage
 
 BODY = "x" * 100
-OPERATIONS = 500
+TURN_SECONDS = 2
 ROUNDS = 4
 
 
@@ -55,9 +55,12 @@ def turn(stage: Stage, operation: Callable[[], None]) -> float:
     # This is the id that Linux's `clock_getcpuclockid` returns.
     clock = ~stage.process.pid << 3 | 2
     before = time.clock_gettime(clock)
-    for _ in range(OPERATIONS):
+    end = time.monotonic() + TURN_SECONDS
+    count = 0
+    while time.monotonic() < end:
         operation()
-    return (time.clock_gettime(clock) - before) / OPERATIONS * 1e6
+        count += 1
+    return (time.clock_gettime(clock) - before) / count * 1e6
 
 
 def summary(values: list[float], digits: int) -> str:

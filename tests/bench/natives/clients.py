@@ -2,13 +2,14 @@
 
     clients.py produce|consume TURN_AS_JSON
 
-The consumer prints a line when it is subscribed, and its figures when it has received every message. The producer ends
-when every message is acknowledged.
+The consumer prints a line when it is subscribed. The producer prints the time and the servers' CPU time before the first
+measured message, and the consumer after the last. The producer ends when every message is acknowledged.
 """
 
 import asyncio
 import json
 import os
+import pathlib
 import sys
 import time
 from collections.abc import Awaitable, Callable
@@ -24,18 +25,24 @@ BURST_MAX = 200
 Send = Callable[[list[bytes]], Awaitable[None]]
 
 
+def print_sample(turn: dict) -> None:
+    # These are the ids that Linux's `clock_getcpuclockid` returns.
+    cpu_seconds = sum(time.clock_gettime(~pid << 3 | 2) for pid in turn["pids"])
+    print(time.monotonic(), cpu_seconds, flush=True)
+
+
+def warm_up_marker(turn: dict) -> pathlib.Path:
+    """The consumer creates this file when it has received all messages of the warm-up."""
+    return pathlib.Path(f"{turn['topic']}.warm")
+
+
 class Receiver:
-    """Checks the messages, and measures the servers from the end of the warm-up until the last message."""
+    """Checks that each message arrives exactly once."""
 
     def __init__(self, turn: dict) -> None:
         self.turn = turn
         self.missing = set(range(turn["warm_up"] + turn["messages"]))
-        self.began = self.cpu_before = 0.0
         print("subscribed", flush=True)
-
-    def cpu_seconds(self) -> float:
-        # These are the ids that Linux's `clock_getcpuclockid` returns.
-        return sum(time.clock_gettime(~pid << 3 | 2) for pid in self.turn["pids"])
 
     def add(self, body: bytes) -> None:
         number = int.from_bytes(body[:8])
@@ -43,25 +50,29 @@ class Receiver:
             print(f"message {number} is repeated or damaged", file=sys.stderr, flush=True)
             os._exit(1)
         self.missing.remove(number)
-        messages = self.turn["messages"]
-        if len(self.missing) == messages:
-            self.began = time.monotonic()
-            self.cpu_before = self.cpu_seconds()
+        if len(self.missing) == self.turn["messages"]:
+            warm_up_marker(self.turn).touch()
         elif not self.missing:
-            figures = {"cpu_us": (self.cpu_seconds() - self.cpu_before) / messages * 1e6, "rate": messages / (time.monotonic() - self.began)}
-            print(json.dumps(figures), flush=True)
+            print_sample(self.turn)
             os._exit(0)
 
 
-async def send_all(turn: dict, send: Send) -> None:
-    total = turn["warm_up"] + turn["messages"]
+async def send_paced(numbers: range, rate: int, send: Send) -> None:
     began = time.monotonic()
     sent = 0
-    while sent < total:
-        due = min(int((time.monotonic() - began) * turn["rate"]), sent + BURST_MAX, total)
-        await send([number.to_bytes(8) + FILLING for number in range(sent, due)])
+    while sent < len(numbers):
+        due = min(int((time.monotonic() - began) * rate), sent + BURST_MAX)
+        await send([number.to_bytes(8) + FILLING for number in numbers[sent:due]])
         sent = due
         await asyncio.sleep(0.001)
+
+
+async def send_all(turn: dict, send: Send) -> None:
+    await send_paced(range(turn["warm_up"]), turn["rate"], send)
+    while not warm_up_marker(turn).exists():
+        await asyncio.sleep(0.01)
+    print_sample(turn)
+    await send_paced(range(turn["warm_up"], turn["warm_up"] + turn["messages"]), turn["rate"], send)
 
 
 async def run_pulsar(turn: dict, is_consumer: bool) -> None:

@@ -18,6 +18,12 @@ from servers import Side
 from stage import Stage
 
 CLIENTS = pathlib.Path(__file__).resolve().parent / "clients.py"
+# Each peer has a number of replicas, and a function that starts it.
+PEERS = {
+    "valkey": (1, servers.start_valkey),
+    "nats": (1, lambda stage: servers.start_nats(stage, 1)),
+    "nats-cluster": (3, lambda stage: servers.start_nats(stage, 3)),
+}
 WARM_UP_SECONDS = 2
 # A side that cannot keep the rate gets this many times the planned duration.
 SLOWDOWN_MAX = 20
@@ -45,7 +51,7 @@ def run_turn(stage: Stage, side: Side, rate: int, seconds: int) -> Figures:
         clients.append(start("produce"))
         if any(client.wait(SLOWDOWN_MAX * (WARM_UP_SECONDS + seconds)) for client in reversed(clients)):
             raise RuntimeError(f"a client of {side.name} has failed")
-        figures = Figures(**json.loads(clients[0].stdout.read()))
+        (ended, cpu_after), (began, cpu_before) = (map(float, client.stdout.read().split()) for client in clients)
     except subprocess.TimeoutExpired:
         raise RuntimeError(f"{side.name} did not acknowledge and deliver every message in time") from None
     finally:
@@ -53,29 +59,28 @@ def run_turn(stage: Stage, side: Side, rate: int, seconds: int) -> Figures:
             client.kill()
     # The side finishes its background work before the next one begins.
     time.sleep(1)
-    return figures
+    return Figures((cpu_after - cpu_before) / turn["messages"] * 1e6, turn["messages"] / (ended - began))
 
 
-def compare(stage: Stage, sides: list[Side], title: str, rate: int, options: argparse.Namespace) -> None:
-    """Prints one row for each side after the first, which is Magnetar."""
-    turns: dict[str, list[Figures]] = {side.name: [] for side in sides}
-    for side in [*sides, *reversed(sides)] * options.rounds:
-        turns[side.name].append(run_turn(stage, side, rate, options.seconds))
-    ours = turns.pop(sides[0].name)
-    for name, theirs in turns.items():
-        cpu = [statistics.mean(turn.cpu_us for turn in side) for side in (ours, theirs)]
-        rates = " / ".join(f"{statistics.mean(turn.rate for turn in side):,.0f}" for side in (ours, theirs))
-        if any(abs(turn.rate / rate - 1) > RATE_TOLERANCE for turn in ours + theirs):
-            rates += " (unequal loads)"
-        ratios = [our.cpu_us / their.cpu_us for our, their in zip(ours, theirs, strict=True)]
-        ratio = f"**{cpu[0] / cpu[1]:.2f}** ({min(ratios):.2f}–{max(ratios):.2f})"
-        print(f"| {rate:,}/s, {title}, against {name} | {cpu[0]:,.0f} / {cpu[1]:,.0f} | {ratio} | {rates} |", flush=True)
+def compare(stage: Stage, magnetar: Side, peer: Side, rate: int, options: argparse.Namespace) -> str:
+    """Returns the cells of a row."""
+    ours: list[Figures] = []
+    theirs: list[Figures] = []
+    for _ in range(options.rounds):
+        for side, turns in ((magnetar, ours), (peer, theirs), (peer, theirs), (magnetar, ours)):
+            turns.append(run_turn(stage, side, rate, options.seconds))
+    cpu = [statistics.mean(turn.cpu_us for turn in turns) for turns in (ours, theirs)]
+    rates = " / ".join(f"{statistics.mean(turn.rate for turn in turns):,.0f}" for turns in (ours, theirs))
+    if any(abs(turn.rate / rate - 1) > RATE_TOLERANCE for turn in ours + theirs):
+        rates += " (unequal loads)"
+    ratios = [our.cpu_us / their.cpu_us for our, their in zip(ours, theirs, strict=True)]
+    return f"{cpu[0]:,.0f} / {cpu[1]:,.0f} | **{cpu[0] / cpu[1]:.2f}** ({min(ratios):.2f}–{max(ratios):.2f}) | {rates}"
 
 
 def main() -> int:
     parser = argparse.ArgumentParser("bench natives", description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     parser.add_argument("--rates", type=int, nargs="+", default=[1_000, 10_000], help="messages per second")
-    parser.add_argument("--replicas", type=int, nargs="+", default=[1, 3], choices=[1, 3], help="Valkey runs only with one replica")
+    parser.add_argument("--peers", nargs="+", default=list(PEERS), choices=list(PEERS), help="systems to compare with")
     parser.add_argument("--seconds", type=int, default=5, help="measured duration of a turn")
     parser.add_argument("--rounds", type=int, default=1, help="each side has two turns in a round")
     options = parser.parse_args()
@@ -83,19 +88,18 @@ def main() -> int:
         parser.error("--rates, --seconds and --rounds must be greater than zero")
     has_failed = False
     print("| Load | CPU per message, µs | Ratio (range) | Received, msg/s |\n|---|---|---|---|", flush=True)
-    for replicas in options.replicas:
+    for name in options.peers:
+        replicas, start_peer = PEERS[name]
         for rate in options.rates:
             # Each row has new servers, so that none is still busy with an earlier row.
             with Stage() as stage:
-                sides = [servers.start_magnetar(stage, replicas), servers.start_nats(stage, replicas)]
-                if replicas == 1:
-                    sides.append(servers.start_valkey(stage))
-                title = "one replica" if replicas == 1 else "three replicas"
+                peer = start_peer(stage)
                 try:
-                    compare(stage, sides, title, rate, options)
+                    cells = compare(stage, servers.start_magnetar(stage, replicas), peer, rate, options)
                 except RuntimeError as error:
-                    print(f"FAILED: {rate:,}/s, {title}: {error}", flush=True)
+                    cells = f"FAILED: {error} | |"
                     has_failed = True
+                print(f"| {rate:,}/s against {peer.name}{f', {replicas} replicas' if replicas > 1 else ''} | {cells} |", flush=True)
     return int(has_failed)
 
 

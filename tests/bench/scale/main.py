@@ -20,7 +20,9 @@ from stage import Stage, wait_for
 from topics import Topics
 from views import run_command, time_views
 
-IDLE_MEASUREMENT_SECONDS = 30
+# The idle cost is printed for several periods, so that the remains of earlier work can be told from routine work.
+IDLE_PERIODS = 3
+IDLE_PERIOD_SECONDS = 10
 # The brokers keep a few topics of their own loaded.
 OWN_TOPICS_MAX = 100
 # The brokers count their loaded topics at this interval.
@@ -88,8 +90,11 @@ class Run:
             time.sleep(LOAD_REPORT_SECONDS)
             self.wait_for_unloading(0)
         with self.report.step("do nothing", self.created):
-            time.sleep(IDLE_MEASUREMENT_SECONDS)
-            self.report.print(f"  {self.cluster.loaded_topics():,} topics are loaded at the end")
+            for _ in range(IDLE_PERIODS):
+                before = sum(self.cluster.cpu_seconds().values())
+                time.sleep(IDLE_PERIOD_SECONDS)
+                share = (sum(self.cluster.cpu_seconds().values()) - before) / IDLE_PERIOD_SECONDS
+                self.report.print(f"  {share:.1%} of a core for {IDLE_PERIOD_SECONDS} s, then {self.cluster.loaded_topics():,} loaded topics")
         self.report.print_sizes(self.created)
 
     def use_views(self) -> None:
