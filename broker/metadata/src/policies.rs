@@ -59,6 +59,11 @@ impl PolicyCache {
         Ok(common.schema_rule(&own))
     }
 
+    /// Returns whether a namespace has a record without the flag `deleted`. Another broker's change shows a moment later.
+    pub async fn is_live(&self, namespace: &NamespaceName) -> Result<bool, StoreError> {
+        Ok(self.common(namespace).await?.is_live())
+    }
+
     /// Returns the servers on which a namespace's topics run and are stored. A namespace without a record has its
     /// tenant's pools. An error means that the placement is unknown, and must never be taken for the default pool.
     pub async fn placement(&self, namespace: &NamespaceName) -> Result<Placement, StoreError> {
@@ -188,6 +193,20 @@ mod tests {
         assert!(!is_required(&recent, &topic).await, "the cache has not been notified yet");
         recent.changes().note();
         assert!(is_required(&recent, &topic).await);
+    }
+
+    #[tokio::test]
+    async fn a_namespace_that_is_missing_or_flagged_as_deleted_is_not_live() {
+        let (_, store, recent, topic) = world().await;
+        assert!(recent.is_live(topic.namespace()).await.expect("policies"));
+        let missing: TopicName = "persistent://public/missing/t".parse().expect("a name");
+        assert!(!recent.is_live(missing.namespace()).await.expect("policies"));
+        let mark = |policies: &mut Policies| {
+            policies.deleted = true;
+            Ok(())
+        };
+        store.update_namespace(topic.namespace(), mark).await.expect("a change");
+        assert!(!recent.is_live(topic.namespace()).await.expect("policies"));
     }
 
     #[tokio::test]

@@ -14,7 +14,7 @@ use magnetar_broker_core::client::{BatchWriter, ClientError, EntrySchema, Produc
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::access::Caller;
 use magnetar_broker_metadata::schemas::version_bytes;
-use magnetar_common::topic_name::TopicName;
+use magnetar_common::topic_name::{Domain, TopicName};
 use magnetar_proto_pulsar::api::schema::Type;
 use magnetar_proto_pulsar::{api, entry};
 use schemars::JsonSchema;
@@ -240,9 +240,7 @@ async fn publish(
         );
         return Err(AdminError::precondition(reason));
     }
-    targets::policies(service, topic.namespace()).await?;
-    service.check_creation(caller, topic).await?;
-    let partitions = service.topics.partitions_for_use(topic, true).await?;
+    let partitions = partition_count(service, caller, topic).await?;
     if partition.is_some_and(|partition| partition >= partitions) {
         return Err(AdminError::precondition(format!(
             "the requested partition does not exist: {topic} has {partitions} partitions"
@@ -284,6 +282,19 @@ async fn publish(
         .zip(chosen)
         .map(|(outcome, partition)| MessageResult::new(outcome, partition, reason_bytes_max));
     Ok(Json(Published { message_publish_results: results.collect(), schema_version: version.unwrap_or(0) }))
+}
+
+/// Returns the topic's number of partitions, which is 0 for a non-partitioned topic. A missing topic may be created.
+async fn partition_count(service: &BrokerService, caller: &Caller, topic: &TopicName) -> AdminResult<u32> {
+    let is_stored_whole = topic.domain() == Domain::Persistent && topic.partition().is_none();
+    if !service.policies.is_live(topic.namespace()).await? {
+        targets::policies(service, topic.namespace()).await?;
+    } else if is_stored_whole && service.topics.get(topic).is_some() {
+        // A loaded persistent topic has a record, which rules out a partitioned topic of the same name.
+        return Ok(0);
+    }
+    service.check_creation(caller, topic).await?;
+    Ok(service.topics.partitions_for_use(topic, true).await?)
 }
 
 /// Resolves the request's schema under the topic's schema policies. Returns the schema version for the

@@ -42,6 +42,11 @@ impl CommonPolicies {
         })
     }
 
+    /// Returns whether the namespace has a record without the flag `deleted`.
+    pub(crate) fn is_live(&self) -> bool {
+        self.policies.get("deleted") == Some(&Value::Bool(false))
+    }
+
     pub fn clusters(&self) -> Vec<String> {
         let clusters = self.policies.get("replication_clusters").and_then(Value::as_array);
         clusters.into_iter().flatten().filter_map(|name| name.as_str().map(str::to_owned)).collect()
