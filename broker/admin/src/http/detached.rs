@@ -5,6 +5,7 @@ use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use magnetar_common::runtime::chained;
 
 use crate::http::error::AdminError;
 use crate::plan::Planning;
@@ -17,7 +18,7 @@ pub(crate) async fn detached(request: Request, next: Next) -> Response {
     {
         return next.run(request).await;
     }
-    let change = tokio::spawn(next.run(request));
+    let change = tokio::spawn(chained(next.run(request)));
     change.await.unwrap_or_else(|error| {
         tracing::error!(%error, "the task of an admin request panicked or was cancelled; responding with 500");
         let reason = "the request failed unexpectedly and may be partly applied; check the current state, then retry";

@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use magnetar_broker_topic::PUBLISH_COST_BYTES;
 use magnetar_common::budget::{ByteBudget, Ticket};
+use magnetar_common::runtime::chained;
 use magnetar_common::topic_name::TopicName;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -89,7 +90,7 @@ impl FollowingProducer {
         let mut incarnation = Incarnation::default();
         let joined = shared.join(&mut incarnation).await?;
         let (stop, stopped) = oneshot::channel();
-        let task = tokio::spawn(Arc::clone(&shared).run(joined, incarnation, stopped));
+        let task = tokio::spawn(chained(Arc::clone(&shared).run(joined, incarnation, stopped)));
         Ok(FollowingProducer { shared, window: ByteBudget::new(WINDOW_BYTES_MAX), stop, task })
     }
 
