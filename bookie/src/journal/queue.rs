@@ -170,7 +170,11 @@ impl<T> Queue<T> {
 
     /// Makes the journal thread finish the write in progress and write everything that is queued.
     pub(super) fn call_thread(&self) {
-        self.call_thread_of(&mut self.lock());
+        let before = std::mem::replace(&mut self.lock().thread, Thread::Called);
+        // The lock is released by now, so that the journal thread does not wake up only to block on it.
+        if before == Thread::Asleep {
+            self.work.notify_one();
+        }
     }
 
     fn call_thread_of(&self, state: &mut State<T>) {
