@@ -2,7 +2,7 @@
 //! throttled to limit the load on the metadata store.
 
 use crate::clock::SharedClock;
-use crate::dense_scan::{self, DenseScan, Grouping};
+use crate::key_scan::KeyScan;
 use crate::metadata::{MetadataError, SharedMetadata};
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::metadata_format::LedgerMetadata;
@@ -10,7 +10,7 @@ use magnetar_proto_bookkeeper::paths::{ROOT, parse_ledger_path};
 use std::time::Duration;
 
 /// Maximum number of ledger metadata records that one request reads.
-pub const PAGE_SIZE: usize = dense_scan::PAGE_SIZE;
+pub const PAGE_SIZE: usize = 500;
 /// Delay after a full page, which limits a scan to 5,000 records per second.
 const PAGE_DELAY: Duration = Duration::from_millis(100);
 
@@ -21,7 +21,7 @@ pub struct LedgerScan {
     /// The first digit of the ledger directories that are being scanned. Scanning by digit skips the other
     /// keys below the root, which start with letters.
     digit: u8,
-    keys: DenseScan,
+    keys: KeyScan,
     /// Number of records in the previous page.
     last_page_len: usize,
     pause: Duration,
@@ -32,10 +32,10 @@ impl LedgerScan {
     /// Creates a scan that starts at the first ledger.
     pub fn new(store: SharedMetadata, clock: SharedClock) -> Self {
         Self {
+            keys: keys_from(&store, 0),
             store,
             clock,
             digit: 0,
-            keys: keys_from(0),
             last_page_len: 0,
             pause: PAGE_DELAY,
             undecodable: Vec::new(),
@@ -59,11 +59,11 @@ impl LedgerScan {
             if self.last_page_len > 0 {
                 self.clock.sleep(self.pause * self.last_page_len as u32 / PAGE_SIZE as u32).await;
             }
-            let page = self.keys.next_page(&self.store).await?;
+            let page = self.keys.next_page().await?;
             self.last_page_len = page.len();
-            if self.keys.is_finished() {
+            if self.keys.is_over() {
                 self.digit += 1;
-                self.keys = keys_from(self.digit);
+                self.keys = keys_from(&self.store, self.digit);
                 self.last_page_len = 0;
             }
             let mut ledgers = Vec::with_capacity(page.len());
@@ -87,21 +87,8 @@ impl LedgerScan {
 }
 
 /// Returns a scan of the ledger directories that start with `digit`.
-fn keys_from(digit: u8) -> DenseScan {
-    DenseScan::new(format!("{ROOT}/{digit}"), Grouping { group_of: folder_of, next_group: next_folder })
-}
-
-/// Returns the folder of a ledger's key with its final slash. A folder holds 10,000 consecutive ids.
-fn folder_of(key: &str) -> Option<String> {
-    parse_ledger_path(key)?;
-    Some(format!("{}/", key.rsplit_once('/')?.0))
-}
-
-/// Returns the next folder with the same parent. The keys of short and long ids interleave between parents.
-fn next_folder(folder: &str) -> Option<String> {
-    let (parent, name) = folder.strip_suffix('/')?.rsplit_once('/')?;
-    let next = name.parse::<u32>().ok()? + 1;
-    (next < 10_000).then(|| format!("{parent}/{next:04}/"))
+fn keys_from(store: &SharedMetadata, digit: u8) -> KeyScan {
+    KeyScan::new(store.clone(), &format!("{ROOT}/{digit}"), PAGE_SIZE)
 }
 
 #[cfg(test)]

@@ -8,7 +8,6 @@ pub mod cancellation;
 pub mod config;
 pub mod definitions;
 pub mod isolation;
-pub mod key_scan;
 pub mod keyed_locks;
 pub mod listings;
 pub mod namespace;

@@ -4,13 +4,16 @@
 //! A mark is removed only at the version that was read before the repair, so a newer mark is never lost.
 
 use futures::future::try_join_all;
-use magnetar_common::dense_scan::{DenseScan, Grouping};
+use magnetar_common::key_scan::KeyScan;
 use magnetar_common::metadata::{Expect, LeaseId, MetadataError, SharedMetadata, Value, Version, Watch};
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::BookieId;
 use magnetar_proto_bookkeeper::underreplication::{self as layout, Mark};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+/// Maximum number of under-replication marks that one request reads.
+const PAGE_SIZE: usize = 500;
 
 /// Maximum number of marks that are written concurrently.
 const MARKS_AT_A_TIME: usize = 32;
@@ -138,9 +141,9 @@ impl Queue {
     pub(crate) async fn marks(&self) -> Result<BTreeMap<LedgerId, (Mark, Version)>, MetadataError> {
         let prefix = format!("{}/", layout::marks_path());
         let mut marks = BTreeMap::new();
-        let mut scan = DenseScan::new(prefix, Grouping { group_of, next_group });
-        while !scan.is_finished() {
-            let page = scan.next_page(&self.store).await?;
+        let mut scan = KeyScan::new(self.store.clone(), &prefix, PAGE_SIZE);
+        while !scan.is_over() {
+            let page = scan.next_page().await?;
             let decoded = |(key, value): &(String, Value)| {
                 Some((layout::parse_mark_path(key)?, (decode(&value.bytes), value.version)))
             };
@@ -216,19 +219,6 @@ impl Queue {
     pub(crate) fn watch(&self) -> Watch {
         self.store.watch(&format!("{}/", layout::base()))
     }
-}
-
-/// Returns the group of a mark's key: its folder without the last three hexadecimal digits, which covers 4,096 ledger ids.
-fn group_of(key: &str) -> Option<String> {
-    layout::parse_mark_path(key)?;
-    let (folder, _) = key.rsplit_once('/')?;
-    Some(folder[..folder.len() - 3].to_owned())
-}
-
-fn next_group(group: &str) -> Option<String> {
-    let digits = group.strip_prefix(layout::marks_path().as_str())?.replace('/', "");
-    let next = (u64::from_str_radix(&digits, 16).ok()? + 1).checked_mul(0x1000)?;
-    group_of(&layout::mark_path(LedgerId(next)))
 }
 
 fn decode(bytes: &[u8]) -> Mark {

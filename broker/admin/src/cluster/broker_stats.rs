@@ -94,7 +94,7 @@ async fn standalone_report(service: &Service) -> BrokerRecord {
     };
     let mut all = BundleStats::default();
     for (_, stats) in &metrics::stats_of(handles).await {
-        all.add(stats);
+        all.add(&BundleStats::of_topic(stats));
     }
     record.add(&all);
     record

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use super::error::StoreError;
 use super::marks::Target;
 use super::written;
-use crate::key_scan::KeyScan;
+use magnetar_common::key_scan::KeyScan;
 
 /// Maximum number of compare-and-set attempts for one update. Each conflict means that another update has succeeded, and
 /// tools such as Terraform send ten changes of one namespace at a time.

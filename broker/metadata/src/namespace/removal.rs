@@ -13,7 +13,7 @@ use super::error::StoreError;
 use super::policies::{Policies, TenantInfo};
 use super::store::NamespaceStore;
 use super::{TOPIC_POLICIES, TOPIC_RECORDS};
-use crate::key_scan::KeyScan;
+use magnetar_common::key_scan::KeyScan;
 
 /// Number of records that are read and deleted per transaction. It is small because a schema can take a
 /// megabyte.

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use magnetar_broker_log::cursor::StoredCursor;
-use magnetar_broker_metadata::key_scan::KeyScan;
+use magnetar_common::key_scan::KeyScan;
 use magnetar_common::layout;
 use magnetar_common::metadata::{MetadataError, SharedMetadata, Value};
 use magnetar_common::topic_name::{NamespaceName, TopicName, decode, encode};

@@ -4,7 +4,7 @@
 //! quadratic time. This scan asks only for the keys that begin like those of its last full page, and widens that range by
 //! one character whenever it is exhausted.
 
-use magnetar_common::metadata::{MetadataError, SharedMetadata, Value};
+use crate::metadata::{MetadataError, SharedMetadata, Value};
 
 /// Maximum number of characters by which the range is narrowed. Widening it takes a request for each.
 const NARROWING_MAX: usize = 128;
@@ -26,7 +26,13 @@ impl KeyScan {
         KeyScan { metadata, prefix_bytes: prefix.len(), page_size, range, last: None, is_over: false }
     }
 
-    /// Returns the next keys with their values. Any page may be short, and only an empty one ends the scan.
+    /// Returns whether every key is known to have been returned.
+    pub fn is_over(&self) -> bool {
+        self.is_over
+    }
+
+    /// Returns the next keys with their values. Any page may be short, and an empty one ends the scan. After an error,
+    /// another call goes on at the same key. Cancel-safe.
     pub async fn next_page(&mut self) -> Result<Vec<(String, Value)>, MetadataError> {
         while !self.is_over {
             let page = self.metadata.scan(&self.range, self.last.as_deref(), self.page_size).await?;
@@ -54,7 +60,7 @@ fn common_prefix(first: &str, last: &str) -> impl Iterator<Item = char> {
 mod tests {
     use std::sync::Arc;
 
-    use magnetar_common::metadata::{Expect, MemoryStore};
+    use crate::metadata::{Expect, MemoryStore};
 
     use super::*;
 
