@@ -188,7 +188,7 @@ impl LedgerList {
         self.resumable = resumable;
     }
 
-    fn end_resumability_of(&mut self, id: LedgerId) {
+    pub(super) fn end_resumability_of(&mut self, id: LedgerId) {
         if self.ledgers.keys().next_back() == Some(&id) {
             self.resumable = None;
         }

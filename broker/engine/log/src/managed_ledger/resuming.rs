@@ -41,6 +41,11 @@ pub(super) fn is_resumable(name: &str, record: &[u8], now_ms: u64) -> bool {
 }
 
 impl ManagedLedger {
+    /// Keeps a closed ledger from getting further entries. Call it before a later step may delete that ledger as a whole.
+    pub fn finish_ledger(&mut self, id: LedgerId) {
+        self.info.record_mut().list.end_resumability_of(id);
+    }
+
     /// Returns the lifetime of the current ledger, if it may be resumed after it is closed now.
     pub(super) fn lifetime_if_resumable(&self) -> Option<Resumable> {
         let usage = self.tail.usage(self.env.clock.now()).filter(|usage| usage.is_small())?;

@@ -115,6 +115,19 @@ async fn an_unloaded_topic_continues_its_ledger_also_after_a_load_without_entrie
 }
 
 #[tokio::test]
+async fn a_delayed_deletion_of_a_finished_ledger_keeps_later_entries() {
+    let mut fixture = Fixture::start().await;
+    let deleted = fixture.visit().await;
+    let mut ml = fixture.open().await;
+    ml.start_writing();
+    ml.finish_ledger(deleted.ledger_id);
+    let kept = fixture.append(&mut ml).await;
+    assert_in_new_ledger(kept, deleted);
+    assert_eq!(ml.trim_up_to(None, deleted), 1);
+    assert_eq!(read_all(&ml).await, fixture.written[1..]);
+}
+
+#[tokio::test]
 async fn a_producer_that_sends_nothing_does_not_prolong_the_retention() {
     let mut fixture = Fixture::start().await;
     let id = fixture.visit().await.ledger_id;

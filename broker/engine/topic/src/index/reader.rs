@@ -528,6 +528,8 @@ impl Topic {
             index.move_start(ml, None, Some(start));
         }
         if let Some(last) = self.last_deleted_record() {
+            // The trim may be delayed, and would then also delete the entries that the ledger has got meanwhile.
+            self.state.log.stored_mut()?.finish_ledger(last.ledger_id);
             self.upkeep.truncate(last);
             self.state.due.trim = true;
             self.state.due.expire_groups = true;
