@@ -97,6 +97,10 @@ impl PoolMover {
         }
         let assign = |record: &LedgerMetadata| Ok(with_pool(record, wanted));
         let record = metadata::update(&store, ledger, current, assign).await?.metadata;
+        // The ledger's topic may have reopened it meanwhile.
+        if !matches!(record.state, LedgerState::Closed { .. }) {
+            return Err(PoolMoveError::Postponed);
+        }
         self.move_replicas(ledger, record, draining).await
     }
 
