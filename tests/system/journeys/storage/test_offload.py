@@ -347,9 +347,14 @@ class Offloading(unittest.TestCase):
         self.assertEqual(set(self.stored_ledgers()), {ledger["ledgerId"] for ledger in self.ledgers("t")})
 
     def test_a_topic_that_is_not_in_memory_is_offloaded_when_it_is_due(self):
-        on = self.start("--idle-topics 1s")
+        on = self.start("")
         on.admin("namespaces remove-offload-policies public/default")
         self.send("t", VALUES)
+        # A topic that is unloaded for being idle would continue its last ledger, so that begins only now.
+        self.role += " --idle-topics 1s"
+        self.restart()
+        self.assertEqual(len(self.ledgers("t")), 4)
+        on.admin("topics unload t")
         on.admin("namespaces set-offload-policies public/default --time 2s --lag 2s")
         wait_for(lambda: len(self.stored_ledgers()) == 8, seconds=3 * SOON)
         self.assertEqual(on.payloads("t"), VALUES)
