@@ -8,10 +8,10 @@ use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata, Value};
 use magnetar_proto_base::ids::LedgerId;
 
-use super::deleting::transact_deleting;
+use super::deleting::{copies_of, transact_deleting};
 use super::stored::StoredLedgers;
 use crate::cursor::StoredCursor;
-use crate::offload::{BookieCopy, is_borrowed, is_released, tombstone};
+use crate::offload::tombstone;
 
 /// etcd accepts 128 operations in a transaction, of which one is the caller's fence.
 const OPS_MAX: usize = 127;
@@ -36,18 +36,8 @@ impl BatchDeletion {
             }
             ops.push(cursor.deletion(name));
         }
-        let mut ledgers = Vec::new();
-        let mut objects = Vec::new();
-        for (id, info) in stored.list().iter() {
-            ledgers.extend(if is_released(info) {
-                BookieCopy::of(info).map(|copy| copy.id)
-            } else {
-                Some(id)
-            });
-            if let Some(context) = info.offload.as_ref().filter(|context| !is_borrowed(context)) {
-                objects.push((id, context.clone()));
-            }
-        }
+        let listed = Vec::from_iter(stored.list().iter().map(|(id, _)| id));
+        let (ledgers, objects) = copies_of(stored.list(), &listed);
         ops.extend(tombstone(name, objects, now_ms));
         let deletion = BatchDeletion { ops, ledgers };
         (deletion.size() <= OPS_MAX).then_some(deletion)

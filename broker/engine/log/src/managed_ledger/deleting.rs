@@ -4,10 +4,13 @@
 use magnetar_common::metadata::{MetadataError, Op, SharedMetadata, Version};
 use magnetar_ledger::Client;
 use magnetar_proto_base::ids::LedgerId;
+use magnetar_proto_pulsar::managed_ledger::OffloadContext;
 
 use super::error::MlError;
+use super::ledger_list::LedgerList;
 use super::shell::ManagedLedger;
 use super::tail::Tail;
+use crate::offload::{BookieCopy, is_borrowed, is_released};
 
 /// Maximum number of ledgers deleted in one transaction. By default etcd accepts 128 operations per
 /// transaction.
@@ -53,6 +56,19 @@ impl ManagedLedger {
         }
         self.settle().await
     }
+}
+
+/// Returns the copies of the listed `ledgers` that are on the bookies, and the objects that the topic owns for them.
+pub(super) fn copies_of(
+    list: &LedgerList,
+    ledgers: &[LedgerId],
+) -> (Vec<LedgerId>, Vec<(LedgerId, OffloadContext)>) {
+    let listed = || ledgers.iter().filter_map(|id| Some((*id, list.get(*id)?)));
+    let objects = listed().filter_map(|(id, info)| Some((id, info.offload.clone()?)));
+    let on_bookies = listed().filter_map(|(id, info)| {
+        if is_released(info) { BookieCopy::of(info).map(|copy| copy.id) } else { Some(id) }
+    });
+    (on_bookies.collect(), objects.filter(|(_, context)| !is_borrowed(context)).collect())
 }
 
 /// Applies `ops` and deletes the ledgers in one transaction. Ledgers that are already gone are skipped.

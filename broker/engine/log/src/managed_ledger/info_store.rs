@@ -12,12 +12,12 @@ use magnetar_proto_pulsar::managed_ledger::OffloadContext;
 use tokio::sync::watch;
 
 use super::checked_put::{CheckedPut, RETRY_DELAY, Versions};
-use super::deleting::transact_deleting;
+use super::deleting::{copies_of, transact_deleting};
 use super::error::MlError;
 use super::info::{Record, Unused};
 use super::ledger_list::LedgerState;
 use super::pages::{Encoded, Pages};
-use crate::offload::{BookieCopy, is_borrowed, is_released, needs_backup, tombstone};
+use crate::offload::{BookieCopy, is_released, needs_backup, tombstone};
 
 /// Timeout for deleting a managed ledger. It is short because a client waits for the result.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -146,7 +146,7 @@ impl InfoStore {
     /// Removes ledgers from the list and schedules a write that also deletes them. Returns the generation,
     /// like [`Self::change`].
     pub(super) fn drop_ledgers(&mut self, ledgers: &[LedgerId]) -> u64 {
-        let (on_bookies, objects) = self.copies_of(ledgers);
+        let (on_bookies, objects) = copies_of(&self.record.list, ledgers);
         self.dropped.extend(on_bookies);
         self.dead.extend(objects);
         self.change(|record| {
@@ -199,23 +199,13 @@ impl InfoStore {
         true
     }
 
-    /// Returns the ledgers among `ledgers` that are on the bookies, and the objects that the topic owns for them.
-    fn copies_of(&self, ledgers: &[LedgerId]) -> (Vec<LedgerId>, Vec<(LedgerId, OffloadContext)>) {
-        let listed = || ledgers.iter().filter_map(|id| Some((*id, self.record.list.get(*id)?)));
-        let objects = listed().filter_map(|(id, info)| Some((id, info.offload.clone()?)));
-        let on_bookies = listed().filter_map(|(id, info)| {
-            if is_released(info) { BookieCopy::of(info).map(|copy| copy.id) } else { Some(id) }
-        });
-        (on_bookies.collect(), objects.filter(|(_, context)| !is_borrowed(context)).collect())
-    }
-
     /// Applies `op` to the record, and deletes all copies of `ledgers` in the same transaction.
     async fn transact_dropping(
         &mut self,
         op: Op,
         ledgers: &[LedgerId],
     ) -> Result<Vec<Option<Version>>, MetadataError> {
-        let (on_bookies, objects) = self.copies_of(ledgers);
+        let (on_bookies, objects) = copies_of(&self.record.list, ledgers);
         let ops = [op].into_iter().chain(tombstone(&self.name, objects, self.clock.unix_ms())).collect();
         transact_deleting(&self.metadata, ops, &on_bookies).await
     }
