@@ -33,11 +33,20 @@ pub(super) async fn count_misplaced(
     }
 }
 
-/// Returns a failure for each reason for which namespaces have no broker.
-pub(super) async fn alerts(node: &Node) -> Vec<Alert> {
-    // The overview has its own alert for a store that cannot be read.
-    let all = find_unserved(node).await.unwrap_or_default();
-    all.iter().take(ALERTS_MAX).map(|(reason, namespaces)| alert(reason, namespaces)).collect()
+/// Returns a failure for each reason for which namespaces have no broker, or a warning if that is unknown.
+pub(crate) async fn alerts(node: &Node) -> Vec<Alert> {
+    match find_unserved(node).await {
+        Ok(all) => {
+            let all = all.unwrap_or_default();
+            all.iter().take(ALERTS_MAX).map(|(reason, namespaces)| alert(reason, namespaces)).collect()
+        }
+        Err(reason) => vec![Alert {
+            what: "It is unknown whether every namespace has a broker".to_owned(),
+            advice: format!("{reason}; `magnetar admin topics why TOPIC` checks one topic"),
+            topic: None,
+            is_failure: false,
+        }],
+    }
 }
 
 /// Returns the leader's gauge of the namespaces without a broker in each pool. It is absent while they are unknown.
@@ -45,7 +54,7 @@ pub(crate) async fn metric(node: &Node) -> Option<Metric> {
     if !node.is_leader() {
         return None;
     }
-    let all = find_unserved(node).await?;
+    let all = find_unserved(node).await.ok()??;
     let mut counts = BTreeMap::from([(PoolName::default(), 0_u64)]);
     for (reason, namespaces) in all {
         let (Unserved::EmptyPool(pool) | Unserved::Isolated(pool)) = reason;
@@ -58,14 +67,18 @@ pub(crate) async fn metric(node: &Node) -> Option<Metric> {
     })
 }
 
-/// Returns the namespaces that have no broker, by the reason. Returns `None` in a standalone, or if they are unknown.
-async fn find_unserved(node: &Node) -> Option<BTreeMap<Unserved, Vec<String>>> {
-    let cluster = node.cluster.as_ref()?;
+/// Returns the namespaces that have no broker, by the reason. Returns `None` if no broker is in any pool, as in a
+/// standalone. An error says why they are unknown.
+async fn find_unserved(node: &Node) -> Result<Option<BTreeMap<Unserved, Vec<String>>>, String> {
+    let Some(cluster) = &node.cluster else { return Ok(None) };
     let read = try_join(cluster.eligibility(), cluster.pool_choices(&node.store));
-    let (eligibility, choices) = within(&node.clock, READ_TIMEOUT, read).await?.ok()?;
+    let Some(outcome) = within(&node.clock, READ_TIMEOUT, read).await else {
+        return Err(format!("the pools of the namespaces could not be read within {READ_TIMEOUT:?}"));
+    };
+    let (eligibility, choices) = outcome.map_err(|error| error.to_string())?;
     // A lone broker that shuts down accepts no bundles, and that is no fault of a pool.
     if eligibility.pools.is_empty() {
-        return None;
+        return Ok(None);
     }
     let mut unserved = BTreeMap::<Unserved, Vec<String>>::new();
     for (namespace, choice) in &choices.namespaces {
@@ -73,7 +86,7 @@ async fn find_unserved(node: &Node) -> Option<BTreeMap<Unserved, Vec<String>>> {
             unserved.entry(reason).or_default().push(namespace.clone());
         }
     }
-    Some(unserved)
+    Ok(Some(unserved))
 }
 
 fn alert(reason: &Unserved, namespaces: &[String]) -> Alert {

@@ -2,7 +2,6 @@
 
 use axum::Json;
 use axum::http::{Method, StatusCode};
-use futures::future::join;
 use magnetar_broker_cluster::calls::Route;
 use magnetar_broker_cluster::fitness::{Finding, Lack, Report, Stance};
 use magnetar_broker_cluster::node::Node;
@@ -60,8 +59,7 @@ async fn report(service: Service, params: Params) -> Json<Report> {
 }
 
 pub(crate) async fn alerts(node: &Node) -> Vec<Alert> {
-    let (findings, unserved) = join(node.unfit_brokers(), super::broker_pools::alerts(node)).await;
-    findings.iter().map(alert).chain(unserved).collect()
+    node.unfit_brokers().await.iter().map(alert).collect()
 }
 
 fn alert(finding: &Finding) -> Alert {

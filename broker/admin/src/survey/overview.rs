@@ -19,7 +19,7 @@ use magnetar_broker_topic::FailingJob;
 use magnetar_common::runtime::spawn_blocking;
 use magnetar_common::topic_name::NamespaceName;
 
-use crate::cluster::brokers;
+use crate::cluster::{broker_pools, brokers};
 use crate::http::error::{AdminError, AdminResult};
 use crate::http::extract::{Namespace, Params, Tenant};
 use crate::http::responses::Collected;
@@ -90,14 +90,16 @@ async fn overview(
         crate::topics::transactions::alerts(&service),
         crate::cluster::sizing::alerts(&service),
     );
-    let storage = join(storage, super::metadata_space::alert(&service));
+    let storage = join3(storage, super::metadata_space::alert(&service), broker_pools::alerts(&service));
     let (
         summary,
-        (storage, of_space),
+        (storage, of_space, of_pools),
         replicas,
         stores,
         (demands, restore, mut further, of_transactions, of_sizing),
     ) = join5(summary, storage, recent_replicas(&service), stores, further).await;
+    // A metadata store that cannot be read has its own alert.
+    further.extend(of_pools.into_iter().filter(|alert| alert.is_failure || storage.error.is_none()));
     further.extend(of_transactions);
     further.extend(of_sizing);
     further.extend(of_space.filter(|_| storage.error.is_none()));
