@@ -153,6 +153,24 @@ class Topics(Case):
         reader = on.client.create_reader(partition, pulsar.MessageId.earliest, is_read_compacted=True)
         self.assertEqual([reader.read_next(SOON * 1_000).data() for _ in expected], [value for *_, value in expected])
 
+    def test_compaction_keeps_an_empty_pulsar_message_as_a_value_for_kafka_and_a_tombstone_for_pulsar(self):
+        on = self.on
+        for topic, is_batched in (("emptied", False), ("emptied-in-batch", True)):
+            with self.subTest(topic):
+                partition = f"{topic}-partition-0"
+                on.create(topic, cleanup_policy="compact", delete_retention_ms=0)
+                producer = on.client.create_producer(partition, batching_enabled=is_batched)
+                for key, value in (("emptied", b"1"), ("emptied", b""), ("last", b"2")):
+                    producer.send_async(value, lambda *_: None, partition_key=key)
+                producer.flush()
+                self.assertEqual(values(on.read(topic)), ["1", b"", "2"])
+                on.admin(f"topics compact {partition}")
+                wait_for(lambda partition=partition: on.admin(f"topics compaction-status {partition}")["status"] == "SUCCESS")
+                table = on.client.create_table_view(partition)
+                self.assertEqual((table.get("emptied"), len(table)), (None, 1))
+                table.close()
+                self.assertEqual([(m.key(), m.value()) for m in on.read(topic)], [(b"emptied", b""), (b"last", b"2")])
+
 
 class SmallTopics(Case):
     """Every topic is written before the first test, so that their times run together."""

@@ -27,6 +27,8 @@ pub(super) struct Message<'a> {
     pub(super) key: Key<'a>,
     /// Whether the message is a tombstone, which deletes its key.
     pub(super) is_tombstone: bool,
+    /// Whether a Kafka reader receives a value. It does for a Pulsar tombstone that is empty but not null.
+    pub(super) has_kafka_value: bool,
     /// The timestamp that a Kafka consumer receives.
     pub(super) timestamp: i64,
     pub(super) chunk: Option<Chunk<'a>>,
@@ -56,6 +58,7 @@ pub(super) fn visit_messages(
                 index: record.offset_delta,
                 key: Key::Kafka(record.key),
                 is_tombstone: record.value.is_none(),
+                has_kafka_value: record.value.is_some(),
                 timestamp: record.timestamp,
                 chunk: None,
             });
@@ -94,6 +97,7 @@ pub(super) fn visit_messages(
                 index,
                 key,
                 is_tombstone: is_null.unwrap_or(payload.is_empty()),
+                has_kafka_value: !message.null_value(),
                 timestamp: timestamp(message.event_time, &metadata),
                 chunk: None,
             });
@@ -132,6 +136,7 @@ fn single<'a>(metadata: &'a MessageMetadata, payload: &Bytes) -> Message<'a> {
             ordering_key: metadata.ordering_key.as_deref(),
         },
         is_tombstone: chunk.is_none() && (is_nothing || metadata.null_value()),
+        has_kafka_value: !metadata.null_value(),
         timestamp: timestamp(metadata.event_time, metadata),
         chunk,
     }

@@ -222,6 +222,7 @@ impl Marking {
             self.numbering,
             self.superseded,
             self.superseded_for_kafka,
+            self.has_kafka_readers,
             self.last.filter(|_| keeps_last),
         )
     }

@@ -365,6 +365,16 @@ fn pulsar_entry(key: Option<&str>, is_base64: bool, ordering_key: Option<&str>, 
     entry::build(&metadata, value.as_bytes())
 }
 
+/// Returns a Pulsar message that is empty but not null, so that only Pulsar's readers take it for a tombstone.
+fn empty_entry(key: Option<&str>, ordering_key: Option<&str>) -> Bytes {
+    let metadata = MessageMetadata {
+        partition_key: key.map(String::from),
+        ordering_key: ordering_key.map(|key| Bytes::copy_from_slice(key.as_bytes())),
+        ..metadata()
+    };
+    entry::build(&metadata, b"")
+}
+
 /// Generates messages whose keys collide in many ways. "MTIz" is "123" in base64, and "/w==" is the byte 0xff.
 fn ambiguous_entry() -> impl Strategy<Value = Bytes> {
     let value = || prop::sample::select(vec!["", "one", "two"]);
@@ -375,6 +385,7 @@ fn ambiguous_entry() -> impl Strategy<Value = Bytes> {
         (text(), value()).prop_map(|(key, value)| pulsar_entry(key, false, None, value)),
         (text(), text(), value())
             .prop_map(|(key, ordering, value)| pulsar_entry(key, false, ordering, value)),
+        (text(), text()).prop_map(|(key, ordering)| empty_entry(key, ordering)),
         (binary, value()).prop_map(|(key, value)| pulsar_entry(Some(key), true, None, value)),
         (kafka_key, value()).prop_map(|(key, value)| kafka_entry([(
             Some(key),
@@ -419,6 +430,24 @@ fn a_kafka_tombstone_removes_the_value_of_a_binary_pulsar_key() {
     let tombstone = kafka_entry([(Some(Bytes::from(vec![0xff])), None)]);
     let log = numbered([pulsar_entry(Some("/w=="), true, None, "old"), tombstone]);
     assert!(run_with(Marking::new(false, true, PLENTY), &Log::new(), &log).0.is_empty());
+}
+
+#[test]
+fn an_empty_pulsar_message_stays_only_while_it_is_a_value_for_kafka_readers() {
+    let empty = |key| Message { key: Some(key), value: None };
+    let log = numbered([
+        keyed_entry(1, Some(7)),
+        keyed_entry(1, None),
+        encode(&Entry::Batch(vec![empty(2), empty(3)], CompressionType::Lz4)),
+        keyed_entry(4, None),
+        encode(&Entry::Kafka(vec![empty(3)])),
+        pulsar_entry(Some("key-4"), false, None, ""),
+    ]);
+    let (compacted, _) = run_with(Marking::new(false, true, PLENTY), &Log::new(), &log);
+    assert_eq!(entry_ids(&compacted), [1, 2]);
+    assert_eq!(kafka_table(&compacted), kafka_table(&log));
+    assert!(table(&compacted).is_empty());
+    assert!(compact(&log).is_empty());
 }
 
 #[test]

@@ -3,6 +3,9 @@
 //! Messages without a key are dropped, as in Pulsar 3.2 and later. An opaque entry is kept. So is every later tombstone,
 //! because its key may be in that entry. A message that is superseded for the readers of only one protocol has the same
 //! effect, because they would see it again without its tombstone.
+//!
+//! An empty Pulsar message is a tombstone for Pulsar's readers, but a value for Kafka's. If the topic has Kafka readers, it
+//! stays for as long as it is the newest message of their key.
 
 use magnetar_proto_base::ids::Position;
 use roaring::RoaringTreemap;
@@ -15,6 +18,7 @@ pub(super) struct Survivors {
     superseded: RoaringTreemap,
     /// The messages that are superseded for Kafka's readers, if those see other keys.
     superseded_for_kafka: Option<RoaringTreemap>,
+    has_kafka_readers: bool,
     /// The number of the message that is kept because it is the topic's last.
     last: Option<u64>,
     /// Whether a message was kept that a later tombstone may have to delete.
@@ -41,12 +45,14 @@ impl Survivors {
         numbering: Numbering,
         superseded: RoaringTreemap,
         superseded_for_kafka: Option<RoaringTreemap>,
+        has_kafka_readers: bool,
         last: Option<u64>,
     ) -> Survivors {
         Survivors {
             numbering,
             superseded,
             superseded_for_kafka,
+            has_kafka_readers,
             last,
             needs_tombstones: false,
             has_whole_batch: false,
@@ -86,14 +92,15 @@ impl Survivors {
         for (message, number) in messages.iter().zip(numbers) {
             let is_old = self.superseded.contains(number);
             let is_old_for_kafka = self.superseded_for_kafka.as_ref().map(|marks| marks.contains(number));
-            let is_newest =
-                (message.has_key && !is_old) || (message.has_kafka_key && is_old_for_kafka == Some(false));
+            let is_newest_for_kafka =
+                self.has_kafka_readers && message.has_kafka_key && !is_old_for_kafka.unwrap_or(is_old);
+            let is_newest = (message.has_key && !is_old) || is_newest_for_kafka;
+            let is_tombstone = message.is_tombstone && !(is_newest_for_kafka && message.has_kafka_value);
             let is_last = self.last == Some(number) && !message.is_chunk;
-            if is_last || (is_newest && (keeps_tombstones || self.needs_tombstones || !message.is_tombstone))
-            {
+            if is_last || (is_newest && (keeps_tombstones || self.needs_tombstones || !is_tombstone)) {
                 self.needs_tombstones |= is_old || is_old_for_kafka == Some(true);
                 kept.push(message.index);
-                choice.has_tombstone |= message.is_tombstone;
+                choice.has_tombstone |= is_tombstone;
                 choice.time_max_ms = choice.time_max_ms.max(message.timestamp);
             } else {
                 choice.removed += 1;

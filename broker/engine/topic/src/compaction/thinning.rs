@@ -26,6 +26,7 @@ pub(super) struct MessageOutline {
     /// Whether a Kafka reader sees a key, which may be the ordering key.
     pub(super) has_kafka_key: bool,
     pub(super) is_tombstone: bool,
+    pub(super) has_kafka_value: bool,
     pub(super) is_chunk: bool,
     pub(super) timestamp: i64,
 }
@@ -46,6 +47,7 @@ pub(super) fn outline(stored: &CompactedEntry, needs_times: bool, expansion: &mu
             has_key: message.key.exists_for_pulsar(),
             has_kafka_key: message.key.exists_for_kafka(),
             is_tombstone: message.is_tombstone,
+            has_kafka_value: message.has_kafka_value,
             is_chunk: message.chunk.is_some(),
             timestamp: message.timestamp,
         });
