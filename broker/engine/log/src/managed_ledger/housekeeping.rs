@@ -133,9 +133,16 @@ impl ManagedLedger {
         self.start_deleting(ledgers_to_delete)
     }
 
-    /// Deletes the ledgers up to and including the one that contains `last`, ignoring retention, provided
+    /// Deletes the ledgers up to and including the one that ends with `last`, ignoring retention, provided
     /// that every durable cursor has passed them. Closes the current ledger if it is one of them.
     pub fn trim_up_to(&mut self, slowest: Option<MarkDelete>, last: Position) -> usize {
+        assert!(
+            self.ledgers()
+                .get(last.ledger_id)
+                .and_then(LedgerInfo::entries)
+                .is_none_or(|entries| entries <= last.entry_id.0 + 1),
+            "a truncation must not delete entries after {last}"
+        );
         let in_use = matches!(&self.tail, Tail::Writing { writer, .. } if writer.id() <= last.ledger_id);
         if in_use && self.creating.is_none() && self.prepared.is_none() {
             self.seal_without_rollover();
