@@ -35,7 +35,7 @@ const HARMLESS: &str = "
     topics::partitions::create topics::partitions::create_missed topics::remove_property topics::scalable::create
     topics::scalable::merge topics::scalable::rebucket topics::scalable::split topics::scalable::subscribe
     topics::schemas::add topics::schemas::compatibility topics::schemas::version_of topics::set_properties
-    topics::transactions::scale topics::trim topics::unload
+    topics::trim topics::unload
 ";
 
 #[tokio::test]
