@@ -2,13 +2,13 @@
 //!
 //! BookKeeper's protocol never reopens a ledger. It is safe here because of two facts that the caller guarantees: the
 //! last writer closed the ledger itself with [`Writer::closing`](crate::Writer::closing), and only one client learns
-//! that it may reopen the ledger. No bookie is then fenced or has an entry behind the end, and no writer is left. The
+//! that it may reopen the ledger. No bookie then has an entry behind the end, and no writer is left. The
 //! existing entries never change, and the change of the metadata fails every repair or move that was planned for the
 //! closed ledger.
 //!
 //! A metadata store that was restored from a backup can show an earlier end, while the bookies have later entries. Such a
 //! ledger is never reopened: each restore begins a new range of ledger ids, and the bookies are asked in case nobody has
-//! noticed the restore yet.
+//! noticed the restore yet. They are also asked whether they have fenced the ledger, as a bookie does after it has lost data.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ impl Client {
             && record.state == closed
             && has_options(record, options)
             && placement::may_write_to(self, &Constraints::from_options(options), ensemble)
-            && self.have_no_later_entry(id, end, ensemble, record.ack_quorum).await;
+            && self.accept_next_entry(id, end, ensemble, record.ack_quorum).await;
         if !may_reopen {
             return Ok(None);
         }
@@ -63,8 +63,8 @@ impl Client {
         Ok(ledger_id_ranges::registered(self.metadata_store()).await? == id.0 >> 32)
     }
 
-    /// Returns whether every bookie is sure that it has no entry after `end`, and an ack quorum still has the ledger.
-    async fn have_no_later_entry(
+    /// Returns whether every bookie is sure that it has no fence and no entry after `end`, and an ack quorum still has the ledger.
+    async fn accept_next_entry(
         &self,
         id: LedgerId,
         end: ClosedLedger,
@@ -74,7 +74,7 @@ impl Client {
         let next = end.last_entry.map_or(EntryId::ZERO, EntryId::next);
         let ask = |bookie: &BookieId| {
             let connection = self.pool().get(bookie, id);
-            async move { connection.read(id, Some(next), Flags::NONE, None).await.map(|(code, _)| code) }
+            async move { connection.read(id, Some(next), Flags::UNLESS_FENCED, None).await.map(|(code, _)| code) }
         };
         let answers = tokio::select! {
             biased;

@@ -137,6 +137,11 @@ impl<'a, T: Send + 'static> Turn<'a, T> {
         Ok(is_durable)
     }
 
+    /// Returns whether the ledger rejects ordinary adds.
+    pub(crate) fn is_fenced(&self, ledger: LedgerId) -> bool {
+        self.state.ledgers.get(ledger).is_some_and(|known| known.fenced().is_some())
+    }
+
     /// Stores the explicit LAC of a ledger. This is allowed on fenced ledgers too.
     pub(crate) fn write_lac(
         &mut self,

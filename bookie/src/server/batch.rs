@@ -97,6 +97,8 @@ pub(crate) enum Fence {
     With([u8; 20]),
     /// Fencing was requested without a master key, so the request is rejected as unauthorised.
     WithoutKey,
+    /// The read fences nothing, and is rejected if the ledger is fenced already.
+    Check,
 }
 
 pub(super) struct Batch {
@@ -343,14 +345,15 @@ impl<'a> TurnOutput<'a> {
 
     fn read(&mut self, turn: &mut Turn<'_, Durable>, read: ReadOp, ledger: LedgerId, fence: Fence) {
         let durable = match &fence {
-            Fence::No => Ok(true),
+            Fence::Check if turn.is_fenced(ledger) => Err(Code::Fenced),
+            Fence::No | Fence::Check => Ok(true),
             Fence::WithoutKey => Err(Code::Unauthorized),
             Fence::With(key) => turn.fence(ledger, key).map_err(code),
         };
         let kind = match (&fence, &read) {
             (Fence::With(_) | Fence::WithoutKey, _) => RequestKind::Fence,
             (Fence::No, ReadOp::V3ReadLac { .. }) => RequestKind::ReadLac,
-            (Fence::No, _) => RequestKind::Read,
+            (Fence::No | Fence::Check, _) => RequestKind::Read,
         };
         match durable {
             Ok(true) => match read.reply(turn) {

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::entry::BodyHeader;
-use magnetar_proto_bookkeeper::v2::{MasterKey, PacketError, Request as Packet, Response, decode_request};
+use magnetar_proto_bookkeeper::v2::{
+    Flags, MasterKey, PacketError, Request as Packet, Response, decode_request,
+};
 use magnetar_proto_bookkeeper::{Code, v3};
 use prost::Message;
 
@@ -34,7 +36,7 @@ pub(super) fn parse(frame: Bytes) -> Result<Request, PacketError> {
         }
         Packet::Read { ledger_id, entry_id, flags, master_key } => {
             let read = ReadOp::V2One { ledger: ledger_id, entry: entry_id };
-            Request::Read { read, ledger: ledger_id, fence: fence(flags.fencing, master_key) }
+            Request::Read { read, ledger: ledger_id, fence: fence(flags, master_key) }
         }
         Packet::BatchRead { ledger_id, first_entry, request_id, max_count, max_size, flags, master_key } => {
             let read = ReadOp::V2Batch {
@@ -44,7 +46,7 @@ pub(super) fn parse(frame: Bytes) -> Result<Request, PacketError> {
                 count_max: usize::try_from(max_count).ok().filter(|max| *max > 0).unwrap_or(BATCH_COUNT_MAX),
                 bytes_max: usize::try_from(max_size).unwrap_or(0),
             };
-            Request::Read { read, ledger: ledger_id, fence: fence(flags.fencing, master_key) }
+            Request::Read { read, ledger: ledger_id, fence: fence(flags, master_key) }
         }
         Packet::Auth(_) => {
             Request::Ready(Reply::V2(Response::Auth(no_authentication().encode_to_vec().into())))
@@ -52,8 +54,9 @@ pub(super) fn parse(frame: Bytes) -> Result<Request, PacketError> {
     })
 }
 
-fn fence(fencing: bool, master_key: Option<MasterKey>) -> Fence {
-    match (fencing, master_key) {
+fn fence(flags: Flags, master_key: Option<MasterKey>) -> Fence {
+    match (flags.fencing, master_key) {
+        (false, _) if flags == Flags::UNLESS_FENCED => Fence::Check,
         (false, _) => Fence::No,
         (true, Some(key)) => Fence::With(key),
         (true, None) => Fence::WithoutKey,

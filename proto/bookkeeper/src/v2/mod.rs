@@ -74,6 +74,10 @@ impl Flags {
     /// The flags of a recovery add, which bypasses the fence and has high priority.
     pub const RECOVERY_WRITE: Self = Self { fencing: false, recovery_add: true, high_priority: true };
 
+    /// The flags of a read that Magnetar's bookies refuse if the ledger is fenced. The flag of recovery adds has no meaning
+    /// for a read in Apache's bookies, which answer as usual.
+    pub const UNLESS_FENCED: Self = Self { fencing: false, recovery_add: true, high_priority: false };
+
     /// Decodes the flags from the header's bits. Unknown bits are ignored.
     const fn from_bits(bits: u16) -> Self {
         Self {
