@@ -141,7 +141,7 @@ class Run:
         self.report.print_sizes(self.created)
 
     def compact_etcd(self) -> None:
-        with self.report.step("compact etcd's history, as its automatic compaction does after an hour"):
+        with self.report.step("compact etcd's history"):
             self.cluster.compact_etcd()
         self.report.print_sizes(self.created)
 
