@@ -1,6 +1,6 @@
 //! Finds the topics that have no up-to-date image. It reads their records in pages, and loads no topic.
 //!
-//! It compares the content of the records and not their versions, which repeat after etcd is restored from a snapshot.
+//! The content of the records is compared and not their versions, which repeat after etcd is restored from a snapshot.
 
 use std::sync::Arc;
 
