@@ -17,7 +17,7 @@ use magnetar_broker_metadata::namespace::{
 };
 use magnetar_broker_topic::accounts::{Accounts, Purpose};
 use magnetar_broker_topic::replication::{LinkStatus, Replicators};
-use magnetar_broker_topic::testing::World;
+use magnetar_broker_topic::testing::{Peer, World};
 use magnetar_common::layout;
 use magnetar_common::metadata::intercepting::{Interceptor, StoreFuture};
 use magnetar_common::metadata::{Expect, MetadataStore, SharedMetadata, Value};
@@ -26,6 +26,7 @@ use magnetar_common::topic_name::{NamespaceName, TopicName};
 use super::figures::Due;
 use super::{Figures, Maintenance, ROUND_INTERVAL, Unloaded, Upkeep, scans, stored_bytes};
 use crate::deletion::{Deletions, Dependents};
+use crate::idle::UnloadIdleTopics;
 
 const NAMESPACES: usize = 5;
 const TOPICS_PER_NAMESPACE: usize = 60;
@@ -221,6 +222,20 @@ async fn measuring_and_listing_make_no_request_for_each_topic_or_tenant() {
     broker.take_reads();
     assert_eq!(node.store.topics(&namespace).await.unwrap().len(), TOPICS_PER_NAMESPACE + 20);
     assert_eq!(broker.take_reads(), 2);
+}
+
+#[tokio::test]
+async fn the_second_idle_check_unloads_only_the_topics_without_clients() {
+    let broker = Broker::start().await;
+    let node = &broker.node;
+    let used = node.topics.get_or_load(&topic(0, 0), false).await.unwrap();
+    let _producer = Peer::producing(&used).await;
+    node.topics.get_or_load(&topic(0, 1), false).await.unwrap();
+    let mut job = UnloadIdleTopics::after(ROUND_INTERVAL);
+    for expected in [[true, true], [true, false], [true, false]] {
+        job.round(node).await.unwrap();
+        assert_eq!([0, 1].map(|number| node.topics.get(&topic(0, number)).is_some()), expected);
+    }
 }
 
 fn figures() -> Option<Figures> {
