@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt};
-use magnetar_broker_topic::Handle;
+use magnetar_broker_topic::{Gauges, Handle};
 use magnetar_common::topic_name::TopicName;
 use magnetar_common::usage;
 
@@ -19,8 +19,11 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(5);
 const CONCURRENCY: usize = 32;
 /// Timeout for a topic's statistics. A topic that does not respond in time is left out of the report.
 const STATS_TIMEOUT: Duration = Duration::from_secs(1);
-/// The rate below which a topic counts as quiet, in messages per second. One message takes half a minute to fall below it.
+/// The rate below which any topic counts as quiet, in messages per second. One message takes half a minute to fall below it.
 const QUIET_RATE: f32 = 0.001;
+/// A topic is also quiet below both of these rates, in messages and in bytes per second.
+const SPARSE_RATE: f32 = 0.5;
+const SPARSE_BYTE_RATE: f32 = 1_024.0;
 
 /// The load that is currently stored in this broker's registration.
 struct RegisteredLoad {
@@ -94,9 +97,12 @@ impl Cluster {
     /// Returns a topic's load, or `None` if the topic does not respond. A quiet topic's task is not woken.
     async fn load_of_topic(&self, handle: &Handle) -> Option<BundleStats> {
         let (gauges, is_stale) = handle.last_gauges(self.clock.now());
-        if !is_stale && gauges.rate_in + gauges.rate_out < QUIET_RATE {
+        if !is_stale && is_quiet(&gauges) {
+            let rate = |rate: f32| if rate < QUIET_RATE { 0.0 } else { f64::from(rate) };
             return Some(BundleStats {
                 topics: 1,
+                msg_rate_in: rate(gauges.rate_in),
+                msg_rate_out: rate(gauges.rate_out),
                 producer_count: gauges.producers.into(),
                 consumer_count: gauges.consumers.into(),
                 ..BundleStats::default()
@@ -109,10 +115,17 @@ impl Cluster {
     }
 
     async fn measure(&self) -> BrokerRecord {
-        let handles = self.topics().map(|topics| topics.loaded()).unwrap_or_default();
-        let ask = |handle: Handle| async move {
+        let mut handles = Vec::new();
+        if let Some(topics) = self.topics() {
+            topics.each_loaded(|topic, handle| {
+                if !handle.is_closed() {
+                    handles.push((topic.clone(), handle.clone()));
+                }
+            });
+        }
+        let ask = |(topic, handle): (TopicName, Handle)| async move {
             let load = self.load_of_topic(&handle).await?;
-            Some((handle.name().parse::<TopicName>().ok()?, load))
+            Some((topic, load))
         };
         let answers: Vec<(TopicName, BundleStats)> = stream::iter(handles)
             .map(ask)
@@ -149,9 +162,25 @@ impl Cluster {
     }
 }
 
+/// Returns whether the gauges describe a topic's load well enough. They have no byte rates, but no message is larger than all
+/// that its topic stores. A topic in memory stores nothing.
+fn is_quiet(gauges: &Gauges) -> bool {
+    let rate = gauges.rate_in + gauges.rate_out;
+    let is_small = gauges.storage_bytes > 0 && rate * (gauges.storage_bytes as f32) < SPARSE_BYTE_RATE;
+    rate < QUIET_RATE || (rate < SPARSE_RATE && is_small)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_topic_with_a_recent_message_is_quiet_only_if_the_message_must_be_small() {
+        let quiet =
+            |rate_in, storage_bytes| is_quiet(&Gauges { rate_in, storage_bytes, ..Gauges::default() });
+        assert!(quiet(0.2, 100) && quiet(0.0, 1 << 30));
+        assert!(!quiet(0.2, 1 << 20) && !quiet(0.2, 0) && !quiet(5.0, 100));
+    }
 
     #[test]
     fn only_a_load_that_has_changed_noticeably_is_registered_and_not_often() {
