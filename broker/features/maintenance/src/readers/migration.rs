@@ -11,12 +11,15 @@ use magnetar_broker_cluster::calls::CallError;
 use magnetar_broker_cluster::jobs::{Job, JobError, JobKind, Scope};
 use magnetar_broker_cluster::node::Node;
 use magnetar_broker_cluster::node::indexing::{index_at_owner, is_indexed};
+use magnetar_broker_log::managed_ledger::StoredLedgers;
 use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_topic::retention::{ReaderChange, ReaderKind};
+use magnetar_common::layout;
 use magnetar_common::metadata::{Expect, Op};
 use magnetar_common::topic_name::{NamespaceName, SYSTEM_TENANT, TopicName};
 
 use super::Readers;
+use crate::unloaded::Pages;
 
 /// The key that exists once all older readers are registered.
 const DONE_KEY: &str = "/magnetar/older-readers-registered";
@@ -115,15 +118,33 @@ async fn register_in(
 /// Asks the coordinators once about each topic that has offsets, which registers its groups.
 async fn register_kafka_groups(readers: &Arc<Readers>, namespace: &NamespaceName) -> Result<(), CallError> {
     let mut asked = BTreeSet::new();
-    for partition in readers.node.store.stored_topics(namespace).await? {
-        // A partition that cannot be read asks the coordinators itself before it deletes a message.
-        if !asked.contains(&partition.whole()) && is_indexed(&readers.node, &partition).await.unwrap_or(false)
-        {
+    for partition in indexed_partitions(&readers.node, namespace).await? {
+        if asked.insert(partition.whole()) {
             super::groups::of_partition(readers, &partition).await.map_err(CallError::unavailable)?;
-            asked.insert(partition.whole());
         }
     }
     Ok(())
+}
+
+/// Omits a partition that cannot be read, because that one asks the coordinators itself before it deletes a message.
+async fn indexed_partitions(node: &Node, namespace: &NamespaceName) -> Result<Vec<TopicName>, StoreError> {
+    let mut indexed = Vec::new();
+    for scheme in layout::STORED_SCHEMES {
+        let mut pages = Pages::new(Arc::clone(&node.metadata), namespace.clone(), scheme);
+        while let Some(topics) = pages.next().await? {
+            for (topic, records) in topics {
+                let Some(record) = records.ledgers else { continue };
+                let name = topic.managed_ledger_name();
+                let stored = StoredLedgers::read(&node.metadata, &name, &record.bytes).await;
+                if stored.is_ok_and(|stored| stored.list().next_index().is_some()) {
+                    indexed.push(topic);
+                }
+            }
+            // A standalone broker's store never blocks.
+            tokio::task::consume_budget().await;
+        }
+    }
+    Ok(indexed)
 }
 
 /// Registers a share group that has a subscription in the topic, and makes those partitions free what it has held.
