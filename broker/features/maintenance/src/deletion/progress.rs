@@ -4,6 +4,7 @@
 
 use magnetar_broker_cluster::calls::{CallError, Endpoint, Route};
 use magnetar_broker_metadata::namespace::{Mark, StoreError, Target};
+use magnetar_common::layout;
 use magnetar_common::topic_name::{Domain, TopicName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -122,6 +123,16 @@ impl Deletions {
 
     /// Returns whether a tenant or a namespace has too many topics for a request to wait for their deletion.
     pub(super) async fn is_large(&self, target: &Target) -> Result<bool, StoreError> {
+        let owner = match target {
+            Target::Tenant(name) => name.as_str(),
+            Target::Namespace(name) => name.as_str(),
+            Target::Topic(_) => return Ok(false),
+        };
+        // The store counts keys without reading them, but that includes the cursors.
+        let prefix = format!("{}/{owner}/", layout::MANAGED_LEDGERS);
+        if self.node.metadata.count(&prefix).await? <= AWAITED_TOPICS_MAX {
+            return Ok(false);
+        }
         Ok(self.count_topics(target, AWAITED_TOPICS_MAX).await? > AWAITED_TOPICS_MAX)
     }
 
