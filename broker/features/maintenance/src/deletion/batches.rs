@@ -31,13 +31,16 @@ enum Pass {
     /// A topic whose deletion fails is skipped, because another broker may be deleting it.
     First,
     /// The topics of a batch that fails are left to their owners, and an owner's failure counts.
-    Later,
+    Second,
+    /// A batch that fails with a cursor without a log also counts, because no owner and no later pass deletes that cursor.
+    Last,
 }
 
 #[derive(Default)]
 struct Batch {
     deletion: BatchDeletion,
     topics: Vec<TopicName>,
+    has_orphaned_cursor: bool,
 }
 
 impl Deletions {
@@ -49,7 +52,7 @@ impl Deletions {
         mark: &Mark,
     ) -> Result<(), CallError> {
         // No log is left after the second pass. The third finds a cursor that a former owner added just before its log went.
-        for pass in [Pass::First, Pass::Later, Pass::Later] {
+        for pass in [Pass::First, Pass::Second, Pass::Last] {
             let mut pages = self.pages_of(namespace);
             let mut group = next_group(&mut pages).await?;
             if group.is_empty() {
@@ -62,7 +65,7 @@ impl Deletions {
                 outcome = outcome.and(self.delete_marked_logs(for_owners).await);
                 group = next;
             }
-            if pass == Pass::Later {
+            if pass != Pass::First {
                 outcome?;
             }
         }
@@ -83,11 +86,11 @@ impl Deletions {
         // The topics may be those of a later namespace, which their owners must not even load.
         self.check_unfinished(mark).await?;
         let (batches, mut for_owners) = divide(group, self.node.clock.unix_ms());
-        let apply = |Batch { deletion, topics }: Batch| async move {
-            (deletion.apply(&self.node.metadata, mark.fence()).await, topics)
+        let apply = |Batch { deletion, topics, has_orphaned_cursor }: Batch| async move {
+            (deletion.apply(&self.node.metadata, mark.fence()).await, topics, has_orphaned_cursor)
         };
         let outcomes: Vec<_> = stream::iter(batches).map(apply).buffer_unordered(CONCURRENCY).collect().await;
-        for (outcome, topics) in outcomes {
+        for (outcome, topics, has_orphaned_cursor) in outcomes {
             match outcome {
                 Ok(()) => {
                     for topic in &topics {
@@ -97,6 +100,9 @@ impl Deletions {
                 }
                 Err(error @ MetadataError::Unavailable(_)) => return Err(error.into()),
                 Err(_) if pass == Pass::First => {}
+                Err(_) if pass == Pass::Last && has_orphaned_cursor => {
+                    return Err(StoreError::Contended(mark.target.to_string()));
+                }
                 Err(_) => for_owners.extend(topics),
             }
         }
@@ -139,6 +145,7 @@ fn divide(group: Group, now_ms: u64) -> (Vec<Batch>, Vec<TopicName>) {
 fn add(batches: &mut Vec<Batch>, deletion: BatchDeletion, topic: Option<TopicName>) {
     let mut batch = batches.pop_if(|last| last.deletion.has_room_for(&deletion)).unwrap_or_default();
     batch.deletion.append(deletion);
+    batch.has_orphaned_cursor |= topic.is_none();
     batch.topics.extend(topic);
     batches.push(batch);
 }

@@ -62,6 +62,27 @@ impl Interceptor for StallingStore {
     }
 }
 
+/// A store in which one key changes just before each transaction that names it.
+struct ChangingStore {
+    store: SharedMetadata,
+    key: String,
+}
+
+impl Interceptor for ChangingStore {
+    fn inner(&self) -> &dyn MetadataStore {
+        &*self.store
+    }
+
+    fn on_transact(&self, ops: Vec<Op>) -> StoreFuture<'_, Vec<Option<Version>>> {
+        Box::pin(async move {
+            if ops.iter().any(|op| op.key() == self.key) {
+                self.store.put(&self.key, "changed".into(), Expect::Any).await?;
+            }
+            self.store.transact(ops).await
+        })
+    }
+}
+
 struct NoDependents;
 
 impl Dependents for NoDependents {
@@ -414,6 +435,22 @@ async fn records_that_change_before_their_batch_is_applied_are_deleted_too() {
         deleted.unwrap();
         assert_eq!(keys(&other).await, before, "{cursor}");
     }
+}
+
+#[tokio::test]
+async fn a_namespace_stays_marked_while_an_orphaned_cursor_keeps_changing() {
+    let world = world().await;
+    let other = broker(&world);
+    let (namespace, before) = doomed_namespace(&other).await;
+    let key = layout::cursor(&name("public/doomed/gone").managed_ledger_name(), "s");
+    other.node.metadata.put(&key, "changed".into(), Expect::Any).await.unwrap();
+    let store = Arc::clone(&other.node.metadata);
+    let deleter = broker_over(&world, Arc::new(ChangingStore { store, key }));
+    let target = Target::Namespace(namespace);
+    assert!(deleter.delete(&target, true).await.is_err());
+    assert_eq!(other.node.store.marked().await.unwrap(), [target]);
+    resume(&other).await;
+    assert_eq!(keys(&other).await, before);
 }
 
 #[tokio::test]
