@@ -10,7 +10,9 @@ use tokio::sync::mpsc;
 
 /// Maximum number of events queued for one watcher. On overflow the watcher receives [`WatchEvent::Resync`],
 /// which keeps memory bounded.
-const EVENTS_MAX: usize = 1024;
+pub(super) const EVENTS_MAX: usize = 1024;
+/// The same limit for a watch of deletions in etcd. Those come in bursts, and a `Resync` makes a bookie list all ledgers.
+pub(super) const DELETIONS_MAX: usize = 64 * 1024;
 
 /// A listing of this many keys costs the store about as much as reading one key by itself.
 const LISTED_KEYS_PER_READ: usize = 16;
@@ -93,7 +95,7 @@ pub(super) struct Watcher {
 
 impl Watchers {
     pub(super) fn add(&self, prefix: &str) -> Watch {
-        let (watcher, watch) = Watcher::new(prefix);
+        let (watcher, watch) = Watcher::new(prefix, EVENTS_MAX);
         let mut all = self.all.lock();
         // Dropped watches are removed here too, or they would accumulate in a store that never changes.
         all.retain(|watcher| !watcher.events.is_closed());
@@ -124,8 +126,8 @@ impl Watchers {
 }
 
 impl Watcher {
-    pub(super) fn new(prefix: &str) -> (Self, Watch) {
-        let (sender, events) = mpsc::channel(EVENTS_MAX);
+    pub(super) fn new(prefix: &str, events_max: usize) -> (Self, Watch) {
+        let (sender, events) = mpsc::channel(events_max);
         (Self { prefix: prefix.to_owned(), events: sender }, Watch { events })
     }
 

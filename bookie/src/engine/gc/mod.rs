@@ -1,14 +1,14 @@
-//! Garbage collection: finds deleted ledgers and drops their data. A ledger counts as deleted only after two
-//! successful point reads of its metadata, a grace period apart, have both found nothing, and only if the
-//! metadata store has this bookie's cookie. Watches and listings only supply candidates. Any metadata store
+//! Garbage collection: finds deleted ledgers and drops their data. A ledger counts as deleted only if a successful
+//! point read of its metadata finds nothing, a grace period after an earlier such read or the event of its deletion,
+//! and only if the metadata store has this bookie's cookie. Listings only supply candidates. Any metadata store
 //! error ends the round without dropping anything. Nothing is dropped in restore mode.
 //!
 //! A watch reports deletions immediately. A periodic sweep finds the deletions that the watch missed, because
 //! the bookie was down or a burst of events overflowed the watch. The sweep lists the metadata folder of each
 //! local ledger, with one request per 10,000 consecutive ledger ids, and treats unlisted ledgers as
-//! candidates. A sweep of a million ledgers costs a hundred requests. In a large cluster, a listing holds
-//! mostly the ledgers of other bookies, so the bookie reads its own ledgers instead. It reads all of them
-//! only if it has a reason to, and otherwise the share that each sweep checks for over-replication.
+//! candidates. In a large cluster, a listing holds mostly the ledgers of other bookies, so the bookie reads its
+//! own ledgers instead. It checks all of very many ledgers only if it has a reason to, and otherwise the share
+//! that each sweep checks for over-replication.
 //!
 //! Ledgers that have been re-replicated away from this bookie are dropped too; see `overreplicated` and `moved`.
 
@@ -41,14 +41,16 @@ use crate::engine::background::StopSignal;
 use crate::identity::Identity;
 use crate::restore_check::{Raise, RestoreCheck, StoreState};
 
-/// Maximum number of concurrent point reads of the metadata store. This allows tens of thousands of reads per
-/// second at 1 ms latency, without flooding a slower store.
-const READS_MAX: usize = 32;
+/// Maximum number of concurrent point reads of the metadata store. They fill two of the transactions in which
+/// etcd's client combines reads.
+const READS_MAX: usize = 128;
 
 /// A sweep stops listing folders once it has received this many names for each of its own ledgers, beyond
 /// [`LISTED_NAMES_FREE`]. A ledger's record is about as long as this many names.
 const LISTED_NAMES_PER_LEDGER: usize = 8;
 const LISTED_NAMES_FREE: usize = 10_000;
+/// Number of names after which a routine sweep stops in any case, so that its cost does not grow with the ledgers.
+const ROUTINE_NAMES_MAX: usize = 50_000;
 
 /// Delay before a failed round is retried. Also the minimum interval between sweeps triggered by a broken
 /// watch.
@@ -67,7 +69,7 @@ const BATCH_DELAY: Duration = Duration::from_millis(10);
 pub(crate) struct Settings {
     /// Interval between sweeps.
     pub(crate) interval: Duration,
-    /// Delay between the two metadata reads that confirm a ledger's deletion.
+    /// Delay between the first sign of a ledger's deletion and the metadata read that confirms it.
     pub(crate) grace: Duration,
 }
 
@@ -129,7 +131,7 @@ enum Sweep {
 struct Candidates {
     /// Candidates whose metadata has not been read yet.
     new: BTreeSet<LedgerId>,
-    /// Candidates whose first metadata read found nothing, each with the time of that read.
+    /// Candidates whose deletion was reported or whose first metadata read found nothing, each with the time of that.
     absent: HashMap<LedgerId, Duration>,
     /// The same candidates as in `absent`, oldest first.
     absent_by_time: BTreeSet<(Duration, LedgerId)>,
@@ -196,7 +198,9 @@ impl<T: Send + 'static> Collector<T> {
                 _ = mode.changed() => {}
             }
             let (deleted, missed) = deletions.drain();
-            candidates.new.extend(deleted);
+            for ledger in deleted {
+                candidates.note_absent(ledger, self.clock.now());
+            }
             has_missed |= missed;
             if missed {
                 next_sweep = next_sweep.min(last_sweep.map_or(Duration::ZERO, |last| last + RETRY_DELAY));
@@ -254,6 +258,7 @@ impl<T: Send + 'static> Collector<T> {
             let _ = spawn_blocking(move || engine.expire_deleted(now_ms)).await;
             candidates.new.append(&mut self.unlisted(sweep).await?);
         }
+        candidates.new.retain(|ledger| !candidates.absent.contains_key(ledger));
         let new: Vec<_> = candidates.new.iter().copied().collect();
         for (ledger, present) in self.read(new).await? {
             candidates.new.remove(&ledger);
@@ -292,7 +297,7 @@ impl<T: Send + 'static> Collector<T> {
         let mut names = 0;
         let mut names_max = LISTED_NAMES_FREE;
         for (folder, ledgers) in folders {
-            if names >= names_max {
+            if names >= names_max || (sweep == Sweep::Routine && names >= ROUTINE_NAMES_MAX) {
                 unlisted.extend(ledgers.into_iter().filter(|_| sweep == Sweep::Complete));
                 continue;
             }

@@ -29,6 +29,7 @@ struct Flaky {
     inner: MemoryStore,
     fails: AtomicBool,
     listings: AtomicUsize,
+    ledger_reads: AtomicUsize,
 }
 
 impl Interceptor for Flaky {
@@ -39,6 +40,9 @@ impl Interceptor for Flaky {
     fn on_get<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Option<Value>> {
         if self.fails.load(Ordering::Relaxed) && !key.contains("cookies") {
             return Box::pin(async { Err(MetadataError::Unavailable("injected failure".into())) });
+        }
+        if paths::parse_ledger_path(key).is_some() {
+            self.ledger_reads.fetch_add(1, Ordering::Relaxed);
         }
         self.inner.get(key)
     }
@@ -70,6 +74,7 @@ impl Fixture {
             inner: MemoryStore::new(),
             fails: AtomicBool::new(false),
             listings: AtomicUsize::new(0),
+            ledger_reads: AtomicUsize::new(0),
         });
         let bookie = BookieId::new("bookie-1").unwrap();
         let cookie = Cookie {
@@ -153,6 +158,18 @@ async fn a_deleted_ledger_is_forgotten_after_the_grace_period_and_no_other() {
     assert_eq!(fixture.ledgers(), [1, 3, 4]);
     fixture.pass(2 * GRACE).await;
     assert_eq!(fixture.ledgers(), [1, 3, 4]);
+    fixture.background.end().await;
+}
+
+#[tokio::test]
+async fn a_reported_deletion_is_confirmed_with_one_read() {
+    let fixture = Fixture::with(1..3).await;
+    fixture.pass(2 * GRACE).await;
+    fixture.metadata.ledger_reads.store(0, Ordering::Relaxed);
+    fixture.delete(2).await;
+    fixture.pass(2 * GRACE).await;
+    assert_eq!(fixture.ledgers(), [1]);
+    assert_eq!(fixture.metadata.ledger_reads.load(Ordering::Relaxed), 1);
     fixture.background.end().await;
 }
 

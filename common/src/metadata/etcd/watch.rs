@@ -1,7 +1,7 @@
 //! Runs one watch as a task that reads etcd's watch stream. If the stream ends or cannot prove that it is
 //! current, the task resumes after the last change that it delivered.
 
-use super::super::watch::{Watch, WatchEvent, Watcher, common_prefix};
+use super::super::watch::{DELETIONS_MAX, EVENTS_MAX, Watch, WatchEvent, Watcher, common_prefix};
 use super::failure::describe;
 use super::history::ClusterView;
 use super::link::{Link, RESPONSE_BYTES_MAX, RequestContext, with_timeout};
@@ -78,10 +78,12 @@ pub(super) fn start(
     closed: Signal,
     runtime: &tokio::runtime::Handle,
 ) -> Watch {
-    let (watcher, watch) = Watcher::new(match &scope {
-        Scope::Prefix(prefix) => prefix,
-        Scope::Deletions(keys) => common_prefix(&(&keys.start[..]..&keys.end[..])),
-    });
+    let (watcher, watch) = match &scope {
+        Scope::Prefix(prefix) => Watcher::new(prefix, EVENTS_MAX),
+        Scope::Deletions(keys) => {
+            Watcher::new(common_prefix(&(&keys.start[..]..&keys.end[..])), DELETIONS_MAX)
+        }
+    };
     let known = link.history().known();
     let backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     let progress = watches.add(watcher.prefix(), known.newest);
