@@ -100,7 +100,11 @@ async fn overview(
     ) = join5(summary, storage, recent_replicas(&service), stores, further).await;
     // A metadata store that cannot be read has its own alert.
     further.extend(of_pools.into_iter().filter(|alert| alert.is_failure || storage.error.is_none()));
-    further.extend(of_transactions);
+    match of_transactions {
+        Ok(alerts) => further.extend(alerts),
+        Err(unknown) if storage.error.is_none() => further.push(unknown),
+        Err(_) => {}
+    }
     further.extend(of_sizing);
     further.extend(of_space.filter(|_| storage.error.is_none()));
     let Collected { is_partial, body: summary } = summary?;

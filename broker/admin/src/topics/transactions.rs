@@ -39,7 +39,7 @@ const ALERTS_MAX: usize = 10;
 /// The only state that is reported for a coordinator or a topic. One that is not ready returns an error.
 const READY: &str = "Ready";
 
-/// Timeout for asking the coordinators. A broker that does not respond has an alert of its own.
+/// Timeout for asking the coordinators.
 const ALERTS_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) fn routes() -> Routes {
@@ -113,12 +113,15 @@ impl From<TransactionError> for AdminError {
     }
 }
 
-/// Returns an alert for each of the oldest transactions that hold something up.
-pub(crate) async fn alerts(service: &Arc<BrokerService>) -> Vec<Alert> {
-    let Ok(Ok(overviews)) =
-        tokio::time::timeout(ALERTS_TIMEOUT, transactions::overviews(&service.transactions)).await
-    else {
-        return Vec::new();
+/// Returns an alert for each of the oldest transactions that hold something up. The error is a warning that they are unknown.
+pub(crate) async fn alerts(service: &Arc<BrokerService>) -> Result<Vec<Alert>, Alert> {
+    let asking = transactions::overviews(&service.transactions);
+    let overviews = match tokio::time::timeout(ALERTS_TIMEOUT, asking).await {
+        Ok(Ok(overviews)) => overviews,
+        Ok(Err(error)) => return Err(unknown_alert(&error.to_string())),
+        Err(_) => {
+            return Err(unknown_alert(&format!("a coordinator did not respond within {ALERTS_TIMEOUT:?}")));
+        }
     };
     let now_ms = service.clock.unix_ms();
     let mut old = Vec::from_iter(overviews.into_values().flat_map(|overview| overview.oldest));
@@ -137,7 +140,16 @@ pub(crate) async fn alerts(service: &Arc<BrokerService>) -> Vec<Alert> {
         let advice = format!("They wait for {advice}");
         Some(Alert { what: format!("A transaction holds up {what}"), advice, topic, is_failure: false })
     };
-    old.into_iter().filter_map(alert).take(ALERTS_MAX).collect()
+    Ok(old.into_iter().filter_map(alert).take(ALERTS_MAX).collect())
+}
+
+fn unknown_alert(reason: &str) -> Alert {
+    Alert {
+        what: "It is unknown whether a transaction holds up readers".to_owned(),
+        advice: format!("{reason}; `magnetar admin topics why TOPIC` checks one topic"),
+        topic: None,
+        is_failure: false,
+    }
 }
 
 /// Adds Kafka's transactional id to a text that names a transaction.
