@@ -1,4 +1,4 @@
-//! Runs a process's replication worker, which repairs under-replicated ledgers one at a time.
+//! Runs a process's replication worker, which repairs large under-replicated ledgers one at a time, and small ones together.
 //!
 //! The worker starts with the ledgers in its own [`WorkShare`], and then helps with those of other workers.
 
@@ -12,13 +12,17 @@ use super::repair::{Repair, RepairError, RepairOutcome};
 use super::session::Session;
 use super::share::WorkShare;
 use crate::client::Client;
+use crate::metadata;
 use crate::protocol::support::Support;
+use futures::future::join_all;
 use magnetar_common::bookies::Bookies;
 use magnetar_common::crash_points::{self, CrashPoint};
 use magnetar_common::metadata::{LeaseId, MetadataError, Version};
 use magnetar_common::rate_limiter::RateLimiter;
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::metadata_format::LedgerState;
+use magnetar_proto_bookkeeper::underreplication::Mark;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,7 +41,12 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Minimum duration of a repair whose rate is a useful estimate for the next ones.
 const MEASURED_TIME_MIN: Duration = Duration::from_millis(500);
 
-/// A replication worker, which locks and repairs under-replicated ledgers one at a time.
+/// Maximum number of small ledgers that are repaired concurrently. Their time goes to round trips and syncs, which they share.
+const SMALL_LEDGERS_MAX: usize = 16;
+/// Maximum length of a small ledger. Together they take no more memory than the copy of a large one.
+const SMALL_LEDGER_BYTES_MAX: u64 = 256 << 10;
+
+/// A replication worker, which locks and repairs under-replicated ledgers.
 pub(crate) struct Worker {
     client: Client,
     queue: Queue,
@@ -51,11 +60,11 @@ pub(crate) struct Worker {
     /// Time that the writer of an open ledger gets to replace a lost bookie before the worker recovers the
     /// ledger.
     grace: Duration,
-    jobs: Jobs,
+    jobs: Mutex<Jobs>,
     /// The version that each ledger's mark had when its repair last failed.
-    failed_versions: BTreeMap<LedgerId, Version>,
-    /// The lock that this worker may hold. After a metadata error it would otherwise stay for the life of the lease.
-    held_lock: Option<(LedgerId, LeaseId)>,
+    failed_versions: Mutex<BTreeMap<LedgerId, Version>>,
+    /// The locks that this worker may hold. After a metadata error they would otherwise stay for the life of the lease.
+    held_locks: Mutex<BTreeMap<LedgerId, LeaseId>>,
     lists: Mutex<BTreeMap<BookieId, Support>>,
 }
 
@@ -78,9 +87,9 @@ impl Worker {
             limiter: Mutex::new(settings.limiter()),
             bytes_per_second: settings.copy_bytes_per_second,
             grace: settings.open_ledger_grace,
-            jobs: Jobs::default(),
-            failed_versions: BTreeMap::new(),
-            held_lock: None,
+            jobs: Mutex::default(),
+            failed_versions: Mutex::default(),
+            held_locks: Mutex::default(),
             lists: Mutex::default(),
         }
     }
@@ -95,7 +104,7 @@ impl Worker {
             // woke the loop.
             let before = std::mem::replace(&mut bookies, directory.now());
             if before != bookies {
-                self.jobs.on_bookies_changed(self.now());
+                self.jobs.lock().on_bookies_changed(self.now());
             }
             let share = WorkShare::of(&self.me, &bookies);
             // In a large cluster, watches would send every mark and lock event to every worker, so the
@@ -133,7 +142,7 @@ impl Worker {
         loop {
             let due = match self.scan(share).await {
                 Some(ScanOutcome::Completed { .. }) => {
-                    let due = self.jobs.next_due().map(|due| due.saturating_sub(self.now()));
+                    let due = self.jobs.lock().next_due().map(|due| due.saturating_sub(self.now()));
                     due.unwrap_or(SCAN_INTERVAL).clamp(Duration::from_millis(10), SCAN_INTERVAL)
                 }
                 Some(ScanOutcome::Disabled) => SCAN_INTERVAL,
@@ -171,69 +180,144 @@ impl Worker {
 
     /// Attempts to repair each under-replicated ledger that is not in backoff.
     async fn repair_due_ledgers(&mut self, share: WorkShare) -> Result<ScanOutcome, MetadataError> {
-        self.release_lock().await?;
+        let held = self.held_locks.get_mut().clone();
+        for (ledger, lease) in held {
+            self.unlock(ledger, lease).await?;
+        }
         if self.queue.is_disabled().await? {
             return Ok(ScanOutcome::Disabled);
         }
         let marks = self.queue.marks().await?;
-        // A mark is rewritten when something has changed, so an earlier failure no longer says anything.
-        for (ledger, (_, version)) in &marks {
-            if self.failed_versions.get(ledger).is_some_and(|failed| failed != version) {
-                self.failed_versions.remove(ledger);
-                self.jobs.done(*ledger);
-            }
-        }
-        let marked = BTreeSet::from_iter(marks.into_keys());
-        self.failed_versions.retain(|ledger, _| marked.contains(ledger));
-        self.jobs.retain(&marked);
-        let now = self.now();
-        let mut due: Vec<LedgerId> =
-            marked.iter().copied().filter(|ledger| self.jobs.is_due(now, *ledger)).collect();
-        // The shuffle keeps workers from all contending for the same ledger.
-        self.client.env().random.shuffle(&mut due);
-        due.sort_by_key(|ledger| !share.has(*ledger));
-        self.jobs.sort(&mut due);
+        let marked = marks.len();
+        let due = self.due_ledgers(marks, share);
         let mut repaired = 0;
         let mut misses = 0;
         // Counting the waiting ledgers takes time for each of them, so a long pass does it only a hundred times.
-        let count_interval = 1 + due.len() / 100;
-        for (at, ledger) in due.into_iter().enumerate() {
-            let is_foreign = share.is_in_large_cluster() && !share.has(ledger);
-            if is_foreign && misses >= MISSES_MAX {
-                continue;
+        let count_interval = 1 + due.len() / (100 * SMALL_LEDGERS_MAX);
+        let is_foreign = |ledger: LedgerId| share.is_in_large_cluster() && !share.has(ledger);
+        for (at, chunk) in due.chunks(SMALL_LEDGERS_MAX).enumerate() {
+            let own = Vec::from_iter(chunk.iter().copied().filter(|ledger| !is_foreign(*ledger)));
+            let mut groups = self.grouped(own).await;
+            for ledger in chunk {
+                if is_foreign(*ledger) {
+                    groups.push(vec![*ledger]);
+                }
             }
-            if self.queue.is_disabled().await? {
-                return Ok(ScanOutcome::Disabled);
-            }
-            let lease = self.session.lease().await;
-            if self.work_on(ledger, lease).await? {
-                repaired += 1
-            } else {
-                misses += usize::from(is_foreign)
-            }
-            if at.is_multiple_of(count_interval) {
-                self.count_waiting();
+            for group in groups {
+                let is_helping = is_foreign(group[0]);
+                if is_helping && misses >= MISSES_MAX {
+                    continue;
+                }
+                if self.queue.is_disabled().await? {
+                    return Ok(ScanOutcome::Disabled);
+                }
+                let completed = self.repair_together(&group).await?;
+                repaired += completed;
+                misses += usize::from(is_helping && completed == 0);
+                if at.is_multiple_of(count_interval) {
+                    self.count_waiting();
+                }
             }
         }
         self.count_waiting();
-        Ok(ScanOutcome::Completed { marked: marked.len(), repaired })
+        Ok(ScanOutcome::Completed { marked, repaired })
+    }
+
+    /// Returns the marked ledgers that are not in backoff, in the order of their repairs.
+    fn due_ledgers(&mut self, marks: BTreeMap<LedgerId, (Mark, Version)>, share: WorkShare) -> Vec<LedgerId> {
+        let now = self.now();
+        let jobs = self.jobs.get_mut();
+        let failed_versions = self.failed_versions.get_mut();
+        // A mark is rewritten when something has changed, so an earlier failure no longer says anything.
+        for (ledger, (_, version)) in &marks {
+            if failed_versions.get(ledger).is_some_and(|failed| failed != version) {
+                failed_versions.remove(ledger);
+                jobs.done(*ledger);
+            }
+        }
+        let marked = BTreeSet::from_iter(marks.into_keys());
+        failed_versions.retain(|ledger, _| marked.contains(ledger));
+        jobs.retain(&marked);
+        let mut due = Vec::from_iter(marked.into_iter().filter(|ledger| jobs.is_due(now, *ledger)));
+        // The shuffle keeps workers from all contending for the same ledger.
+        self.client.env().random.shuffle(&mut due);
+        due.sort_by_key(|ledger| !share.has(*ledger));
+        jobs.sort(&mut due);
+        due
+    }
+
+    /// Divides ledgers into groups that are repaired together: one for each that may be large, and then one of all others.
+    async fn grouped(&self, ledgers: Vec<LedgerId>) -> Vec<Vec<LedgerId>> {
+        let mut checks = Vec::new();
+        for ledger in &ledgers {
+            checks.push(self.is_small(*ledger));
+        }
+        let answers = join_all(checks).await;
+        let mut groups = Vec::new();
+        let mut small = Vec::new();
+        for (ledger, is_small) in ledgers.into_iter().zip(answers) {
+            if is_small {
+                small.push(ledger);
+            } else {
+                groups.push(vec![ledger]);
+            }
+        }
+        if !small.is_empty() {
+            groups.push(small);
+        }
+        groups
+    }
+
+    /// Returns false if the size is unknown. The repair reports the reason.
+    async fn is_small(&self, ledger: LedgerId) -> bool {
+        let Ok(current) = metadata::read(self.client.metadata_store(), ledger).await else { return false };
+        matches!(current.metadata.state, LedgerState::Closed { length, .. } if length <= SMALL_LEDGER_BYTES_MAX)
+    }
+
+    /// Works on the ledgers concurrently, and returns the number of completed repairs. An error cancels none of them.
+    async fn repair_together(&mut self, ledgers: &[LedgerId]) -> Result<usize, MetadataError> {
+        let lease = self.session.lease().await;
+        let begun = self.now();
+        let bytes_before = self.metrics.bytes_written.get();
+        // The estimate of the time that is left adds up the rates in all locks.
+        let bytes_per_second = self.bytes_per_second / ledgers.len() as u64;
+        let mut attempts = Vec::new();
+        for ledger in ledgers {
+            attempts.push(self.work_on(*ledger, lease, bytes_per_second));
+        }
+        let outcomes = join_all(attempts).await;
+        let mut completed = 0;
+        for outcome in outcomes {
+            completed += usize::from(outcome?);
+        }
+        let bytes = self.metrics.bytes_written.get() - bytes_before;
+        let time = self.now().saturating_sub(begun);
+        if completed > 0 && bytes > 0 && time >= MEASURED_TIME_MIN {
+            self.bytes_per_second = (bytes as f64 / time.as_secs_f64()) as u64;
+        }
+        Ok(completed)
     }
 
     fn count_waiting(&self) {
-        self.metrics.waiting.set(self.jobs.reasons().count() as u64);
+        self.metrics.waiting.set(self.jobs.lock().reasons().count() as u64);
     }
 
     /// Locks one ledger and attempts to repair it. Returns whether this worker completed the repair.
-    async fn work_on(&mut self, ledger: LedgerId, lease: LeaseId) -> Result<bool, MetadataError> {
+    async fn work_on(
+        &self,
+        ledger: LedgerId,
+        lease: LeaseId,
+        bytes_per_second: u64,
+    ) -> Result<bool, MetadataError> {
         // The list of marks may be stale, and reading the mark is cheaper than the two writes that a lock
         // needs.
         if self.queue.get(ledger).await?.is_none() {
             return Ok(false);
         }
-        self.held_lock = Some((ledger, lease));
-        if !self.queue.lock(ledger, &self.me, self.bytes_per_second, lease).await? {
-            self.held_lock = None;
-            self.jobs.busy(self.now(), ledger, LOCKED_RETRY_DELAY);
+        self.held_locks.lock().insert(ledger, lease);
+        if !self.queue.lock(ledger, &self.me, bytes_per_second, lease).await? {
+            self.held_locks.lock().remove(&ledger);
+            self.jobs.lock().busy(self.now(), ledger, LOCKED_RETRY_DELAY);
             return Ok(false);
         }
         let mut is_repaired = false;
@@ -258,34 +342,24 @@ impl Worker {
                 suspects: &mark.replicas,
                 draining: &draining,
             };
-            let jobs = &mut self.jobs;
-            let clock = self.client.env().clock.clone();
-            let grace = self.grace;
             let on_plan = |abandoned| {
                 if abandoned {
-                    jobs.may_recover(clock.now(), ledger, grace)
+                    self.jobs.lock().may_recover(self.now(), ledger, self.grace)
                 } else {
-                    jobs.settled(ledger);
+                    self.jobs.lock().settled(ledger);
                     false
                 }
             };
-            let begun = clock.now();
-            let bytes_before = self.metrics.bytes_written.get();
             let repaired = tokio::select! {
                 repaired = repair.run(on_plan) => repaired,
                 // Losing the lease releases the lock, so another worker may now repair the ledger.
                 () = self.session.lost() => return Ok(false),
             };
-            let bytes = self.metrics.bytes_written.get() - bytes_before;
-            let time = self.now().saturating_sub(begun);
-            if repaired.is_ok() && bytes > 0 && time >= MEASURED_TIME_MIN {
-                self.bytes_per_second = (bytes as f64 / time.as_secs_f64()) as u64;
-            }
             match repaired {
                 // The drain requests changed during the repair, so the mark stays and the ledger is checked
                 // again immediately.
                 Ok(RepairOutcome::Complete) if self.has_draining_changed(&draining).await? => {
-                    self.jobs.done(ledger)
+                    self.jobs.lock().done(ledger);
                 }
                 Ok(RepairOutcome::Complete) => {
                     crash_points::reached(CrashPoint::LedgerRepaired).await;
@@ -294,23 +368,21 @@ impl Worker {
                     }
                     self.metrics.rereplicated.add(1);
                     is_repaired = true;
-                    self.jobs.done(ledger);
+                    self.jobs.lock().done(ledger);
                 }
                 Ok(RepairOutcome::Open) => {}
                 Err(error) => {
-                    self.failed_versions.insert(ledger, version);
+                    self.failed_versions.lock().insert(ledger, version);
                     self.schedule_retry(ledger, &error);
                 }
             }
         }
-        self.release_lock().await.map(|()| is_repaired)
+        self.unlock(ledger, lease).await.map(|()| is_repaired)
     }
 
-    async fn release_lock(&mut self) -> Result<(), MetadataError> {
-        if let Some((ledger, lease)) = self.held_lock {
-            self.queue.unlock(ledger, lease).await?;
-            self.held_lock = None;
-        }
+    async fn unlock(&self, ledger: LedgerId, lease: LeaseId) -> Result<(), MetadataError> {
+        self.queue.unlock(ledger, lease).await?;
+        self.held_locks.lock().remove(&ledger);
         Ok(())
     }
 
@@ -320,8 +392,8 @@ impl Worker {
         Ok(!drain::draining(self.client.metadata_store()).await?.iter().eq(draining))
     }
 
-    fn schedule_retry(&mut self, ledger: LedgerId, error: &RepairError) {
-        let pause = self.jobs.failed(self.client.env().clock.now(), ledger, error.to_string());
+    fn schedule_retry(&self, ledger: LedgerId, error: &RepairError) {
+        let pause = self.jobs.lock().failed(self.client.env().clock.now(), ledger, error.to_string());
         self.metrics.rereplication_failed.add(1);
         self.metrics.deferred.add(1);
         match error {

@@ -5,7 +5,8 @@ use crate::silent::FaultyStore;
 use magnetar_common::Environment;
 use magnetar_common::clock::{Clock, ManualClock, SystemClock};
 use magnetar_common::layout;
-use magnetar_common::metadata::{Expect, SharedMetadata};
+use magnetar_common::metadata::intercepting::{Interceptor, StoreFuture};
+use magnetar_common::metadata::{Expect, MetadataStore, Op, SharedMetadata, Version};
 use magnetar_ledger::replication::{AutoRecovery, DamageReporter, Settings, drain, status};
 use magnetar_ledger::{Client, ClientConfig, LedgerOptions};
 use magnetar_proto_base::ids::LedgerId;
@@ -14,6 +15,8 @@ use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 use magnetar_proto_bookkeeper::paths::ledger_path;
 use magnetar_proto_bookkeeper::underreplication::{Mark, lock_path, mark_path};
 use magnetar_test_bookies::Bookies;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::task::JoinSet;
 
@@ -128,6 +131,51 @@ async fn a_lost_bookie_is_re_replicated_and_abandoned_ledgers_are_closed() {
     assert!(text.contains("auditor_is_leader 1") && text.contains("auditor_is_leader 0"), "{text}");
     recovery.stop().await;
     other.stop().await;
+}
+
+/// A store that remembers the largest number of repair locks after any of its transactions.
+struct LockCounter {
+    store: SharedMetadata,
+    most: AtomicUsize,
+}
+
+impl Interceptor for LockCounter {
+    fn inner(&self) -> &dyn MetadataStore {
+        &*self.store
+    }
+
+    fn on_transact(&self, ops: Vec<Op>) -> StoreFuture<'_, Vec<Option<Version>>> {
+        Box::pin(async move {
+            let versions = self.store.transact(ops).await?;
+            let locks = self.store.children("/ledgers/underreplication/locks").await?;
+            self.most.fetch_max(locks.len(), Ordering::Relaxed);
+            Ok(versions)
+        })
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_repairs_a_bounded_number_of_small_ledgers_together() {
+    let mut cluster = Cluster::start(3).await;
+    let mut ledgers = Vec::new();
+    for _ in 0..40 {
+        let ledger = written(&cluster, options(), 2).await;
+        assert_complete(&cluster, ledger).await;
+        ledgers.push(ledger);
+    }
+    cluster.stop(0).await;
+    cluster.start_bookie(3).await;
+    let counter = Arc::new(LockCounter { store: cluster.metadata.clone(), most: AtomicUsize::new(0) });
+    let client = Cluster::client(&(counter.clone() as SharedMetadata)).await;
+    let recovery = AutoRecovery::start(client, Bookies::id(1), without_delays()).await.expect("started");
+    let lost = Bookies::id(0);
+    for ledger in ledgers {
+        until("replaced", async || !names(&cluster, ledger, &lost).await).await;
+        assert_complete(&cluster, ledger).await;
+    }
+    let most = counter.most.load(Ordering::Relaxed);
+    assert!((2..=16).contains(&most), "the worker held {most} locks");
+    recovery.stop().await;
 }
 
 /// Regression test: re-replication fenced a writer that could have continued on two of three bookies. The
