@@ -119,6 +119,8 @@ spec:
             - --auto-compaction-retention=1m
             # The quota is half of the volume below; the rest holds the log and snapshots. At the quota, etcd rejects all writes.
             - --quota-backend-bytes=4294967296
+            # etcd keeps this many requests in memory. Brokers combine their writes into large ones, so the default can take gigabytes.
+            - --snapshot-count=10000
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}

@@ -15,6 +15,8 @@ x-etcd-settings: &etcd-settings
   ETCD_AUTO_COMPACTION_MODE: periodic
   ETCD_AUTO_COMPACTION_RETENTION: 1m
   ETCD_QUOTA_BACKEND_BYTES: "4294967296"
+  # etcd keeps this many requests in memory. Brokers combine their writes into large ones, so the default can take gigabytes.
+  ETCD_SNAPSHOT_COUNT: "10000"
   ETCD_CERT_FILE: /credentials/tls.crt
   ETCD_KEY_FILE: /credentials/tls.key
   ETCD_TRUSTED_CA_FILE: /credentials/ca.crt

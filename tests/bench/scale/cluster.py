@@ -17,7 +17,7 @@ from typing import Any
 from stage import BINARY, Stage, wait_for
 
 # These are the settings of the files in deploy/.
-ETCD_SETTINGS = "--auto-compaction-mode periodic --auto-compaction-retention 1m --quota-backend-bytes 4294967296"
+ETCD_SETTINGS = "--auto-compaction-mode periodic --auto-compaction-retention 1m --quota-backend-bytes 4294967296 --snapshot-count 10000"
 KINDS = ("brokers", "bookies", "etcd")
 LEASE_SECONDS = 3
 START_TIMEOUT_SECONDS = 300

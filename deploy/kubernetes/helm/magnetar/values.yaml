@@ -286,6 +286,8 @@ etcd:
     auto-compaction-retention: 1m
     # The quota is half of the volume; the rest holds the log and snapshots. At the quota, etcd rejects all writes.
     quota-backend-bytes: 4294967296
+    # etcd keeps this many requests in memory. Brokers combine their writes into large ones, so the default can take gigabytes.
+    snapshot-count: 10000
   resources:
     requests: {cpu: 250m, memory: 512Mi}
   antiAffinity: preferred

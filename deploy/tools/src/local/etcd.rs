@@ -57,7 +57,7 @@ pub(super) fn command(program: &Path, member: &Member, data: &Path, credentials:
     }
     command.args(["--name", "local", "--logger", "zap", "--log-outputs", "stderr", "--data-dir"]).arg(data);
     command.args(["--auto-compaction-mode", "periodic", "--auto-compaction-retention", "1m"]);
-    command.args(["--quota-backend-bytes", "4294967296"]);
+    command.args(["--quota-backend-bytes", "4294967296", "--snapshot-count", "10000"]);
     command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
     command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
     command.args(["--initial-cluster", &format!("local={peers}")]);
