@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 
 from client import Client
 from cluster import LEASE_SECONDS, Cluster, request
-from report import Report
+from report import Report, costs, cpu_shares
 from stage import Stage, wait_for
 from topics import Topics
 from views import run_command, time_views
@@ -27,6 +27,10 @@ IDLE_PERIOD_SECONDS = 10
 OWN_TOPICS_MAX = 100
 # The brokers count their loaded topics at this interval.
 LOAD_REPORT_SECONDS = 5
+# A long step prints its costs and the servers' sizes after about this many topics.
+STRETCH_TOPICS = 100_000
+CONCURRENT_REQUESTS = 8
+CONCURRENT_DELETIONS = 4
 UNLOAD_TIMEOUT_SECONDS = 120
 DELETION_TIMEOUT_SECONDS = 600
 BACKUP_TIMEOUT_SECONDS = 3 * 3600
@@ -59,7 +63,15 @@ class Run:
     def in_waves(self, topics: Sequence[int], visit: Callable[[Sequence[int]], None]) -> None:
         """Visits `--active` topics at a time. The brokers unload one wave while the client visits the next."""
         active = self.options.active
+        stretch_start = 0
+        before = self.report.read()
         for start in range(0, len(topics), active):
+            if start >= stretch_start + STRETCH_TOPICS:
+                after = self.report.read()
+                self.report.print(f"  for each of the topics from {stretch_start:,} to {start:,}: {costs(before, after, start - stretch_start)}")
+                self.report.print_sizes(self.created or start)
+                stretch_start = start
+                before = after
             if start:
                 with self.report.guard("wait for the unloading of an earlier wave"):
                     self.wait_for_unloading(active)
@@ -75,7 +87,7 @@ class Run:
             request("PUT", f"{admin}/tenants/{self.topics.tenant(number)}", {"allowedClusters": ["standalone"]})
             request("PUT", f"{admin}/namespaces/{self.topics.namespace(number)}")
 
-        with self.report.step(f"create {self.topics.tenants:,} tenants"), concurrent.futures.ThreadPoolExecutor(8) as pool:
+        with self.report.step(f"create {self.topics.tenants:,} tenants"), concurrent.futures.ThreadPoolExecutor(CONCURRENT_REQUESTS) as pool:
             list(pool.map(create, range(self.topics.tenants)))
         self.report.print_sizes(0)
 
@@ -91,10 +103,10 @@ class Run:
             self.wait_for_unloading(0)
         with self.report.step("do nothing", self.created):
             for _ in range(IDLE_PERIODS):
-                before = sum(self.cluster.cpu_seconds().values())
+                before = self.report.read()
                 time.sleep(IDLE_PERIOD_SECONDS)
-                share = (sum(self.cluster.cpu_seconds().values()) - before) / IDLE_PERIOD_SECONDS
-                self.report.print(f"  {share:.1%} of a core for {IDLE_PERIOD_SECONDS} s, then {self.cluster.loaded_topics():,} loaded topics")
+                shares = cpu_shares(before, self.report.read())
+                self.report.print(f"  in {IDLE_PERIOD_SECONDS} s: {shares}; then {self.cluster.loaded_topics():,} loaded topics")
         self.report.print_sizes(self.created)
 
     def use_views(self) -> None:
@@ -161,14 +173,16 @@ class Run:
             # A deletion removes this record last. The REST API may hide a namespace before that.
             return "kvs" in self.cluster.read_key(f"/admin/policies/{namespace}")
 
+        def delete(namespace: str) -> float:
+            began = time.monotonic()
+            request("DELETE", f"{self.cluster.admin_url()}/admin/v2/namespaces/{namespace}?force=true", timeout=DELETION_TIMEOUT_SECONDS)
+            self.report.show_progress()
+            return time.monotonic() - began
+
         assert all(map(exists, namespaces)), "etcd lacks the record of a namespace"
-        with self.report.step(f"delete {len(namespaces):,} namespaces, until they are gone", count) as step:
-            slowest = 0.0
-            for namespace in namespaces:
-                began = time.monotonic()
-                request("DELETE", f"{self.cluster.admin_url()}/admin/v2/namespaces/{namespace}?force=true", timeout=DELETION_TIMEOUT_SECONDS)
-                slowest = max(slowest, time.monotonic() - began)
-                self.report.show_progress()
+        with self.report.step(f"delete {len(namespaces):,} namespaces, {CONCURRENT_DELETIONS} at a time, until they are gone", count) as step:
+            with concurrent.futures.ThreadPoolExecutor(CONCURRENT_DELETIONS) as pool:
+                slowest = max(pool.map(delete, namespaces))
             self.report.print(f"  the slowest request returned after {slowest:.2f} s")
             while namespaces:
                 if not exists(namespaces[-1]):

@@ -14,12 +14,37 @@ PROGRESS_SECONDS = 15
 
 
 @dataclasses.dataclass
+class Reading:
+    """The counters of the cluster at one moment."""
+
+    time: float
+    cpu_seconds: dict[str, float]
+    etcd_requests: float
+
+
+@dataclasses.dataclass
 class Step:
     title: str
     # The number of topics that the step works on.
     topics: int
     began: float
     tally: Tally = dataclasses.field(default_factory=Tally)
+
+
+def cpu_used(before: Reading, after: Reading) -> dict[str, float]:
+    return {kind: total - before.cpu_seconds[kind] for kind, total in after.cpu_seconds.items()}
+
+
+def cpu_shares(before: Reading, after: Reading) -> str:
+    elapsed = after.time - before.time
+    return ", ".join(f"{kind} {used:.2f} s ({used / elapsed:.1%} of a core)" for kind, used in cpu_used(before, after).items())
+
+
+def costs(before: Reading, after: Reading, topics: int) -> str:
+    """Describes the cost of each of the topics that were visited between two readings."""
+    cpu = ", ".join(f"{kind} {used / topics * 1e6:,.1f} µs" for kind, used in cpu_used(before, after).items())
+    requests = (after.etcd_requests - before.etcd_requests) / topics
+    return f"wall time {(after.time - before.time) / topics * 1e6:,.1f} µs, {cpu}, {requests:.2f} etcd requests"
 
 
 class Report:
@@ -48,25 +73,28 @@ class Report:
     def step(self, title: str, topics: int = 0) -> Iterator[Step]:
         minutes, seconds = divmod(int(time.monotonic() - self.began), 60)
         self.print(f"\n[{minutes}:{seconds:02}] {title}")
-        requests_before = self.etcd_requests()
-        cpu_before = self.cluster.cpu_seconds()
-        step = self.current = Step(title, topics, time.monotonic())
+        before = self.read()
+        step = self.current = Step(title, topics, before.time)
         self.last_progress = step.began
         finished_topics = 0
-        with self.guard(title):
-            yield step
-            finished_topics = topics
-        elapsed = time.monotonic() - step.began
-        cpu = {kind: total - cpu_before[kind] for kind, total in self.cluster.cpu_seconds().items()}
-        self.print(f"  wall time: {elapsed:.2f} s")
-        self.print("  CPU time: " + ", ".join(f"{kind} {used:.2f} s ({used / elapsed:.1%} of a core)" for kind, used in cpu.items()))
-        if count := step.tally.done or finished_topics:
-            costs = ", ".join(f"{kind} {used / count * 1e6:,.1f} µs" for kind, used in cpu.items())
-            requests = (self.etcd_requests() - requests_before) / count
-            self.print(f"  for each of {count:,} topics: wall time {elapsed / count * 1e6:,.1f} µs, {costs}, {requests:.2f} etcd requests")
-        self.print_tally(step)
+        try:
+            with self.guard(title):
+                yield step
+                finished_topics = topics
+        finally:
+            # An interrupted run also prints the figures of its last step.
+            after = self.read()
+            self.print(f"  wall time: {after.time - before.time:.2f} s")
+            self.print(f"  CPU time: {cpu_shares(before, after)}")
+            if count := step.tally.done or finished_topics:
+                self.print(f"  for each of {count:,} topics: {costs(before, after, count)}")
+            self.print_tally(step)
         for server in self.cluster.reap_crashed():
             self.fail(title, f"{server} has crashed")
+
+    def read(self) -> Reading:
+        requests = self.etcd_requests()
+        return Reading(time.monotonic(), self.cluster.cpu_seconds(), requests)
 
     def etcd_requests(self) -> float:
         try:
