@@ -8,6 +8,7 @@ use super::loss::LOST_ENTRIES;
 use super::queue::{LockHolder, Queue};
 use crate::client::{Client, quorum_of};
 use crate::error::LedgerError;
+use crate::info::EntryLister;
 use crate::placement::Spread;
 use crate::protocol::quorum::{Quorum, Slots};
 use futures::{StreamExt, stream};
@@ -215,6 +216,7 @@ pub async fn take(client: &Client, select: Select<'_>) -> Result<Census, Metadat
         suspicions: Suspicions::read(client).await?,
         locks: queue.locks().await?,
         spread: Spread::of(client),
+        lister: EntryLister::default(),
     };
     let mut census = Census { is_paused: queue.is_disabled().await?, ..Census::default() };
     let mut scan = LedgerScan::new(client.metadata_store().clone(), client.env().clock.clone());
@@ -249,6 +251,7 @@ struct Counter<'a> {
     suspicions: Suspicions,
     locks: BTreeMap<LedgerId, LockHolder>,
     spread: Spread<'a>,
+    lister: EntryLister,
 }
 
 impl Counter<'_> {
@@ -298,7 +301,7 @@ impl Counter<'_> {
         record: &LedgerMetadata,
         row: &mut LedgerReplicas,
     ) -> Result<u64, LedgerError> {
-        let inventory = Inventory::take(self.client, ledger, record).await?;
+        let inventory = Inventory::take(self.client, &self.lister, ledger, record).await?;
         let quorum = inventory.quorum;
         let mut fewest = quorum.write();
         let mut missing_copies = 0;

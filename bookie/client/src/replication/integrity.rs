@@ -12,7 +12,7 @@ use super::queue::Queue;
 use super::share::WorkShare;
 use crate::client::{Client, quorum_of};
 use crate::error::LedgerError;
-use crate::info;
+use crate::info::EntryLister;
 use crate::last_segment::LastSegment;
 use magnetar_common::backoff::Backoff;
 use magnetar_common::ledger_scan::{self, LedgerScan};
@@ -88,6 +88,7 @@ impl IntegrityCheck {
         let share = WorkShare::of(&self.me, &self.client.directory().now());
         let mut walk = LedgerScan::new(self.client.metadata_store().clone(), clock.clone())
             .with_pause(share.time_for(ledger_scan::PAGE_SIZE));
+        let lister = EntryLister::default();
         let mut checked = 0_u64;
         let mut lacking = 0_u64;
         let mut untold = 0_u64;
@@ -99,7 +100,7 @@ impl IntegrityCheck {
                 }
                 checked += 1;
                 self.metrics.integrity_ledgers_checked.add(1);
-                match self.inspect(ledger, &record).await {
+                match self.inspect(&lister, ledger, &record).await {
                     Finding::Lacks(first) => to_recheck.push((ledger, first)),
                     Finding::Complete => {}
                     Finding::Unknown => untold += 1,
@@ -119,7 +120,7 @@ impl IntegrityCheck {
                         continue;
                     }
                 };
-                let finding = self.inspect(ledger, &record).await;
+                let finding = self.inspect(&lister, ledger, &record).await;
                 // A later entry may only be in flight, so the next integrity check decides about it.
                 let is_confirmed = matches!(finding, Finding::Lacks(first) if first <= earlier);
                 untold += u64::from(!is_confirmed && finding != Finding::Complete);
@@ -136,7 +137,7 @@ impl IntegrityCheck {
         Ok(untold)
     }
 
-    async fn inspect(&self, ledger: LedgerId, record: &LedgerMetadata) -> Finding {
+    async fn inspect(&self, lister: &EntryLister, ledger: LedgerId, record: &LedgerMetadata) -> Finding {
         let Ok(quorum) = quorum_of(ledger, record) else { return Finding::Unknown };
         let bookies = self.client.directory().now();
         let Some(address) = bookies.info(&self.me).map(|info| info.address()) else {
@@ -149,7 +150,7 @@ impl IntegrityCheck {
         if fragments.iter().any(|fragment| fragment.unsettled) {
             confirmed = self.last_add_confirmed(ledger, record).await;
         }
-        let holdings = match info::entries(self.client.pool().context(), &self.me, &address, ledger).await {
+        let holdings = match lister.entries(self.client.pool().context(), &self.me, &address, ledger).await {
             Ok(None) => Holdings::default(),
             Ok(Some(list)) => match Holdings::decode(list) {
                 Ok(holdings) => holdings,

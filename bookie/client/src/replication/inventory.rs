@@ -5,7 +5,7 @@ use super::holdings::Holdings;
 use super::repair::is_transient;
 use crate::client::{Client, quorum_of};
 use crate::error::LedgerError;
-use crate::info;
+use crate::info::EntryLister;
 use crate::last_segment::LastSegment;
 use crate::protocol::fencing::Answer;
 use crate::protocol::quorum::{Quorum, Slots};
@@ -53,6 +53,7 @@ impl Inventory {
     /// Lists the ledger's entries on each of its registered bookies. Fails if one of them is unreachable.
     pub(super) async fn take(
         client: &Client,
+        lister: &EntryLister,
         ledger: LedgerId,
         record: &LedgerMetadata,
     ) -> Result<Self, LedgerError> {
@@ -62,7 +63,7 @@ impl Inventory {
         for bookie in members {
             let Some(address) = bookies.info(bookie).map(|info| info.address()) else { continue };
             lists.push(async move {
-                let holdings = match info::entries(client.pool().context(), bookie, &address, ledger).await {
+                let holdings = match lister.entries(client.pool().context(), bookie, &address, ledger).await {
                     Err(error) if is_transient(&error) => return Err(not_responding(ledger, bookie)),
                     Ok(Some(list)) => Holdings::decode(list).unwrap_or_default(),
                     Ok(None) | Err(_) => Holdings::default(),

@@ -12,6 +12,7 @@ use super::queue::Queue;
 use super::{Settings, drain};
 use crate::client::{Client, quorum_of};
 use crate::error::LedgerError;
+use crate::info::EntryLister;
 use crate::metadata;
 use crate::placement::{self, Constraints};
 use crate::protocol::record;
@@ -123,7 +124,7 @@ async fn check_survivors(
 }
 
 async fn examine(client: &Client, ledger: LedgerId, record: LedgerMetadata) -> Result<Loss, LedgerError> {
-    let inventory = Inventory::take(client, ledger, &record).await?;
+    let inventory = Inventory::take(client, &EntryLister::default(), ledger, &record).await?;
     let is_readable = |entry: u64| is_readable(client, ledger, &record, &inventory, EntryId(entry));
     let mut entries: Vec<Range<u64>> = Vec::new();
     let mut unknown_from = None;

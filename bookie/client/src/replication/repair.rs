@@ -11,7 +11,7 @@ use super::metrics::Metrics;
 use super::plan::{BookieStatus, Fragment, plan, replaced};
 use crate::client::{Client, quorum_of};
 use crate::error::LedgerError;
-use crate::info::{self, InfoError};
+use crate::info::{EntryLister, InfoError};
 use crate::last_segment::LastSegment;
 use crate::metadata;
 use crate::placement::{self, Constraints, PlacementError};
@@ -70,6 +70,7 @@ pub(crate) struct Repair<'a> {
     pub(crate) limiter: &'a Mutex<RateLimiter>,
     /// Whether each bookie supports the request that lists its entries.
     pub(crate) lists: &'a Mutex<BTreeMap<BookieId, Support>>,
+    pub(crate) lister: &'a EntryLister,
     pub(crate) ledger: LedgerId,
     /// The bookies that the ledger's under-replication mark lists as possibly missing replicas.
     pub(crate) suspects: &'a BTreeSet<String>,
@@ -372,7 +373,8 @@ impl Repair<'_> {
         if !support(&|_| ()).may_ask(now()) {
             return Ok(None);
         }
-        let reason = match info::entries(self.client.pool().context(), bookie, &address, self.ledger).await {
+        let context = self.client.pool().context();
+        let reason = match self.lister.entries(context, bookie, &address, self.ledger).await {
             Ok(None) => return Ok(Some(Holdings::default())),
             Ok(Some(list)) => match Holdings::decode(list) {
                 Ok(holdings) => {

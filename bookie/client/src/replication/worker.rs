@@ -12,6 +12,7 @@ use super::repair::{Repair, RepairError, RepairOutcome};
 use super::session::Session;
 use super::share::WorkShare;
 use crate::client::Client;
+use crate::info::EntryLister;
 use crate::metadata;
 use crate::protocol::support::Support;
 use futures::future::join_all;
@@ -66,6 +67,7 @@ pub(crate) struct Worker {
     /// The locks that this worker may hold. After a metadata error they would otherwise stay for the life of the lease.
     held_locks: Mutex<BTreeMap<LedgerId, LeaseId>>,
     lists: Mutex<BTreeMap<BookieId, Support>>,
+    lister: EntryLister,
 }
 
 impl Worker {
@@ -91,6 +93,7 @@ impl Worker {
             failed_versions: Mutex::default(),
             held_locks: Mutex::default(),
             lists: Mutex::default(),
+            lister: EntryLister::default(),
         }
     }
 
@@ -163,6 +166,10 @@ impl Worker {
     /// delay and returns `None`.
     async fn scan(&mut self, share: WorkShare) -> Option<ScanOutcome> {
         let outcome = self.repair_due_ledgers(share).await;
+        if !matches!(outcome, Ok(ScanOutcome::Completed { repaired: 1.., .. })) {
+            // A worker that has nothing to repair closes its connections.
+            self.lister = EntryLister::default();
+        }
         if let Err(error) = &outcome {
             tracing::warn!(%error, "could not process the under-replicated ledgers; retrying");
             self.clock_sleep(RETRY_DELAY).await;
@@ -338,6 +345,7 @@ impl Worker {
                 metrics: &self.metrics,
                 limiter: &self.limiter,
                 lists: &self.lists,
+                lister: &self.lister,
                 ledger,
                 suspects: &mark.replicas,
                 draining: &draining,

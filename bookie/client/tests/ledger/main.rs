@@ -10,6 +10,7 @@ mod metered;
 mod pools;
 mod proxy;
 mod reading;
+mod repair_connections;
 mod replication;
 mod restore_mode;
 mod reused_ids;
