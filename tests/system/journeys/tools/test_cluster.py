@@ -215,6 +215,19 @@ class Cluster(unittest.TestCase):
         # The bookies share this machine's disk, which can raise its alert at any time.
         wait_for(lambda: all(alert["what"].endswith("% full") for alert in overview()["alerts"]), overview)
 
+    def test_the_overview_warns_while_the_transactions_are_unknown(self) -> None:
+        def unknown() -> list[bool]:
+            alerts = json.loads(self.on.text("/admin/v2/broker-stats/overview"))["alerts"]
+            return [alert["isFailure"] for alert in alerts if alert["what"] == "It is unknown whether a transaction holds up readers"]
+
+        key = "/admin/partitioned-topics/pulsar/system/persistent/transaction_coordinator_assign"
+        self.assertEqual(unknown(), [])
+        self.on.put_in_etcd(key, b"{")
+        wait_for(lambda: self.on.attempt("admin transactions list").returncode != 0)
+        self.assertEqual(unknown(), [False])
+        self.on.put_in_etcd(key, b'{"partitions":16}')
+        wait_for(lambda: not unknown())
+
     def test_a_namespace_with_a_damaged_record_is_deleted_only_by_force(self):
         on = self.on
         on.admin("namespaces create public/bad")
