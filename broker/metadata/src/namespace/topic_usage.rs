@@ -23,7 +23,8 @@ use super::error::StoreError;
 const RECORD_BYTES: u64 = 512;
 /// The parent keys of the counted records. The tenant's name follows each.
 const COUNTED: [&str; 3] = [layout::MANAGED_LEDGERS, layout::PARTITIONED_TOPICS, layout::SCALABLE_TOPICS];
-/// The records are counted again after this many new ones plus a fraction of all. Each broker can exceed the quota by as much.
+/// The records are counted again after this many new ones plus a fraction of the quota, or of all records if those are more.
+/// Each broker can exceed the quota by as much.
 const RECOUNT_RECORDS_MIN: u64 = 16;
 const RECOUNT_DIVISOR: u64 = 64;
 /// A tenant at its quota may have deleted topics. It is counted again after this time, plus a time for each record.
@@ -41,8 +42,10 @@ pub(super) struct TopicUsage {
 #[derive(Default)]
 struct Estimate {
     records: u64,
-    /// The number of records at which they are counted again. It is 0 before the first count.
-    recount_at_records: u64,
+    /// The number of records that this broker has admitted since it last counted.
+    admitted: u64,
+    /// A further limit on `admitted`. It is 0 before the first count, and low after a failed one.
+    admitted_max: u64,
     /// The time from which a refusal needs a new count.
     refusal_expires_at: Duration,
 }
@@ -67,7 +70,7 @@ impl TopicUsage {
         let more = u64::from(records);
         let is_refusal_outdated = self.clock.now() >= estimate.refusal_expires_at
             && self.check(tenant, growth, estimate.records + more).is_err();
-        if estimate.records >= estimate.recount_at_records || is_refusal_outdated {
+        if self.is_count_due(tenant, &estimate) || is_refusal_outdated {
             let counted = count(metadata, tenant).await;
             // A failed count is not repeated at once, or each waiting caller would wait for a timeout of its own.
             let known = counted.as_ref().map_or(estimate.records, |known| *known);
@@ -75,14 +78,22 @@ impl TopicUsage {
                 REFUSED_INTERVAL_MIN + Duration::from_micros(known * REFUSED_INTERVAL_MICROS_PER_RECORD);
             *estimate = Estimate {
                 records: known,
-                recount_at_records: known + RECOUNT_RECORDS_MIN + known / RECOUNT_DIVISOR,
+                admitted: 0,
+                admitted_max: if counted.is_ok() { u64::MAX } else { RECOUNT_RECORDS_MIN },
                 refusal_expires_at: self.clock.now() + interval,
             };
             counted?;
         }
         self.check(tenant, growth, estimate.records + more)?;
         estimate.records += 1;
+        estimate.admitted += 1;
         Ok(())
+    }
+
+    fn is_count_due(&self, tenant: &str, estimate: &Estimate) -> bool {
+        let quota_records = self.accounts.of_tenant(tenant).count_max(Limit::MetadataBytes) / RECORD_BYTES;
+        let step = RECOUNT_RECORDS_MIN + quota_records.max(estimate.records) / RECOUNT_DIVISOR;
+        estimate.admitted >= step.min(estimate.admitted_max)
     }
 
     fn estimate_of(&self, tenant: &str) -> Arc<AsyncMutex<Estimate>> {

@@ -272,8 +272,13 @@ impl Account {
         self.check_total(limit, self.counted(limit).saturating_add(number))
     }
 
+    /// Returns the number of objects that the limit allows in all.
+    pub fn count_max(&self, limit: Limit) -> u64 {
+        self.0.root.limits.read().of(self.owner(), limit)
+    }
+
     fn check_total(&self, limit: Limit, total: u64) -> Result<(), Refused> {
-        let max = self.0.root.limits.read().of(self.owner(), limit);
+        let max = self.count_max(limit);
         if total > max {
             return Err(Refused::Limit { owner: self.owner().clone(), limit, max });
         }

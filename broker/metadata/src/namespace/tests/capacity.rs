@@ -62,6 +62,25 @@ async fn the_topics_of_a_tenant_over_its_quota_get_subscriptions_up_to_twice_the
 }
 
 #[tokio::test]
+async fn a_tenant_is_counted_again_only_after_a_share_of_its_quota() {
+    const QUOTA_RECORDS: u64 = 6_400;
+    let (metadata, store) = new_cluster().await;
+    let accounts = Accounts::new(1 << 30);
+    accounts.change_limits(|limits| limits.set_default(Limit::MetadataBytes, QUOTA_RECORDS * 512));
+    let store = store.with_metadata_quotas(accounts, ManualClock::new());
+    store.check_topic_limit_for(&topic("new"), 1).await.expect("the tenant has no topic");
+    // Only a new count shows that other brokers have used up the quota.
+    for number in 0..QUOTA_RECORDS {
+        write_topic(&metadata, &format!("other-{number}")).await;
+    }
+    let mut admitted = 1;
+    while store.check_topic_limit_for(&topic("new"), 1).await.is_ok() {
+        admitted += 1;
+    }
+    assert_eq!(admitted, 16 + QUOTA_RECORDS / 64);
+}
+
+#[tokio::test]
 async fn a_filling_store_refuses_new_topics_first_and_an_unknown_size_refuses_nothing() {
     let (_, store) = new_cluster().await;
     let using = |used_bytes| SpaceState::Known(Space { used_bytes, quota_bytes: 100 });
