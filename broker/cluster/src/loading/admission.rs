@@ -4,6 +4,7 @@
 //! is therefore never created in a namespace, or as a partition of a topic, whose deletion began after the
 //! decision.
 
+use futures::future::join3;
 use magnetar_broker_log::managed_ledger::Conditions;
 use magnetar_broker_metadata::namespace::is_of_rocketmq_group;
 use magnetar_broker_metadata::namespace::{
@@ -91,18 +92,26 @@ impl TopicRegistry {
     }
 
     pub(super) async fn admit(&self, topic: &TopicName, intent: Intent) -> Result<Conditions, LoadError> {
-        let (policies, namespace_unchanged) = self.policies(topic).await?;
+        let to_create = if topic.form() == Form::Regular && intent != Intent::Control {
+            self.admit_regular(topic, intent).await?
+        } else {
+            self.admit_scalable(topic, intent).await?
+        };
+        Ok(Conditions { to_create, ..existing(topic) })
+    }
+
+    /// Works like [`Self::admit_regular`] for a name that belongs to a scalable topic.
+    async fn admit_scalable(&self, topic: &TopicName, intent: Intent) -> Result<Option<Vec<Op>>, LoadError> {
+        let (_, namespace_unchanged) = self.policies(topic).await?;
         let to_create = match (intent, topic.form()) {
             (Intent::Control, _) => Some(Vec::new()),
             (Intent::Use | Intent::UseOrCreate, Form::Segment) => self.admit_segment(topic).await?,
-            (_, Form::Regular) => self.admit_regular(topic, intent, &policies).await?,
-            (_, Form::Scalable | Form::Segment) => {
+            _ => {
                 self.store.check_regular(topic).await?;
                 None
             }
         };
-        let to_create = to_create.map(|checks| [checks, vec![namespace_unchanged]].concat());
-        Ok(Conditions { to_create, ..existing(topic) })
+        Ok(to_create.map(|checks| [checks, vec![namespace_unchanged]].concat()))
     }
 
     /// Returns the checks under which the topic may be created, or `None` if it may only be opened.
@@ -110,13 +119,20 @@ impl TopicRegistry {
         &self,
         topic: &TopicName,
         intent: Intent,
-        policies: &Policies,
     ) -> Result<Option<Vec<Op>>, LoadError> {
         let whole = topic.without_partition();
         let key = layout::partitioned_topic(&whole);
-        let found = self.store.records.read::<PartitionedTopicMetadata>(&key).await?;
+        let (namespace, found, exists) = join3(
+            self.policies(topic),
+            self.store.records.read::<PartitionedTopicMetadata>(&key),
+            self.store.topic_exists(topic),
+        )
+        .await;
+        let (policies, namespace_unchanged) = namespace?;
+        let found = found?;
+        let exists = exists?;
         let expect = found.as_ref().map_or(Expect::Missing, |(_, version)| Expect::Version(*version));
-        let mut checks = vec![Op::Check { key, expect }];
+        let mut checks = vec![Op::Check { key, expect }, namespace_unchanged];
         let record = found.map(|(record, _)| record);
         if record.as_ref().map_or(intent == Intent::AddPartition, |record| record.deleted) {
             return Err(LoadError::NotFound(topic.clone()));
@@ -126,12 +142,12 @@ impl TopicRegistry {
         let is_counted = topic.partition().zip(partitions).is_some_and(|(number, count)| number < count);
 
         if intent.is_creation() {
-            if is_partitioned || self.store.topic_exists(topic).await? {
+            if is_partitioned || exists {
                 return Err(StoreError::Exists(format!("topic {topic}")).into());
             }
         } else if is_counted {
             // A partition is created by its first use.
-            if !self.store.topic_exists(topic).await? {
+            if !exists {
                 self.check_memory_for(topic)?;
                 self.store.check_addition_to(topic).await?;
             }
@@ -140,11 +156,11 @@ impl TopicRegistry {
             return Err(LoadError::Partitioned(whole));
         } else if let Some(partitions) = partitions {
             // A partition that is being added gets its subscriptions before the record counts it.
-            if intent == Intent::Use && self.store.topic_exists(topic).await? {
+            if intent == Intent::Use && exists {
                 return Ok(None);
             }
             return Err(LoadError::NoSuchPartition { topic: whole, partitions });
-        } else if self.store.topic_exists(topic).await? {
+        } else if exists {
             return Ok(None);
         }
 
@@ -152,7 +168,7 @@ impl TopicRegistry {
         // Partitions are never auto-created. Clients of a deleted partitioned topic still ask for them, and
         // recreated partitions would accept messages that no consumer of the topic reads.
         let is_auto_created =
-            intent == Intent::UseOrCreate && topic.partition().is_none() && self.may_create(policies);
+            intent == Intent::UseOrCreate && topic.partition().is_none() && self.may_create(&policies);
         if !intent.is_creation() && !is_auto_created {
             return Err(LoadError::NotFound(topic.clone()));
         }
@@ -163,7 +179,7 @@ impl TopicRegistry {
             if is_counted {
                 self.store.check_addition_to(topic).await?;
             } else {
-                self.store.check_topic_limit_for(topic, 1).await?;
+                self.store.check_topic_limit_under(&policies, topic, 1).await?;
             }
         }
         Ok(Some(checks))
@@ -200,16 +216,12 @@ impl TopicRegistry {
     /// Returns the effective policies of the topic's namespace, and a transaction check that its record is
     /// unchanged.
     async fn policies(&self, topic: &TopicName) -> Result<(Policies, Op), LoadError> {
-        let key = layout::namespace(topic.namespace());
-        let found =
-            self.store.records.read::<Policies>(&key).await?.filter(|(policies, _)| !policies.deleted);
-        let (mut policies, version) =
-            found.ok_or_else(|| LoadError::UnknownNamespace(topic.namespace().clone()))?;
-        self.store
-            .broker_settings()
-            .await?
-            .complete(&mut policies, self.store.own_cluster().unwrap_or_default());
-        Ok((policies, Op::Check { key, expect: Expect::Version(version) }))
+        let namespace = topic.namespace();
+        let found = self.store.versioned_policies_in_force(namespace).await?;
+        let (policies, version) = found
+            .filter(|(policies, _)| !policies.deleted)
+            .ok_or_else(|| LoadError::UnknownNamespace(namespace.clone()))?;
+        Ok((policies, Op::Check { key: layout::namespace(namespace), expect: Expect::Version(version) }))
     }
 
     /// Returns whether the namespace lets a client create this topic by using it.

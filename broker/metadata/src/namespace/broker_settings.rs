@@ -9,6 +9,7 @@ use futures::future::try_join;
 use magnetar_broker_topic::dispatch::Limits;
 use magnetar_broker_topic::policies::limits;
 use magnetar_common::layout;
+use magnetar_common::metadata::Version;
 use magnetar_common::topic_name::NamespaceName;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
@@ -354,14 +355,24 @@ impl NamespaceStore {
     /// Returns the namespace's effective policies: its own, with unset ones filled from the broker settings.
     #[magnetar_common::boxed]
     pub async fn policies_in_force(&self, name: &NamespaceName) -> Result<Option<Policies>, StoreError> {
-        let Some(mut policies) = self.namespace(name).await? else { return Ok(None) };
+        Ok(self.versioned_policies_in_force(name).await?.map(|(policies, _)| policies))
+    }
+
+    /// Works like [`Self::policies_in_force`], and also returns the version of the namespace's record.
+    #[magnetar_common::boxed]
+    pub async fn versioned_policies_in_force(
+        &self,
+        name: &NamespaceName,
+    ) -> Result<Option<(Policies, Version)>, StoreError> {
+        let found = self.records.read::<Policies>(&layout::namespace(name)).await?;
+        let Some((mut policies, version)) = found else { return Ok(None) };
         let mut settings = self.broker_settings().await?;
         if name.tenant() == SYSTEM_TENANT {
             settings = Arc::new(settings.without_limits());
         }
         let cluster = self.own_cluster().unwrap_or_default();
         settings.complete(&mut policies, cluster);
-        Ok(Some(policies))
+        Ok(Some((policies, version)))
     }
 }
 

@@ -17,6 +17,7 @@ use super::SCHEMAS;
 use super::capacity::Growth;
 use super::error::StoreError;
 use super::internal_topics::is_internal;
+use super::policies::Policies;
 use super::store::NamespaceStore;
 use super::topic_list;
 use super::topic_policies::TOPIC_POLICIES;
@@ -27,7 +28,8 @@ impl NamespaceStore {
     /// quota or the space in etcd.
     #[magnetar_common::boxed]
     pub async fn check_room(&self, namespace: &NamespaceName, more: u32) -> Result<(), StoreError> {
-        self.check_topic_count(namespace, None, more).await?;
+        let policies = self.policies_in_force(namespace).await?.unwrap_or_default();
+        self.check_topic_count(namespace, &policies, None, more).await?;
         self.check_capacity(namespace.tenant(), Growth::New, more).await
     }
 
@@ -37,18 +39,34 @@ impl NamespaceStore {
         if is_internal(topic) {
             return Ok(());
         }
-        self.check_topic_count(topic.namespace(), Some(topic), more).await?;
+        let policies = self.policies_in_force(topic.namespace()).await?.unwrap_or_default();
+        self.check_topic_limit_under(&policies, topic, more).await
+    }
+
+    /// Works like [`Self::check_topic_limit_for`], for a caller that has read the namespace's policies in force.
+    #[magnetar_common::boxed]
+    pub async fn check_topic_limit_under(
+        &self,
+        policies: &Policies,
+        topic: &TopicName,
+        more: u32,
+    ) -> Result<(), StoreError> {
+        if is_internal(topic) {
+            return Ok(());
+        }
+        self.check_topic_count(topic.namespace(), policies, Some(topic), more).await?;
         self.check_capacity(topic.namespace().tenant(), Growth::New, more).await
     }
 
     /// Checks the namespace's topic limit before the first schema or policy is stored under a name that has
     /// no persistent topic.
     pub(crate) async fn check_topic_limit_for_name(&self, topic: &TopicName) -> Result<(), StoreError> {
-        let (_, ceiling) = self.topic_limits(topic.namespace()).await?;
+        let policies = self.policies_in_force(topic.namespace()).await?.unwrap_or_default();
+        let (_, ceiling) = self.topic_limits(topic.namespace(), &policies).await?;
         if ceiling.is_none() || self.has_persistent_topic(topic).await? {
             return Ok(());
         }
-        self.check_topic_limit_for(topic, 1).await
+        self.check_topic_limit_under(&policies, topic, 1).await
     }
 
     /// Returns whether a plain, partitioned or scalable topic uses the schemas of this name.
@@ -67,8 +85,8 @@ impl NamespaceStore {
     async fn topic_limits(
         &self,
         namespace: &NamespaceName,
+        policies: &Policies,
     ) -> Result<(Option<u64>, Option<u64>), StoreError> {
-        let policies = self.policies_in_force(namespace).await?.unwrap_or_default();
         let own =
             policies.others.get("max_topics_per_namespace").and_then(Value::as_u64).filter(|max| *max > 0);
         let ceilings = self.ceilings(namespace.tenant(), policies.others.get(RESOURCE_GROUP)).await?;
@@ -78,10 +96,11 @@ impl NamespaceStore {
     async fn check_topic_count(
         &self,
         namespace: &NamespaceName,
+        policies: &Policies,
         created: Option<&TopicName>,
         more: u32,
     ) -> Result<(), StoreError> {
-        let (own, ceiling) = self.topic_limits(namespace).await?;
+        let (own, ceiling) = self.topic_limits(namespace, policies).await?;
         let Some(max) = own.into_iter().chain(ceiling).min() else { return Ok(()) };
         let topics = self.topics(namespace).await?;
         let segments = |Record { layout, .. }: &Record| {
