@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use futures::future::{OptionFuture, join, join4};
-use magnetar_broker_log::cursor::{CursorStore, TakenOver};
+use magnetar_broker_log::cursor::{CursorStore, StoredCursor, TakenOver};
 use magnetar_broker_log::managed_ledger::{Conditions, ManagedLedger, MlConfig, MlEnv, SharedSetting};
 use magnetar_broker_log::offload::Tier;
 use magnetar_common::Environment;
@@ -177,7 +177,10 @@ pub async fn open_if(
         }
         let unopened = |error| not_ready("open the managed ledger", &error);
         let mut found = found.map_err(unopened)?;
-        if !cursors.is_empty() {
+        // No cursor is touched before the conditions are known to hold. Cursors with ledgers are recovered together with
+        // the log, and need a check of their own. Others follow the log's takeover, which includes the check.
+        let recovers_cursors = cursors.iter().any(StoredCursor::has_ledger);
+        if recovers_cursors {
             let holds = found.check(&conditions, &env.managed_ledgers.metadata).await;
             if !holds.map_err(|error| not_ready("check that this broker may load the topic", &error))? {
                 return Err(TopicError::NotFound);
@@ -192,12 +195,18 @@ pub async fn open_if(
         let taking = take_over_cursors(&env.managed_ledgers, &config, &ml_name, cursors, &conditions);
         let opening =
             ManagedLedger::open_if(env.managed_ledgers.clone(), &ml_name, config.clone(), found, &conditions);
-        let (ml, cursors) = join(opening, taking).await;
-        let mut ml = ml.map_err(unopened)?.ok_or(TopicError::NotFound)?;
+        let opening = async { opening.await.map_err(unopened)?.ok_or(TopicError::NotFound) };
+        let (mut ml, cursors) = if recovers_cursors {
+            let (ml, cursors) = join(opening, taking).await;
+            (ml?, cursors?)
+        } else {
+            let ml = opening.await?;
+            (ml, taking.await?)
+        };
         if let Some(tier) = &env.tier {
             ml.set_tier(Arc::clone(tier));
         }
-        (Log::Stored(Box::new(ml)), policies, cursors?)
+        (Log::Stored(Box::new(ml)), policies, cursors)
     };
     start(env, name, purpose, log, policies, record, cursors).await
 }

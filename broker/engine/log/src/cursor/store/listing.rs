@@ -38,6 +38,11 @@ impl StoredCursor {
         Head::decode(&self.head.bytes).map(|head| head.properties).unwrap_or_default()
     }
 
+    /// Returns whether the cursor's state is in a ledger, which a takeover must recover.
+    pub fn has_ledger(&self) -> bool {
+        Head::decode(&self.head.bytes).is_ok_and(|head| head.ledger.is_some())
+    }
+
     /// Returns the cursor's own ledgers, or `None` if its record is corrupt.
     pub(crate) fn ledgers(&self) -> Option<Vec<LedgerId>> {
         let head = Head::decode(&self.head.bytes).ok()?;
