@@ -11,7 +11,8 @@ use magnetar_common::shutdown::Signal;
 use magnetar_common::topic_name::TopicName;
 
 use super::Purpose;
-use super::registry::{Slot, TopicRegistry};
+use super::registry::TopicRegistry;
+use super::slots::Slot;
 
 /// A guard for the exclusive right to delete a topic in this process. No load of the topic starts until it is
 /// dropped.

@@ -9,6 +9,7 @@ mod deleting;
 mod loader;
 mod policy_watch;
 mod registry;
+mod slots;
 #[cfg(test)]
 mod tests;
 

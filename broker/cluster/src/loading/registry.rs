@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::{BoxFuture, Shared, join_all};
+use futures::future::{BoxFuture, join_all};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use magnetar_broker_log::managed_ledger::Conditions;
 use magnetar_broker_metadata::namespace::{LoadError, NamespaceStore, StoreError, Target};
@@ -20,6 +20,7 @@ use tokio::sync::Semaphore;
 use super::admission::{Intent, existing};
 use super::contract::{LoadTopic, PrepareTopic, Purpose};
 use super::policy_watch::ChangedNamespaces;
+use super::slots::{Loading, Slot, TopicSlots};
 use crate::lookup::Ownership;
 
 /// Maximum number of attempts to load a topic while the records that it depends on keep changing.
@@ -59,7 +60,7 @@ pub struct TopicRegistry {
 pub(super) struct Slots {
     /// Whether the registry is shutting down and rejects new loads.
     closed: bool,
-    pub(super) topics: HashMap<TopicName, Slot>,
+    pub(super) topics: TopicSlots,
     /// The loaded segments of scalable topics. Closed segments stay in the list until the next call of
     /// [`TopicRegistry::busy_segments`].
     segments: Vec<Handle>,
@@ -69,15 +70,6 @@ pub(super) struct Slots {
     /// The topics that are being deleted, including their policies and schemas. Each signal fires when its
     /// deletion ends.
     pub(super) deleted: HashMap<TopicName, Signal>,
-}
-
-type Loading = Shared<BoxFuture<'static, Result<Handle, TopicError>>>;
-
-#[derive(Clone)]
-pub(super) enum Slot {
-    Loading(Loading),
-    /// A loaded topic. Its task may have ended since, for example after a failure.
-    Loaded(Handle),
 }
 
 impl TopicRegistry {
@@ -200,7 +192,7 @@ impl TopicRegistry {
     /// Returns all loaded topics, in no particular order.
     pub fn loaded(&self) -> Vec<Handle> {
         let slots = self.slots();
-        let live = slots.topics.values().filter_map(|slot| match slot {
+        let live = slots.topics.all().filter_map(|(_, slot)| match slot {
             Slot::Loaded(handle) if !handle.is_closed() => Some(handle.clone()),
             _ => None,
         });
@@ -210,7 +202,7 @@ impl TopicRegistry {
     /// Calls `visit` for each loaded topic, without allocating a list. The registry is locked, so loads wait
     /// in the meantime.
     pub fn each_loaded(&self, mut visit: impl FnMut(&TopicName, &Handle)) {
-        for (topic, slot) in &self.slots().topics {
+        for (topic, slot) in self.slots().topics.all() {
             if let Slot::Loaded(handle) = slot {
                 visit(topic, handle);
             }
@@ -239,24 +231,22 @@ impl TopicRegistry {
     pub fn sweep(&self) {
         let Slots { topics, departed, .. } = &mut *self.slots();
         let has_ended = |handle: &Handle| handle.is_closed() && handle.closed().now_or_never().is_some();
-        let ended = topics.extract_if(|_, slot| matches!(slot, Slot::Loaded(handle) if has_ended(handle)));
-        departed.extend(ended.map(|(topic, _)| topic));
+        let ended = topics.all().filter(|(_, slot)| matches!(slot, Slot::Loaded(handle) if has_ended(handle)));
+        let ended = Vec::from_iter(ended.map(|(topic, _)| topic.clone()));
+        for topic in ended {
+            topics.remove(&topic);
+            departed.insert(topic);
+        }
     }
 
     /// Returns the loaded topics of a namespace.
     pub fn loaded_of(&self, namespace: &NamespaceName) -> Vec<TopicName> {
-        let names = self.loaded().into_iter().filter_map(|handle| handle.name().parse::<TopicName>().ok());
-        names.filter(|topic| topic.namespace() == namespace).collect()
+        self.select_of(namespace, |_, slot| matches!(slot, Slot::Loaded(handle) if !handle.is_closed()))
     }
 
     /// Returns the topics of a namespace that are in memory or are being loaded.
     pub fn loaded_or_loading_of(&self, namespace: &NamespaceName) -> Vec<TopicName> {
-        let slots = self.slots();
-        let open = slots
-            .topics
-            .iter()
-            .filter(|(_, slot)| !matches!(slot, Slot::Loaded(handle) if handle.is_closed()));
-        open.map(|(topic, _)| topic).filter(|topic| topic.namespace() == namespace).cloned().collect()
+        self.select_of(namespace, |_, slot| !matches!(slot, Slot::Loaded(handle) if handle.is_closed()))
     }
 
     /// Unloads a topic. Its clients reconnect, which loads it again. Succeeds if the topic is not loaded.
@@ -338,10 +328,17 @@ impl TopicRegistry {
     }
 
     fn of_bundle(&self, namespace: &NamespaceName, range: BundleRange) -> Vec<TopicName> {
+        self.select_of(namespace, |topic, _| range.contains(topic.bundle_hash()))
+    }
+
+    fn select_of(
+        &self,
+        namespace: &NamespaceName,
+        is_wanted: impl Fn(&TopicName, &Slot) -> bool,
+    ) -> Vec<TopicName> {
         let slots = self.slots();
-        let of_bundle =
-            |topic: &&TopicName| topic.namespace() == namespace && range.contains(topic.bundle_hash());
-        slots.topics.keys().filter(of_bundle).cloned().collect()
+        let wanted = slots.topics.of(namespace).filter(|(topic, slot)| is_wanted(topic, slot));
+        wanted.map(|(topic, _)| topic.clone()).collect()
     }
 
     /// Closes all topics concurrently and rejects further loads. Failures are only logged, because a topic
@@ -350,7 +347,7 @@ impl TopicRegistry {
         let topics = {
             let mut slots = self.slots();
             slots.closed = true;
-            std::mem::take(&mut slots.topics)
+            std::mem::take(&mut slots.topics).into_all()
         };
         let close = |(topic, slot): (TopicName, Slot)| async move {
             let handle = match slot {
@@ -474,7 +471,7 @@ impl TopicRegistry {
         // must not wait for it.
         let deletion = slots.deleted.get(topic).cloned();
         let loading = self.start_load(topic.clone(), purpose, conditions, previous, deletion);
-        slots.topics.insert(topic.clone(), Slot::Loading(loading.clone()));
+        slots.topics.insert(topic, Slot::Loading(loading.clone()));
         Ok(loading)
     }
 
@@ -587,7 +584,7 @@ impl TopicRegistry {
         }
         match result {
             Ok(handle) => {
-                slots.topics.insert(topic.clone(), Slot::Loaded(handle.clone()));
+                slots.topics.insert(topic, Slot::Loaded(handle.clone()));
                 slots.segments.extend((topic.form() == Form::Segment).then(|| handle.clone()));
             }
             Err(error) => {

@@ -228,6 +228,24 @@ async fn a_topic_that_ends_by_itself_is_reported_as_departed_once() {
 }
 
 #[tokio::test]
+async fn a_namespace_lists_its_own_topics_until_they_depart() {
+    let (registry, loader, store) = registry(Loader::default()).await;
+    loader.go.trigger();
+    let other = namespace("public/other");
+    store.create_namespace(&other, &Policies::default()).await.expect("a new namespace");
+    let stays = topic("stays");
+    let ends = topic("public/other/ends");
+    for name in [&stays, &ends] {
+        registry.get_or_load(name, true).await.expect("loaded");
+    }
+    assert_eq!(registry.loaded_of(&other), [ends]);
+    loader.tasks.lock().expect("no panic").pop();
+    registry.sweep();
+    assert!(registry.loaded_or_loading_of(&other).is_empty());
+    assert_eq!(registry.loaded_of(&namespace("public/default")), [stays]);
+}
+
+#[tokio::test]
 async fn a_partition_is_added_only_while_its_partitioned_topic_exists() {
     let (registry, loader, store) = registry(Loader::default()).await;
     loader.go.trigger();
