@@ -6,11 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use magnetar_common::clock::ManualClock;
 use magnetar_common::metadata::{Expect, Value};
+use magnetar_common::pools::ServerSet;
 use magnetar_common::{layout, ledger_id_ranges};
+use magnetar_ledger::placement::Isolation;
 use magnetar_proto_base::ids::{EntryId, Position};
 use magnetar_proto_bookkeeper::paths::ledger_path;
 use magnetar_proto_pulsar::managed_ledger::ManagedLedgerInfo;
 use magnetar_proto_pulsar::stamp::Count;
+use magnetar_test_bookies::Bookies;
 use prost::Message;
 
 use super::test_cluster::{Cluster, NAME, confirmed, read_all};
@@ -30,7 +33,10 @@ struct Fixture {
 
 impl Fixture {
     async fn start() -> Self {
-        let mut cluster = Cluster::start().await;
+        Self::on(Cluster::start().await)
+    }
+
+    fn on(mut cluster: Cluster) -> Self {
         let clock = ManualClock::new();
         cluster.env.clock = clock.clone();
         Fixture { cluster, clock, written: Vec::new(), entry_bytes: 10 }
@@ -228,6 +234,24 @@ async fn a_ledger_is_not_resumed_without_one_of_its_bookies() {
     let end = magnetar_ledger::ClosedLedger { last_entry: Some(first.entry_id), length: 10 };
     let options = MlConfig::default().ledger_options(NAME, None);
     assert!(client.draft_reopened(first.ledger_id, end, &options).await.unwrap().is_none());
+}
+
+#[tokio::test]
+async fn a_ledger_is_not_resumed_after_its_namespace_has_moved_to_another_pool() {
+    let bookies = Bookies::start_with(6, |config| {
+        if config.bookie_id >= Some(Bookies::id(3)) {
+            config.pool = "gold".parse().unwrap();
+        }
+    });
+    let mut fixture = Fixture::on(Cluster::of(bookies.await).await);
+    let first = fixture.visit().await;
+    let mut ml = fixture.open().await;
+    ml.set_isolation(Isolation { servers: ServerSet::of("gold".parse().unwrap()) });
+    let moved = fixture.append(&mut ml).await;
+    assert_in_new_ledger(moved, first);
+    let record = fixture.cluster.env.ledgers.metadata(moved.ledger_id).await.unwrap();
+    assert!(record.last_segment().1.iter().all(|bookie| *bookie >= Bookies::id(3)));
+    assert_eq!(read_all(&ml).await, fixture.written);
 }
 
 /// The bookies have the second entry, so writing another one under its id would mix the two.

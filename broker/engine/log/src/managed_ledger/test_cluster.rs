@@ -21,7 +21,10 @@ pub struct Cluster {
 
 impl Cluster {
     pub async fn start() -> Self {
-        let bookies = Bookies::start(3).await;
+        Self::of(Bookies::start(3).await).await
+    }
+
+    pub async fn of(bookies: Bookies) -> Self {
         let metadata = bookies.metadata.clone();
         let environment = Environment::system();
         let clock = environment.clock.clone();
