@@ -115,11 +115,7 @@ impl TopicRegistry {
     }
 
     /// Returns the checks under which the topic may be created, or `None` if it may only be opened.
-    async fn admit_regular(
-        &self,
-        topic: &TopicName,
-        intent: Intent,
-    ) -> Result<Option<Vec<Op>>, LoadError> {
+    async fn admit_regular(&self, topic: &TopicName, intent: Intent) -> Result<Option<Vec<Op>>, LoadError> {
         let whole = topic.without_partition();
         let key = layout::partitioned_topic(&whole);
         let (namespace, found, exists) = join3(

@@ -16,6 +16,7 @@ use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, decode};
 use tokio::task::unconstrained;
 
 use super::registry::TopicRegistry;
+use super::slots::Slot;
 
 /// Delay before a failed read of policies is retried. Topics keep their current policies in the meantime.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -105,6 +106,13 @@ impl ChangedNamespaces {
 
     fn add_all(&mut self) {
         *self = ChangedNamespaces { is_all: true, ..ChangedNamespaces::default() };
+    }
+
+    /// Returns whether a change may affect some loaded topic of the namespace.
+    fn may_affect(&self, namespace: &NamespaceName) -> bool {
+        self.contains(namespace)
+            || self.tenants.contains(namespace.tenant())
+            || self.topics.contains_key(namespace)
     }
 
     /// Returns whether a change affects a loaded topic.
@@ -244,15 +252,24 @@ async fn update_topics(
     source: &dyn PolicySource,
     clock: &SharedClock,
 ) {
-    let mut affected = Vec::new();
-    topics.each_loaded(|name, handle| {
-        if changed.affects(name) {
-            affected.push((name.clone(), handle.clone()));
-        }
-    });
-    for (name, handle) in affected {
+    for (name, handle) in affected_topics(&changed, topics) {
         refresh_policies(&handle, &name, source, clock).await;
     }
+}
+
+fn affected_topics(changed: &ChangedNamespaces, registry: &TopicRegistry) -> Vec<(TopicName, Handle)> {
+    let slots = registry.slots();
+    let mut affected = Vec::new();
+    for namespace in slots.topics.namespaces().filter(|namespace| changed.may_affect(namespace)) {
+        for (name, slot) in slots.topics.of(namespace) {
+            if let Slot::Loaded(handle) = slot
+                && changed.affects(name)
+            {
+                affected.push((name.clone(), handle.clone()));
+            }
+        }
+    }
+    affected
 }
 
 /// Reads a topic's policies and sends them to the topic. Retries until it succeeds or the topic closes. If

@@ -231,7 +231,8 @@ impl TopicRegistry {
     pub fn sweep(&self) {
         let Slots { topics, departed, .. } = &mut *self.slots();
         let has_ended = |handle: &Handle| handle.is_closed() && handle.closed().now_or_never().is_some();
-        let ended = topics.all().filter(|(_, slot)| matches!(slot, Slot::Loaded(handle) if has_ended(handle)));
+        let ended =
+            topics.all().filter(|(_, slot)| matches!(slot, Slot::Loaded(handle) if has_ended(handle)));
         let ended = Vec::from_iter(ended.map(|(topic, _)| topic.clone()));
         for topic in ended {
             topics.remove(&topic);

@@ -46,6 +46,10 @@ impl TopicSlots {
         self.by_name.iter()
     }
 
+    pub(super) fn namespaces(&self) -> impl Iterator<Item = &NamespaceName> {
+        self.by_namespace.keys()
+    }
+
     pub(super) fn of(&self, namespace: &NamespaceName) -> impl Iterator<Item = (&TopicName, &Slot)> {
         self.by_namespace.get(namespace).into_iter().flatten().map(|topic| (topic, &self.by_name[topic]))
     }
