@@ -5,26 +5,31 @@
 //! topics that were loaded with outdated policies.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::{BoxFuture, try_join};
+use futures::future::{BoxFuture, Shared, WeakShared, try_join};
 use magnetar_broker_message::schemas::Rule;
 use magnetar_broker_topic::policies::{Grants, PolicyError, PolicySource, ResourceGroup, TopicPolicies};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde_json::{Map, Value};
 
-use crate::cache::Cache;
+use crate::cache::{Cache, Entry};
 use crate::namespace::{CommonPolicies, NamespaceStore, Placement, PolicyChanges, StoreError};
 
 /// Maximum number of namespaces, and of topics, in the cache. It covers a large bundle handover, at a few KiB
 /// per entry.
 const CACHED_MAX: usize = 4096;
 
+type CommonRead = BoxFuture<'static, Result<Arc<CommonPolicies>, StoreError>>;
+
 /// A cache of namespace and topic policies. Clones share the same cache.
 #[derive(Clone)]
 pub struct PolicyCache {
     store: NamespaceStore,
     namespaces: Arc<Cache<NamespaceName, Arc<CommonPolicies>>>,
+    /// The latest read of each namespace's policies. It ends with its last caller.
+    reads: Arc<Cache<NamespaceName, WeakShared<CommonRead>>>,
     topics: Arc<Cache<TopicName, Arc<Map<String, Value>>>>,
 }
 
@@ -34,6 +39,7 @@ impl PolicyCache {
         PolicyCache {
             store,
             namespaces: Arc::new(Cache::new(CACHED_MAX)),
+            reads: Arc::new(Cache::new(CACHED_MAX)),
             topics: Arc::new(Cache::new(CACHED_MAX)),
         }
     }
@@ -120,8 +126,26 @@ impl PolicyCache {
     }
 
     async fn common(&self, namespace: &NamespaceName) -> Result<Arc<CommonPolicies>, StoreError> {
-        let read = async { self.store.common_policies(namespace).await.map(Arc::new) };
+        let read = async { self.shared_read(namespace).await };
         self.namespaces.current(namespace, self.changes(), read).await
+    }
+
+    /// Joins a read that began after the last change of policies, or else starts one. A change would otherwise cost a read for
+    /// each of the topics that are being loaded.
+    fn shared_read(&self, namespace: &NamespaceName) -> Shared<CommonRead> {
+        let changes = self.changes().count();
+        let latest = self.reads.get(namespace).filter(|latest| latest.changes == changes);
+        if let Some(read) = latest.and_then(|latest| latest.value.upgrade())
+            && read.peek().is_none_or(Result::is_ok)
+        {
+            return read;
+        }
+        let store = self.store.clone();
+        let name = namespace.clone();
+        let read = async move { store.common_policies(&name).await.map(Arc::new) }.boxed().shared();
+        let value = read.downgrade().expect("the read has not been polled");
+        self.reads.insert(namespace, Entry { value, changes, read_at: Duration::ZERO });
+        read
     }
 
     /// Returns a topic's topic-level policies, without those inherited from its namespace.
@@ -199,6 +223,18 @@ mod tests {
         assert!(!is_required(&recent, &topic).await, "the cache has not been notified yet");
         recent.changes().note();
         assert!(is_required(&recent, &topic).await);
+    }
+
+    #[tokio::test]
+    async fn concurrent_callers_share_a_read_unless_policies_change_between_them() {
+        let (_, _, recent, topic) = world().await;
+        let first = recent.shared_read(topic.namespace());
+        let second = recent.shared_read(topic.namespace());
+        recent.changes().note();
+        let later = recent.shared_read(topic.namespace());
+        let first = first.await.expect("policies");
+        assert!(Arc::ptr_eq(&first, &second.await.expect("policies")));
+        assert!(!Arc::ptr_eq(&first, &later.await.expect("policies")));
     }
 
     #[tokio::test]
