@@ -138,6 +138,8 @@ impl Link {
 
     /// Sends a request, and retries until it succeeds, fails permanently or times out. The closure makes one
     /// attempt.
+    ///
+    /// A request's future has several KiB, so it is boxed here. Most callers never send one, because they share another's.
     pub(super) async fn send<T: EtcdResponse, F>(
         &self,
         retry: Retry,
@@ -146,7 +148,7 @@ impl Link {
     where
         F: Future<Output = std::result::Result<T, Error>>,
     {
-        self.send_with_retries(retry, request).await.map_err(RequestFailure::into_metadata_error)
+        Box::pin(self.send_with_retries(retry, request)).await.map_err(RequestFailure::into_metadata_error)
     }
 
     /// Sends a read at a fixed revision like [`send`](Self::send). Returns `None` if that revision has been
@@ -158,7 +160,7 @@ impl Link {
     where
         F: Future<Output = std::result::Result<T, Error>>,
     {
-        match self.send_with_retries(Retry::Always, request).await {
+        match Box::pin(self.send_with_retries(Retry::Always, request)).await {
             Ok(response) => Ok(Some(response)),
             Err(RequestFailure::Error(error)) if compacted(&error) => Ok(None),
             Err(failed) => Err(failed.into_metadata_error()),
