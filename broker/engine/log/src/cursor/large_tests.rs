@@ -52,7 +52,7 @@ async fn create(cluster: &Cluster, cursor: &Cursor) -> CursorStore {
 async fn persist(store: &mut CursorStore, cursor: &Cursor) -> usize {
     match store.persist(cursor.snapshot()).await.unwrap() {
         Written::Ledger(bytes) => bytes,
-        Written::Head | Written::FirstInHead => panic!("a large cursor must be written to its ledger"),
+        Written::Head => panic!("a large cursor must be written to its ledger"),
     }
 }
 

@@ -194,9 +194,6 @@ pub(crate) struct Durability {
     last_error: Option<String>,
     /// Whether the last write went to the cursor's ledger.
     has_ledger: bool,
-    /// Whether the next write is the first since the load, and nobody waits for it. A client that waits would otherwise be
-    /// delayed twice, by this write and by the creation of the ledger.
-    is_first_unawaited: bool,
     /// The last time at which a consumer was connected, in ms since 1970.
     last_active_ms: u64,
     /// When the previous owner last recorded that the cursor was unused, in ms since 1970.
@@ -213,7 +210,6 @@ fn pause_after(written: Written) -> Duration {
     match written {
         Written::Ledger(bytes) => Duration::from_millis(bytes as u64 * 1_000 / BYTES_PER_SECOND),
         Written::Head => METADATA_WRITE_INTERVAL,
-        Written::FirstInHead => Duration::ZERO,
     }
 }
 
@@ -242,7 +238,6 @@ impl Durability {
             waiters: VecDeque::new(),
             last_error: None,
             has_ledger: false,
-            is_first_unawaited: true,
         }
     }
 
@@ -306,7 +301,6 @@ impl Durability {
         match waiter {
             Some(waiter) => {
                 self.waiters.push_back((self.version, now, waiter));
-                self.is_first_unawaited = false;
                 self.due = Some(now);
             }
             None => {
@@ -319,7 +313,6 @@ impl Durability {
     pub(crate) fn changed_now(&mut self, now: Duration) -> u64 {
         self.version += 1;
         self.due = Some(now);
-        self.is_first_unawaited = false;
         self.version
     }
 
@@ -388,13 +381,8 @@ impl Durability {
                     Err(_) => std::future::pending().await,
                 }
             };
-            let is_first = std::mem::take(&mut self.is_first_unawaited);
             let persist = async move {
-                let result = if is_first {
-                    store.persist_first(snapshot, closing_since.boxed()).await
-                } else {
-                    store.persist_until_closing(snapshot, closing_since.boxed()).await
-                };
+                let result = store.persist_until_closing(snapshot, closing_since.boxed()).await;
                 (store, Outcome::State(result))
             };
             persist.boxed()

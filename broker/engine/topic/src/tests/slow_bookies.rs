@@ -1,4 +1,4 @@
-//! Tests when a cursor needs the bookies, and that slow ones do not make a closing cursor lose acknowledgements.
+//! Tests that slow bookies do not make a closing cursor lose acknowledgements.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -80,32 +80,6 @@ async fn check_close(
     let of_topic = log.ledgers().iter().map(|(id, _)| id).collect();
     assert_eq!(cluster.ledgers().await, of_topic, "{name} must leave no cursor ledger");
     log.close().await.unwrap();
-}
-
-#[tokio::test]
-async fn a_cursor_gets_its_ledger_with_its_second_write_if_nobody_waits_for_the_first() {
-    let cluster = Cluster::start().await;
-    let env = &cluster.env;
-    let config = MlConfig::default();
-    let mut log = cluster.open(config.clone()).await;
-    let positions = append(&mut log, 0..2).await;
-    let mut cursor = Cursor::new(log.ledgers().earliest());
-    let store = CursorStore::create(env, &config, NAME, "s", cursor.snapshot(), Default::default()).await;
-    let mut durability = Durability::new(store.unwrap(), cursor.mark_delete());
-    let (events, _receiver) = Events::new();
-    let mut states = Vec::new();
-    for position in positions {
-        cursor.ack(position, log.ledgers());
-        durability.changed(None, Duration::ZERO);
-        durability.write_if_due(&cursor, &"s".into(), &events, Duration::from_millis(100));
-        assert!(durability.finish_write().await.unwrap());
-        let stored = CursorStore::list(env, NAME).await.unwrap().remove(0);
-        states.push((stored.has_ledger(), stored.state(log.ledgers()).unwrap().as_ref() == Some(&cursor)));
-    }
-    assert_eq!(states, [(false, true), (true, false)]);
-    let recovered = CursorStore::recover(env, &config, NAME, "s", None, log.ledgers()).await;
-    assert_eq!(recovered.unwrap().1, cursor);
-    cluster.stop().await;
 }
 
 #[tokio::test]

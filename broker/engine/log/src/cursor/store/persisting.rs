@@ -43,8 +43,6 @@ pub enum Written {
     Ledger(usize),
     /// The state was written to the metadata store, which cannot sustain a high rate of such writes.
     Head,
-    /// [`CursorStore::persist_first`] has written the state to the metadata store. The next write goes to the bookies.
-    FirstInHead,
 }
 
 impl CursorStore {
@@ -118,21 +116,6 @@ impl CursorStore {
             Err(error) => return Err(error),
         }
         self.write_without_bookies(snapshot, record).await
-    }
-
-    /// Persists the first snapshot after a load like [`Self::persist_until_closing`], but writes a small one to the metadata
-    /// store. That takes one write instead of a new ledger, and a quiet topic is often unloaded before its cursor changes again.
-    #[magnetar_common::boxed]
-    pub async fn persist_first(
-        &mut self,
-        snapshot: Snapshot,
-        closing_since: BoxFuture<'static, Duration>,
-    ) -> Result<Written, CursorError> {
-        if self.ledger.is_some() || !self.fits_head(&snapshot) {
-            return self.persist_until_closing(snapshot, closing_since).await;
-        }
-        self.put_head(None, snapshot).await?;
-        Ok(Written::FirstInHead)
     }
 
     /// Returns the changes since the last write if the open ledger can take them, and otherwise the whole state.
