@@ -34,6 +34,7 @@ mod scattered;
 mod shared;
 mod slow_bookies;
 mod streaming;
+mod takeover;
 mod transactions;
 mod volatile;
 mod waiting;
