@@ -32,6 +32,8 @@ impl FormatVersion {
     pub const CURSOR_CHANGES: Self = Self(6);
     /// The version in which a backup refers to the images of earlier backups.
     pub const SHARED_IMAGES: Self = Self(6);
+    /// The version whose transaction coordinators can verify a join without a write.
+    pub const JOIN_AFTER: Self = Self(6);
     /// The version in which a tenant or a namespace can name a pool.
     pub const POOLS: Self = Self(6);
     /// The version in which brokers record the monthly usage of namespaces.

@@ -158,9 +158,10 @@ impl Coordinators for EntryStore {
         &self,
         claim: Claim,
         participant: Participant,
+        seen: Option<TransactionId>,
     ) -> BoxFuture<'static, Result<TransactionInfo, TransactionError>> {
         let service = self.running();
-        async move { transactions::join(&service?.transactions, claim, participant).await }.boxed()
+        async move { transactions::join(&service?.transactions, claim, participant, seen).await }.boxed()
     }
 
     fn status(&self, id: TransactionId) -> BoxFuture<'static, Result<Status, TransactionError>> {

@@ -308,6 +308,9 @@ impl Local {
                 })
                 .await
             }
+            Request::JoinAfter(seen, claim, participant) => {
+                self.call(move |table| table.join_after(seen, claim, participant).map(Response::Joined)).await
+            }
             Request::Status(number) => {
                 self.call(move |table| Ok(Response::Status(table.status(number)))).await
             }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use magnetar_broker_cluster::calls::{CallError, Endpoint, Route};
 use magnetar_broker_cluster::groups::Groups;
+use magnetar_broker_cluster::node::Node;
 use magnetar_broker_metadata::namespace::StoreError;
 use magnetar_broker_topic::Purpose;
 use magnetar_broker_topic::transactions::{
@@ -14,6 +15,7 @@ use magnetar_broker_topic::transactions::{
     TransactionStats,
 };
 use magnetar_common::backoff::Backoff;
+use magnetar_common::format_version::{self, FormatVersion};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde::{Deserialize, Serialize};
 
@@ -73,13 +75,16 @@ pub enum Request {
     ReadBranch(BranchName, Actor, usize),
     /// Replies with [`Response::Branches`] for this namespace.
     BranchesInDoubt(String),
+    /// Works like [`Self::Join`], for a topic that has received the end of no later transaction of the claim's producer.
+    JoinAfter(TransactionId, Claim, Participant),
 }
 
 impl Request {
     /// Returns the full name of the producer or the XA branch that the request is about.
     fn name(&self) -> Option<String> {
         match self {
-            Request::Join(Claim::Producer { name, .. }, _) => Some(name.clone()),
+            Request::Join(Claim::Producer { name, .. }, _)
+            | Request::JoinAfter(_, Claim::Producer { name, .. }, _) => Some(name.clone()),
             Request::StepBranch(name, ..) | Request::ReadBranch(name, ..) => Some(name.full()),
             _ => None,
         }
@@ -125,17 +130,22 @@ fn unexpected(response: &Response) -> TransactionError {
 }
 
 /// Verifies a claim with its coordinator. On success, the participant is durably part of the transaction.
+/// `seen` is the transaction of [`Request::JoinAfter`].
 #[magnetar_common::boxed]
 pub async fn join(
     transactions: &Arc<Transactions>,
     claim: Claim,
     participant: Participant,
+    seen: Option<TransactionId>,
 ) -> Result<TransactionInfo, TransactionError> {
     let target = match &claim {
         Claim::Id { id, .. } => Target::Number(id.coordinator),
         Claim::Producer { name, .. } => Target::Name(name),
     };
-    let request = Request::Join(claim.clone(), participant.clone());
+    let request = match seen.filter(|_| knows_join_after(&transactions.node)) {
+        Some(seen) => Request::JoinAfter(seen, claim.clone(), participant.clone()),
+        None => Request::Join(claim.clone(), participant.clone()),
+    };
     let (_, response) = call_target(transactions, target, request).await?;
     match response {
         Response::Joined(info) => {
@@ -143,6 +153,14 @@ pub async fn join(
         }
         other => Err(unexpected(&other)),
     }
+}
+
+/// Returns whether every broker understands [`Request::JoinAfter`]. The request stores nothing, so it needs no finalised upgrade.
+fn knows_join_after(node: &Node) -> bool {
+    let Some(cluster) = &node.cluster else { return true };
+    cluster.directory().now().values().all(|broker| {
+        FormatVersion::announced(broker.protocols.get(format_version::PROPERTY)) >= FormatVersion::JOIN_AFTER
+    })
 }
 
 #[magnetar_common::boxed]

@@ -3,9 +3,9 @@
 //! ```text
 //! begin ──▶ open ──(commit, abort, timeout)──▶ decided ──(all participants have confirmed)──▶ completed
 //! ```
-//! A join and a decision are written at once, and nobody learns of them before they are durable. Every join writes,
-//! so that a former coordinator cannot admit anything. A begin, an announced participant and a completion are
-//! written a moment later, because a crash that loses them changes no outcome.
+//! A join and a decision are written at once, and nobody learns of them before they are durable. A join writes,
+//! so that a former coordinator cannot admit anything, unless its topic rules that out ([`Table::join_after`]). A begin,
+//! an announced participant and a completion are written a moment later, because a crash that loses them changes no outcome.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -332,6 +332,23 @@ impl Table {
             self.save_all();
         }
         Ok(self.info(number))
+    }
+
+    /// Works like [`Self::join`], but writes nothing if the producer has added the participant to a transaction after `seen`.
+    /// The topic would know if that transaction had completed; its module `transactions/seen.rs` explains why.
+    pub(super) fn join_after(
+        &mut self,
+        seen: TransactionId,
+        claim: Claim,
+        participant: Participant,
+    ) -> Result<TransactionInfo, TransactionError> {
+        if let Claim::Producer { producer, name, is_implicit: false, .. } = &claim {
+            let number = self.current_with(name, *producer, &participant)?;
+            if seen.coordinator == self.shard && seen.number < number {
+                return Ok(self.info(number));
+            }
+        }
+        self.join(claim, participant)
     }
 
     /// Ends a transaction for the client that names it by id. A repeated request succeeds again.

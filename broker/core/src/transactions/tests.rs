@@ -266,6 +266,28 @@ fn a_batch_after_its_end_or_for_a_partition_that_was_not_added_joins_nothing() {
 }
 
 #[test]
+fn a_join_writes_unless_its_transaction_is_newer_than_all_that_the_topic_has_seen() {
+    let mut coordinator = Coordinator::new();
+    let producer = coordinator.init(None).unwrap();
+    let claim = Claim::Producer { producer, name: NAME.into(), is_implicit: false, role: None };
+    let first = coordinator.produce(producer, SameEpoch).unwrap();
+    coordinator.end(producer, Committed, SameEpoch).unwrap();
+    coordinator.complete();
+    assert!(coordinator.table.join_after(first, claim.clone(), topic("a")).is_err());
+    coordinator.table.add_for_producer(NAME, producer, None, vec![topic("a")], FIRST_CONNECTION).unwrap();
+    coordinator.write();
+    assert!(coordinator.table.join_after(first, claim.clone(), topic("b")).is_err());
+
+    let second = coordinator.table.join_after(first, claim.clone(), topic("a")).unwrap().id;
+    assert!(second > first && coordinator.table.out.records.is_empty());
+    assert_eq!(coordinator.crashed().join(producer, false), Ok(second));
+
+    // A former coordinator gets this request after the topic has received the end of the second transaction.
+    coordinator.table.join_after(second, claim, topic("a")).unwrap();
+    assert!(!coordinator.table.out.records.is_empty());
+}
+
+#[test]
 fn a_new_producer_fences_the_previous_one_after_a_crash_at_any_record() {
     let mut coordinator = Coordinator::new();
     let old = coordinator.init(None).unwrap();

@@ -160,10 +160,14 @@ impl TransactionError {
 /// A topic's access to the transaction coordinators, on whichever broker they run. Each future has its own timeout.
 pub trait Coordinators: Send + Sync {
     /// Verifies the claim. Resolves once the coordinator has durably listed the participant in the open transaction.
+    ///
+    /// `seen` is the newest transaction of the claim's producer that has joined this topic or has ended in it. The topic
+    /// has received the end of no later one, so the coordinator need not prove with a write that a later one is still open.
     fn join(
         &self,
         claim: Claim,
         participant: Participant,
+        seen: Option<TransactionId>,
     ) -> BoxFuture<'static, Result<TransactionInfo, TransactionError>>;
 
     fn status(&self, id: TransactionId) -> BoxFuture<'static, Result<Status, TransactionError>>;

@@ -18,6 +18,7 @@ impl Handle {
         let (reply, durable) = oneshot::channel();
         self.run_sync(move |topic| {
             topic.state.transactions().overtake_joins(&decision);
+            topic.state.transactions().seen.note_end(&decision);
             topic.end_transaction(decision.id, decision.outcome, Some(reply));
             Ok(())
         })

@@ -98,9 +98,10 @@ impl TopicState {
     }
 
     fn send_join(&mut self, claim: Claim, joining: Joining) {
+        let seen = self.transactions().seen.newest(&claim);
         let coordinators = self.env.coordinators.as_deref();
-        let request =
-            coordinators.map(|coordinators| coordinators.join(claim.clone(), joining.participant.clone()));
+        let request = coordinators
+            .map(|coordinators| coordinators.join(claim.clone(), joining.participant.clone(), seen));
         self.transactions().joining.insert(claim.clone(), joining);
         let events = self.events.clone();
         tokio::spawn(chained(async move {
@@ -185,6 +186,7 @@ impl Topic {
             Ok(info)
                 if !joining.is_overtaken && self.state.transactions().table.join(&claim, info.clone()) =>
             {
+                self.state.transactions().seen.note_join(&claim, info.id);
                 Ok(info.id)
             }
             // The coordinator now reports the end, or names the producer's next transaction.

@@ -16,6 +16,7 @@ mod joining;
 mod positions;
 mod report;
 mod resends;
+mod seen;
 mod snapshot;
 mod storage;
 mod table;
@@ -38,6 +39,7 @@ pub(crate) use storage::{ACKS_PROPERTY, CURSOR, SINCE_PROPERTY};
 pub(crate) use table::{FirstEntry, Table};
 
 use self::joining::Joining;
+use self::seen::SeenTransactions;
 use self::storage::Storage;
 use crate::actor::Topic;
 use crate::client::AckError;
@@ -51,6 +53,7 @@ pub(crate) struct Transactions {
     pub(crate) table: Table,
     /// The joins that wait for a response from their coordinator.
     joining: BTreeMap<Claim, Joining>,
+    seen: SeenTransactions,
     /// The cursor that stores snapshots of the table. It exists before the first entry of a transaction does.
     storage: Option<Storage>,
     /// The time of the next inquiry about old transactions, unless one is in progress or nothing is open.

@@ -78,13 +78,13 @@ impl Context {
         let producer = ProducerEpoch { producer_id: request.producer_id, epoch: request.producer_epoch };
         let claim = Claim::Producer { producer, name, is_implicit, role: self.role() };
         let asked_at = self.service.clock.now();
-        let joined = transactions::join(&self.service.transactions, claim, group.participant())
+        let joined = transactions::join(&self.service.transactions, claim, group.participant(), None)
             .await
             .map_err(|error| match error {
-                // The client would take the other codes for a statement about the group's coordinator.
-                error if error.is_transient() => KafkaError::new(Code::CoordinatorLoadInProgress, error),
-                error => KafkaError::from(error),
-            })?;
+            // The client would take the other codes for a statement about the group's coordinator.
+            error if error.is_transient() => KafkaError::new(Code::CoordinatorLoadInProgress, error),
+            error => KafkaError::from(error),
+        })?;
         let identity =
             identity(&request.member_id, request.group_instance_id.as_ref(), request.generation_id);
         let transaction = Some(JoinedTransaction { id: joined.id, asked_at });

@@ -37,6 +37,7 @@ impl Coordinators for Decisions {
         &self,
         claim: Claim,
         _: Participant,
+        _: Option<TransactionId>,
     ) -> BoxFuture<'static, Result<TransactionInfo, TransactionError>> {
         let Claim::Id { id, .. } = claim else { unreachable!("these tests name transactions by id") };
         let ended = |outcome: &Outcome| Err(TransactionError::Ended { outcome: *outcome, by_client: true });
