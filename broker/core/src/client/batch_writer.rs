@@ -9,9 +9,9 @@ use futures::stream::{self, StreamExt};
 use magnetar_common::topic_name::TopicName;
 use magnetar_proto_base::checksum::crc32c;
 use magnetar_proto_pulsar::message::summarize_entry;
-use tokio::sync::mpsc;
 
-use super::{ClientError, Messaging, Producer, ProducerEvent, ProducerOptions, Stored};
+use super::following::BatchProducer;
+use super::{ClientError, Messaging, ProducerOptions, Stored};
 
 /// Maximum number of topics that are written to concurrently, and of producers that stay open for the next
 /// batch.
@@ -23,7 +23,7 @@ type Outcome = Result<Stored, ClientError>;
 pub struct BatchWriter {
     messaging: Arc<Messaging>,
     options: ProducerOptions,
-    open: HashMap<Target, OpenProducer>,
+    open: HashMap<Target, BatchProducer>,
 }
 
 /// The key of an open producer. A producer declares whether it encrypts, so encrypted and unencrypted entries
@@ -34,11 +34,6 @@ struct Target {
     is_encrypted: bool,
 }
 
-struct OpenProducer {
-    producer: Producer,
-    events: mpsc::UnboundedReceiver<ProducerEvent>,
-}
-
 impl BatchWriter {
     /// Creates a writer. It ignores `options.is_encrypted` and reads that flag from each entry instead.
     pub fn new(messaging: &Arc<Messaging>, options: ProducerOptions) -> Self {
@@ -46,27 +41,31 @@ impl BatchWriter {
     }
 
     /// Stores each entry in its topic, which must not be partitioned. Returns the outcomes in the order of the entries.
+    #[magnetar_common::boxed]
     pub async fn write(&mut self, entries: Vec<(TopicName, Bytes)>) -> Vec<Outcome> {
         let mut outcomes: Vec<Option<Outcome>> = vec![None; entries.len()];
-        let mut groups: HashMap<Target, Vec<(usize, Bytes)>> = HashMap::new();
+        let mut groups: HashMap<Target, Vec<(u64, Bytes)>> = HashMap::new();
         for (at, (topic, entry)) in entries.into_iter().enumerate() {
             let is_encrypted = summarize_entry(&entry).is_ok_and(|summary| summary.is_encrypted);
-            groups.entry(Target { topic, is_encrypted }).or_default().push((at, entry));
+            groups.entry(Target { topic, is_encrypted }).or_default().push((at as u64, entry));
         }
         let mut writes = Vec::with_capacity(groups.len());
+        let mut room = TOPICS_MAX - self.open.len();
         for (target, group) in groups {
             let open = self.open.remove(&target);
-            writes.push(write_group(&self.messaging, &self.options, target, open, group));
+            let stays_open = open.is_some() || room > 0;
+            if open.is_none() {
+                room = room.saturating_sub(1);
+            }
+            writes.push(write_group(&self.messaging, &self.options, target, open, group, stays_open));
         }
         let mut writes = stream::iter(writes).buffer_unordered(TOPICS_MAX);
         while let Some(written) = writes.next().await {
             for (at, outcome) in written.outcomes {
-                outcomes[at] = Some(outcome);
+                outcomes[at as usize] = Some(outcome);
             }
-            match written.open {
-                Some(open) if self.open.len() < TOPICS_MAX => drop(self.open.insert(written.target, open)),
-                Some(open) => open.producer.close().await,
-                None => {}
+            if let Some(open) = written.open {
+                self.open.insert(written.target, open);
             }
         }
         outcomes.into_iter().map(|outcome| outcome.expect("every entry belongs to a group")).collect()
@@ -98,9 +97,10 @@ impl BatchWriter {
         failures.into_iter().map(outcome).collect()
     }
 
-    /// Closes the producers; see [`Producer::close`].
+    /// Closes the producers; see [`Producer::close`](super::Producer::close).
+    #[magnetar_common::boxed]
     pub async fn close(self) {
-        join_all(self.open.into_values().map(|open| open.producer.close())).await;
+        join_all(self.open.into_values().map(BatchProducer::close)).await;
     }
 }
 
@@ -116,21 +116,24 @@ pub(crate) fn partition_for(entry: &Bytes, count: u32) -> u32 {
 struct WrittenGroup {
     target: Target,
     /// The producer, or `None` if it could not be opened or has closed.
-    open: Option<OpenProducer>,
-    outcomes: Vec<(usize, Outcome)>,
+    open: Option<BatchProducer>,
+    outcomes: Vec<(u64, Outcome)>,
 }
 
 async fn write_group(
     messaging: &Arc<Messaging>,
     options: &ProducerOptions,
     target: Target,
-    open: Option<OpenProducer>,
-    group: Vec<(usize, Bytes)>,
+    open: Option<BatchProducer>,
+    group: Vec<(u64, Bytes)>,
+    stays_open: bool,
 ) -> WrittenGroup {
-    // A pending event can only be `Closed`, because all outcomes were received. Such a producer is replaced.
-    let opened = match open.filter(|open| open.events.is_empty()) {
+    let opened = match open {
         Some(open) => Ok(open),
-        None => Box::pin(open_producer(messaging, options, &target)).await,
+        None => {
+            let options = ProducerOptions { is_encrypted: target.is_encrypted, ..options.clone() };
+            Box::pin(BatchProducer::open(Arc::clone(messaging), target.topic.clone(), options)).await
+        }
     };
     let mut open = match opened {
         Ok(open) => open,
@@ -139,28 +142,10 @@ async fn write_group(
             return WrittenGroup { target, open: None, outcomes };
         }
     };
-    let count = group.len();
-    for (at, entry) in group {
-        open.producer.send(at as u64, entry).await;
+    let outcomes = open.write(group).await;
+    if stays_open && !open.has_failed() {
+        return WrittenGroup { target, open: Some(open), outcomes };
     }
-    let mut outcomes = Vec::with_capacity(count);
-    let mut is_closed = false;
-    while outcomes.len() < count {
-        match open.events.recv().await.expect("the producer holds the sender") {
-            ProducerEvent::Outcome { tag, result } => outcomes.push((tag as usize, result)),
-            ProducerEvent::Closed { .. } => is_closed = true,
-        }
-    }
-    WrittenGroup { target, open: (!is_closed).then_some(open), outcomes }
-}
-
-async fn open_producer(
-    messaging: &Arc<Messaging>,
-    options: &ProducerOptions,
-    target: &Target,
-) -> Result<OpenProducer, ClientError> {
-    let (sender, events) = mpsc::unbounded_channel();
-    let options = ProducerOptions { is_encrypted: target.is_encrypted, ..options.clone() };
-    let producer = Producer::open(messaging, &target.topic, options, sender).await?;
-    Ok(OpenProducer { producer, events })
+    open.close().await;
+    WrittenGroup { target, open: None, outcomes }
 }

@@ -4,6 +4,8 @@
 //! current attachment. When that attachment ends, the task attaches to the topic's next owner and resends
 //! from the oldest pending entry. A topic stores a prefix of the entries that an attachment sends, so the
 //! first copies of the entries are always stored in order.
+//!
+//! A caller that waits for each batch does that work in its own task, through a [`BatchProducer`].
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -36,6 +38,14 @@ pub(super) struct FollowingProducer {
     task: JoinHandle<()>,
 }
 
+/// A following producer without a task. It follows its topic only while it writes a batch.
+pub(super) struct BatchProducer {
+    shared: Shared,
+    events: mpsc::UnboundedReceiver<ProducerEvent>,
+    current: Option<Joined>,
+    incarnation: Incarnation,
+}
+
 struct Shared {
     messaging: Arc<Messaging>,
     topic: TopicName,
@@ -63,7 +73,8 @@ struct PendingEntries {
 struct PendingEntry {
     tag: u64,
     bytes: Bytes,
-    _window: Ticket,
+    /// The entries of a batch have no ticket, because their caller holds all of them anyway.
+    _window: Option<Ticket>,
 }
 
 /// An attachment and its events. Each event's tag is the number of a pending entry.
@@ -79,14 +90,7 @@ impl FollowingProducer {
         options: ProducerOptions,
         events: Events,
     ) -> Result<Self, ClientError> {
-        let shared = Arc::new(Shared {
-            messaging,
-            topic,
-            options,
-            events,
-            pending: Mutex::default(),
-            added: Notify::new(),
-        });
+        let shared = Arc::new(Shared::new(messaging, topic, options, events));
         let mut incarnation = Incarnation::default();
         let joined = shared.join(&mut incarnation).await?;
         let (stop, stopped) = oneshot::channel();
@@ -96,16 +100,7 @@ impl FollowingProducer {
 
     pub(super) async fn send(&mut self, tag: u64, bytes: Bytes) {
         let ticket = self.window.acquire(bytes.len() + PUBLISH_COST_BYTES).await;
-        let mut pending = self.shared.pending.lock();
-        if let Some(failure) = &pending.failure {
-            return self.shared.report(ProducerEvent::Outcome { tag, result: Err(failure.clone()) });
-        }
-        if pending.entries.is_empty() {
-            pending.progress_at = self.shared.messaging.node.clock.now();
-        }
-        pending.entries.push_back(PendingEntry { tag, bytes, _window: ticket });
-        drop(pending);
-        self.shared.added.notify_one();
+        self.shared.add(PendingEntry { tag, bytes, _window: Some(ticket) });
     }
 
     pub(super) async fn close(self) {
@@ -115,19 +110,102 @@ impl FollowingProducer {
     }
 }
 
+impl BatchProducer {
+    pub(super) async fn open(
+        messaging: Arc<Messaging>,
+        topic: TopicName,
+        options: ProducerOptions,
+    ) -> Result<Self, ClientError> {
+        let (sender, events) = mpsc::unbounded_channel();
+        let shared = Shared::new(messaging, topic, options, sender);
+        let mut incarnation = Incarnation::default();
+        let joined = shared.join(&mut incarnation).await?;
+        Ok(BatchProducer { shared, events, current: Some(joined), incarnation })
+    }
+
+    /// Stores the entries in order, and returns each one's tag with its outcome. After a cancelled call, the producer
+    /// must be dropped.
+    pub(super) async fn write(
+        &mut self,
+        entries: Vec<(u64, Bytes)>,
+    ) -> Vec<(u64, Result<Stored, ClientError>)> {
+        let count = entries.len();
+        for (tag, bytes) in entries {
+            self.shared.add(PendingEntry { tag, bytes, _window: None });
+        }
+        let mut outcomes = Vec::with_capacity(count);
+        if !self.has_failed() {
+            let followed = tokio::select! {
+                biased;
+                followed = self.shared.follow(&mut self.current, &mut self.incarnation) => followed.err(),
+                () = receive(&mut self.events, &mut outcomes, count) => None,
+            };
+            if let Some(error) = followed {
+                self.shared.fail(error);
+            }
+        }
+        receive(&mut self.events, &mut outcomes, count).await;
+        outcomes
+    }
+
+    /// Returns whether the topic has rejected the producer or has stalled, so that all further entries fail.
+    pub(super) fn has_failed(&self) -> bool {
+        self.shared.pending.lock().failure.is_some()
+    }
+
+    pub(super) async fn close(self) {
+        self.shared.close(self.current).await;
+    }
+}
+
+/// Adds outcomes to a list until it has `count` of them. Cancel-safe.
+async fn receive(
+    events: &mut mpsc::UnboundedReceiver<ProducerEvent>,
+    outcomes: &mut Vec<(u64, Result<Stored, ClientError>)>,
+    count: usize,
+) {
+    while outcomes.len() < count {
+        let event = events.recv().await.expect("the producer holds the sender");
+        if let ProducerEvent::Outcome { tag, result } = event {
+            outcomes.push((tag, result));
+        }
+    }
+}
+
 impl Shared {
+    fn new(messaging: Arc<Messaging>, topic: TopicName, options: ProducerOptions, events: Events) -> Self {
+        Shared { messaging, topic, options, events, pending: Mutex::default(), added: Notify::new() }
+    }
+
+    fn add(&self, entry: PendingEntry) {
+        let mut pending = self.pending.lock();
+        if let Some(failure) = &pending.failure {
+            return self.report(ProducerEvent::Outcome { tag: entry.tag, result: Err(failure.clone()) });
+        }
+        if pending.entries.is_empty() {
+            pending.progress_at = self.messaging.node.clock.now();
+        }
+        pending.entries.push_back(entry);
+        drop(pending);
+        self.added.notify_one();
+    }
+
     async fn run(
         self: Arc<Self>,
         joined: Joined,
-        incarnation: Incarnation,
+        mut incarnation: Incarnation,
         stopped: oneshot::Receiver<Infallible>,
     ) {
         let mut current = Some(joined);
         tokio::select! {
             biased;
             _ = stopped => {}
-            Err(error) = self.follow(&mut current, incarnation) => self.fail(error),
+            Err(error) = self.follow(&mut current, &mut incarnation) => self.fail(error),
         }
+        self.close(current).await;
+    }
+
+    async fn close(&self, current: Option<Joined>) {
         if let Some(joined) = current {
             tokio::select! {
                 biased;
@@ -137,10 +215,11 @@ impl Shared {
         }
     }
 
+    /// Sends the pending entries and each new one. It may be cancelled and called again while no entry is pending.
     async fn follow(
         &self,
         current: &mut Option<Joined>,
-        mut incarnation: Incarnation,
+        incarnation: &mut Incarnation,
     ) -> Result<Infallible, ClientError> {
         loop {
             if let Some(Joined { attachment, events }) = current.as_mut() {
@@ -155,6 +234,7 @@ impl Shared {
                 }
             }
             *current = None;
+            self.pending.lock().window = Window::default();
             self.messaging.node.calls.forget_owner(&self.topic);
             self.messaging.node.clock.sleep(RETRY_DELAY_MIN).await;
             // An idle producer waits for its next entry before it reattaches, so that it does not reload an
@@ -162,7 +242,7 @@ impl Shared {
             while self.is_idle() {
                 self.added.notified().await;
             }
-            *current = Some(Box::pin(self.join(&mut incarnation)).await?);
+            *current = Some(Box::pin(self.join(incarnation)).await?);
         }
     }
 
@@ -186,11 +266,7 @@ impl Shared {
 
     /// Sends all pending entries, oldest first, and then each new entry.
     async fn transmit(&self, attachment: &mut Attachment) -> Infallible {
-        let mut next = {
-            let mut pending = self.pending.lock();
-            pending.window = Window::default();
-            pending.first
-        };
+        let mut next = self.pending.lock().first;
         loop {
             let Some(bytes) = self.begin_send(next) else {
                 self.added.notified().await;

@@ -10,29 +10,55 @@ use magnetar_broker_metadata::config::BrokerConfig;
 use magnetar_broker_metadata::namespace::{ClusterData, bootstrap};
 use magnetar_broker_topic::policies::{Fixed, Rate, TopicPolicies};
 use magnetar_broker_topic::testing::{World, until};
+use magnetar_common::topic_name::TopicName;
 use magnetar_proto_pulsar::{api, entry};
 use tokio::sync::mpsc;
 
 use super::retry::PROGRESS_TIMEOUT;
-use super::{ClientError, Messaging, Producer, ProducerEvent, ProducerOptions};
+use super::{BatchWriter, ClientError, Messaging, Producer, ProducerEvent, ProducerOptions};
 
 fn is_timeout(event: Option<ProducerEvent>, expected: u64) -> bool {
     let Some(ProducerEvent::Outcome { tag, result }) = event else { return false };
     tag == expected && matches!(result, Err(ClientError::Timeout(_)))
 }
 
-#[tokio::test]
-async fn a_producer_without_progress_fails_its_entries_and_leaves_the_topic() {
-    let world = World::start().await;
+async fn messaging_with(world: &World, policies: TopicPolicies) -> Arc<Messaging> {
     let mut env = world.env.clone();
-    let publish_rate = Rate { messages: Some(1), bytes: None, period: Duration::from_secs(3_600) };
-    env.policies = Arc::new(Fixed(TopicPolicies { publish_rate, ..Default::default() }));
+    env.policies = Arc::new(Fixed(policies));
     let config = BrokerConfig::default();
     let metadata = Arc::clone(&env.managed_ledgers.metadata);
     bootstrap(&metadata, &config.cluster, &ClusterData::default(), 1).await.unwrap();
     let environment = env.environment.clone();
     let node = Node::alone(config, metadata, environment, Owner::default(), Arc::new(Loader(env)));
-    let messaging = Arc::new(Messaging::new(&node, Default::default()));
+    Arc::new(Messaging::new(&node, Default::default()))
+}
+
+#[tokio::test]
+async fn a_batch_writer_keeps_its_producer_between_batches_and_leaves_the_topic_when_it_closes() {
+    let world = World::start().await;
+    let messaging = messaging_with(&world, TopicPolicies::default()).await;
+    let topic: TopicName = "persistent://public/default/t".parse().unwrap();
+    let message = entry::build(&api::MessageMetadata::default(), &[0; 10_000]);
+    let mut writer = BatchWriter::new(&messaging, ProducerOptions::default());
+    let mut positions = Vec::new();
+    for _ in 0..2 {
+        // The batch is larger than the first send window.
+        for outcome in writer.write(vec![(topic.clone(), message.clone()); 5]).await {
+            positions.push(outcome.unwrap().position.unwrap());
+        }
+    }
+    assert!(positions.len() == 10 && positions.is_sorted_by(|a, b| a < b), "{positions:?}");
+    let handle = messaging.node.topics.get(&topic).unwrap();
+    assert_eq!(handle.stats().await.unwrap().publishers.len(), 1);
+    writer.close().await;
+    assert!(handle.stats().await.unwrap().publishers.is_empty());
+}
+
+#[tokio::test]
+async fn a_producer_without_progress_fails_its_entries_and_leaves_the_topic() {
+    let world = World::start().await;
+    let publish_rate = Rate { messages: Some(1), bytes: None, period: Duration::from_secs(3_600) };
+    let messaging = messaging_with(&world, TopicPolicies { publish_rate, ..Default::default() }).await;
     let topic = "persistent://public/default/t".parse().unwrap();
     let (sender, mut events) = mpsc::unbounded_channel();
     let mut producer = Producer::open(&messaging, &topic, ProducerOptions::default(), sender).await.unwrap();
