@@ -7,7 +7,7 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
-use axum::{Extension, Json, Router};
+use axum::{Json, Router};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use magnetar_broker_admin::LatestSession;
@@ -30,6 +30,7 @@ pub(super) fn ports(config: &BrokerConfig) -> Vec<Port> {
 
 pub(super) struct HttpHandler {
     router: Router,
+    rules: Arc<PortRules>,
     clock: SharedClock,
     /// The shutdown signal. After it fires, each connection is closed as soon as its current request is
     /// complete.
@@ -38,18 +39,14 @@ pub(super) struct HttpHandler {
 
 impl HttpHandler {
     pub(super) fn new(service: &Arc<BrokerService>, stop: &Signal) -> Self {
-        let mut router = magnetar_broker_console::beside(magnetar_broker_admin::router(Arc::clone(service)));
-        if service.config.auth.is_none() {
-            let check = middleware::from_fn_with_state(Arc::new(allowed_hosts(&service.config)), check_host);
-            router = Router::new().fallback_service(router).layer(check);
-        }
-        if service.access.requires_tls() {
-            let reason =
-                format!("this broker requires TLS; {}", HttpGreeting.right_port(&service.advertised, true));
-            let check = middleware::from_fn_with_state(Arc::from(reason), check_tls);
-            router = Router::new().fallback_service(router).layer(check);
-        }
-        HttpHandler { router, clock: Arc::clone(&service.clock), stop: stop.clone() }
+        let router = magnetar_broker_console::beside(magnetar_broker_admin::router(Arc::clone(service)));
+        let rules = PortRules {
+            refusal_without_tls: service.access.requires_tls().then(|| {
+                format!("this broker requires TLS; {}", HttpGreeting.right_port(&service.advertised, true))
+            }),
+            allowed_hosts: service.config.auth.is_none().then(|| allowed_hosts(&service.config)),
+        };
+        HttpHandler { router, rules: Arc::new(rules), clock: Arc::clone(&service.clock), stop: stop.clone() }
     }
 }
 
@@ -60,23 +57,39 @@ fn allowed_hosts(config: &BrokerConfig) -> AllowedHosts {
     config.allowed_hosts.clone().with(config.advertise.as_deref()).with(listeners)
 }
 
-async fn check_host(State(allowed): State<Arc<AllowedHosts>>, request: Request, next: Next) -> Response {
-    if HEALTH_PROBES.contains(&request.uri().path()) {
-        return next.run(request).await;
-    }
-    match allowed.check(request.headers()) {
-        Ok(()) => next.run(request).await,
-        Err(error) => (StatusCode::FORBIDDEN, Json(json!({ "reason": error.to_string() }))).into_response(),
+/// The conditions for every request except the health probes.
+struct PortRules {
+    /// The reason for refusing a request without TLS, so that the console never asks for a password there.
+    refusal_without_tls: Option<String>,
+    allowed_hosts: Option<AllowedHosts>,
+}
+
+impl PortRules {
+    fn refusal(&self, request: &Request) -> Option<Response> {
+        if HEALTH_PROBES.contains(&request.uri().path()) {
+            return None;
+        }
+        if let Some(reason) = &self.refusal_without_tls
+            && !request.extensions().get::<Link>().is_some_and(|link| link.is_encrypted)
+        {
+            return Some((StatusCode::UNAUTHORIZED, Json(json!({ "reason": reason }))).into_response());
+        }
+        let error = self.allowed_hosts.as_ref()?.check(request.headers()).err()?;
+        Some((StatusCode::FORBIDDEN, Json(json!({ "reason": error.to_string() }))).into_response())
     }
 }
 
-/// Refuses all but the health probes without TLS, so that the console never asks for a password there.
-async fn check_tls(State(reason): State<Arc<str>>, request: Request, next: Next) -> Response {
-    let is_encrypted = request.extensions().get::<Link>().is_some_and(|link| link.is_encrypted);
-    if is_encrypted || HEALTH_PROBES.contains(&request.uri().path()) {
-        return next.run(request).await;
+/// Applies the port's rules to a request, and gives it the session of its connection.
+async fn admit(
+    State((rules, session)): State<(Arc<PortRules>, LatestSession)>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    if let Some(refusal) = rules.refusal(&request) {
+        return refusal;
     }
-    (StatusCode::UNAUTHORIZED, Json(json!({ "reason": *reason }))).into_response()
+    request.extensions_mut().insert(session);
+    next.run(request).await
 }
 
 impl ConnectionHandler for HttpHandler {
@@ -89,10 +102,11 @@ impl ConnectionHandler for HttpHandler {
         async move {
             let connection = tokio::io::join(stream.reader, stream.writer);
             let login_timeout = self.clock.sleep(login_deadline.saturating_sub(self.clock.now()));
+            let state = (Arc::clone(&self.rules), LatestSession::default());
             // A layer on the router itself would be copied into each of its routes.
             let router = Router::new()
                 .fallback_service(self.router.clone())
-                .layer(Extension(LatestSession::default()));
+                .layer(middleware::from_fn_with_state(state, admit));
             tokio::select! {
                 () = http::serve_with_upgrades(connection, link.clone(), router, &self.stop) => {}
                 () = link.overdue(login_timeout) => {}
