@@ -26,7 +26,7 @@ use std::sync::Arc;
 use axum::extract::DefaultBodyLimit;
 use axum::http::{Method, StatusCode};
 use axum::response::Redirect;
-use axum::{Extension, Router, middleware};
+use axum::{Router, middleware};
 use magnetar_broker_core::service::BrokerService;
 
 use crate::access::permissions;
@@ -40,9 +40,7 @@ pub use crate::http::responses::PARTIAL;
 use crate::http::routes::Requirement::{Login, Metrics};
 use crate::http::routes::{Routes, get, undescribed};
 pub use crate::http::similar::HINTS;
-use crate::http::{
-    between_brokers, detached, forwarding, guard, protocols, redirect, similar, unsupported, v1,
-};
+use crate::http::{between_brokers, forwarding, protocols, redirect, steps, unsupported, v1};
 use crate::messages::{entries, publishing};
 pub use crate::readers::kafka_groups::KafkaGroup;
 use crate::readers::{dead_letters, kafka_groups, replay, subscriptions};
@@ -67,17 +65,8 @@ fn body_bytes_max(path: &str) -> usize {
 /// Builds the router for the whole REST API, including authentication and authorization.
 pub fn router(service: Arc<BrokerService>) -> Router {
     let (router, requirements) = all_routes(&service).into_parts();
-    let requirements = Arc::new(requirements);
-    let router = router
-        .layer(Extension(Arc::clone(&requirements)))
-        .layer(middleware::from_fn_with_state(
-            (Arc::clone(&service), Arc::clone(&requirements)),
-            plan::intercept,
-        ))
-        .layer(middleware::from_fn_with_state(Arc::clone(&service), similar::suggest))
-        .layer(middleware::from_fn_with_state((Arc::clone(&service), requirements), guard::check))
-        .layer(middleware::from_fn(detached::detached))
-        .with_state(service);
+    let state = (Arc::clone(&service), Arc::new(requirements));
+    let router = router.layer(middleware::from_fn_with_state(state, steps::run)).with_state(service);
     plan::before(router)
 }
 
@@ -187,8 +176,10 @@ fn all_routes(service: &Arc<BrokerService>) -> Routes {
                         "this path does not support this HTTP method",
                     )
                 })
-                .layer(middleware::from_fn_with_state(Arc::clone(service), forwarding::forward))
-                .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+                .layer((
+                    DefaultBodyLimit::max(BODY_BYTES_MAX),
+                    middleware::from_fn_with_state(Arc::clone(service), forwarding::forward),
+                ))
         })
         // These routes are added after the body limit, because they read and discard uploads of any length.
         .merge(unsupported::routes())

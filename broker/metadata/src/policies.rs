@@ -60,6 +60,7 @@ impl PolicyCache {
     }
 
     /// Returns whether a namespace has a record without the flag `deleted`. Another broker's change shows a moment later.
+    #[magnetar_common::boxed]
     pub async fn is_live(&self, namespace: &NamespaceName) -> Result<bool, StoreError> {
         Ok(self.common(namespace).await?.is_live())
     }

@@ -1,42 +1,77 @@
 //! Runs modifying requests to completion even if the caller disconnects. An interrupted unload, for example,
 //! would leave topics closed and their bundle without an owner.
 
-use axum::extract::Request;
-use axum::http::{Method, StatusCode};
-use axum::middleware::Next;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use magnetar_common::runtime::chained;
+use futures::future::BoxFuture;
+use tokio::runtime::Handle;
 
 use crate::http::error::AdminError;
-use crate::plan::Planning;
 
-/// Runs every request except GET, HEAD and plans in its own task. The HTTP server cancels a handler when its
-/// connection closes, but not a task that the handler spawned.
-pub(crate) async fn detached(request: Request, next: Next) -> Response {
-    if matches!(*request.method(), Method::GET | Method::HEAD)
-        || request.extensions().get::<Planning>().is_some()
-    {
-        return next.run(request).await;
+/// A change that moves to a task of its own if it is dropped before its end. The HTTP server drops a handler when its
+/// connection closes. Until then the change runs in the connection's task, which spares the wake-ups of another one.
+pub(crate) struct Detachable(Option<BoxFuture<'static, Response>>);
+
+impl Detachable {
+    pub(crate) fn new(change: BoxFuture<'static, Response>) -> Self {
+        Detachable(Some(change))
     }
-    let change = tokio::spawn(chained(next.run(request)));
-    change.await.unwrap_or_else(|error| {
-        tracing::error!(%error, "the task of an admin request panicked or was cancelled; responding with 500");
-        let reason = "the request failed unexpectedly and may be partly applied; check the current state, then retry";
-        AdminError::new(StatusCode::INTERNAL_SERVER_ERROR, reason).into_response()
-    })
+}
+
+impl Future for Detachable {
+    type Output = Response;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Response> {
+        let mut change = self.0.take().expect("a finished change is not polled again");
+        let Ok(polled) = catch_unwind(AssertUnwindSafe(|| change.as_mut().poll(context))) else {
+            tracing::error!("the handler of an admin request panicked; responding with 500");
+            let reason = "the request failed unexpectedly and may be partly applied; check the current state, then retry";
+            return Poll::Ready(AdminError::new(StatusCode::INTERNAL_SERVER_ERROR, reason).into_response());
+        };
+        if polled.is_pending() {
+            self.0 = Some(change);
+        }
+        polled
+    }
+}
+
+impl Drop for Detachable {
+    fn drop(&mut self) {
+        if let Some(change) = self.0.take()
+            && let Ok(runtime) = Handle::try_current()
+        {
+            runtime.spawn(change);
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
+    use axum::Router;
+    use axum::extract::Request;
+    use axum::middleware::{self, Next};
     use axum::routing::put;
-    use axum::{Router, middleware};
     use tokio::io::AsyncWriteExt;
     use tokio::net::{TcpListener, TcpStream};
     use tokio::sync::{Mutex, oneshot};
 
     use super::*;
+
+    async fn detached(request: Request, next: Next) -> Response {
+        Detachable::new(Box::pin(next.run(request))).await
+    }
+
+    #[tokio::test]
+    async fn a_change_that_panics_is_answered_with_an_error() {
+        let change = std::future::poll_fn(|_| -> Poll<Response> { panic!("this panic is expected") });
+        assert_eq!(Detachable::new(Box::pin(change)).await.status(), StatusCode::INTERNAL_SERVER_ERROR);
+    }
 
     #[tokio::test]
     async fn a_change_whose_caller_hangs_up_is_done_detached() {

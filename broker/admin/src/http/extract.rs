@@ -30,7 +30,8 @@ pub(crate) struct Scheme(pub(crate) &'static str);
 pub(crate) struct Namespace(pub(crate) NamespaceName);
 
 /// The topic named by `{tenant}/{namespace}/{topic}` in the path, with the route's scheme. The local name is
-/// percent-decoded exactly once.
+/// percent-decoded exactly once. The request keeps the result, so that the guard and the handler parse its path once.
+#[derive(Clone)]
 pub(crate) struct Topic(pub(crate) TopicName);
 
 /// The parameters that become one part of a metadata key. With a slash, a tenant's name would be a namespace's key.
@@ -171,10 +172,15 @@ impl<S: Send + Sync> FromRequestParts<S> for Topic {
     type Rejection = AdminError;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> AdminResult<Self> {
+        if let Some(known) = parts.extensions.get::<Self>() {
+            return Ok(known.clone());
+        }
         let Namespace(namespace) = Namespace::from_request_parts(parts, state).await?;
         let topic = free_name(parts, "{topic}")?;
         let Scheme(scheme) = Scheme::from_request_parts(parts, state).await?;
-        Ok(Self(TopicName::of_scheme(scheme, namespace, &topic)?))
+        let parsed = Self(TopicName::of_scheme(scheme, namespace, &topic)?);
+        parts.extensions.insert(parsed.clone());
+        Ok(parsed)
     }
 }
 
@@ -270,9 +276,9 @@ impl<T: DeserializeOwned> JsonBody<T> {
         self.0.json()
     }
 
-    /// Parses the same body as another type.
-    pub(crate) fn json_as<U: DeserializeOwned>(&self) -> AdminResult<U> {
-        self.0.json()
+    pub(crate) fn bytes(&self) -> &[u8] {
+        let Body(bytes) = &self.0;
+        bytes
     }
 
     /// Works like [`Self::json`], for a body with a secret. The parser's own error could quote it.

@@ -82,7 +82,7 @@ pub(crate) async fn forward(
     let response = next.run(Request::from_parts(head, Body::from(body.clone()))).await;
     let to = response.extensions().get::<Redirect>().map(|to| service.calls.peers.url(&to.broker, &to.path));
     match to.filter(|url| service.calls.may_follow(url)) {
-        Some(url) => follow(&service, kept, body, url).await.into_response(),
+        Some(url) => Box::pin(follow(&service, kept, body, url)).await.into_response(),
         None => keep_tls(response, is_encrypted),
     }
 }

@@ -6,10 +6,9 @@
 use std::sync::Arc;
 
 use axum::RequestPartsExt;
-use axum::extract::{MatchedPath, Request, State};
+use axum::extract::{MatchedPath, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, header};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use magnetar_broker_cluster::calls::http::ORIGINAL_PRINCIPAL;
 use magnetar_broker_cluster::fitness::Stance;
@@ -31,16 +30,19 @@ use crate::cluster::fitness;
 use crate::http::error::{AdminError, AdminResult};
 use crate::http::extract::{Namespace, Subscription, Tenant, Topic};
 use crate::http::routes::{Requirement, Requirements};
+use crate::http::steps::Handling;
 use crate::http::{cross_site, request_body, streaming};
 use crate::plan::Planning;
 use crate::websocket;
 
 /// Authenticates and authorizes a request, then runs it. Adds the
 /// [`Caller`](magnetar_broker_metadata::access::Caller) to the request's extensions for the handlers.
+#[magnetar_common::boxed]
 pub(crate) async fn check(
-    State((service, requirements)): State<(Arc<BrokerService>, Arc<Requirements>)>,
+    service: Arc<BrokerService>,
+    requirements: Arc<Requirements>,
     request: Request,
-    next: Next,
+    next: Handling,
 ) -> Response {
     let link = request.extensions().get::<Link>().cloned().unwrap_or_default();
     let mut response = authorize_and_run(&service, &requirements, &link, request, next).await.into_response();
@@ -60,14 +62,15 @@ async fn authorize_and_run(
     requirements: &Requirements,
     link: &Link,
     request: Request,
-    next: Next,
+    next: Handling,
 ) -> AdminResult<Response> {
     let (mut head, body) = request.into_parts();
     let route = head.extensions.get::<MatchedPath>().cloned();
     let route = route.as_ref().map_or("", MatchedPath::as_str);
     let requirement = requirement(requirements, route, &head.method);
-    let call = describe_request(&head, route);
-    let admitted = admit(service, link, requirement, route, &mut head).await.inspect_err(|error| {
+    let admitted = admit(service, link, requirement, route, &mut head).await;
+    let admitted = admitted.inspect_err(|error| {
+        let call = describe_request(&head, route);
         tracing::info!(from = link.peer, call, reason = error.to_string(), "rejected an HTTP request");
     })?;
     let caller = admitted.as_ref().map(|admitted| admitted.session.caller().clone()).unwrap_or_default();
@@ -84,13 +87,19 @@ async fn authorize_and_run(
         Requirement::Schema(operation) => operation == Operation::Read,
         other => matches!(other, Requirement::Login | Requirement::Lookup | Requirement::Broker),
     };
-    let permit = admitted.as_ref().map(|admitted| &admitted.permit);
-    let payer = match permit.and_then(Permit::produced_topic).filter(|_| requirement == Requirement::Publish)
-    {
-        Some(topic) => service.sessions.payer_of_message(topic).await,
-        None => Payer::new(permit.and_then(Permit::tenant), &caller),
+    let audited_call = (!is_read && !is_routine).then(|| describe_request(&head, route));
+    let handling = if request_body::is_small(&body) {
+        next.run(Request::from_parts(head, body))
+    } else {
+        let permit = admitted.as_ref().map(|admitted| &admitted.permit);
+        let produced =
+            permit.and_then(Permit::produced_topic).filter(|_| requirement == Requirement::Publish);
+        let payer = match produced {
+            Some(topic) => service.sessions.payer_of_message(topic).await,
+            None => Payer::new(permit.and_then(Permit::tenant), &caller),
+        };
+        request_body::run_charged(service, payer, Request::from_parts(head, body), next)
     };
-    let handling = request_body::run_charged(service, payer, Request::from_parts(head, body), next);
     let Some(Admitted { session, permit }) = admitted else { return Ok(handling.await) };
     let response = if is_read {
         tokio::select! {
@@ -98,14 +107,14 @@ async fn authorize_and_run(
             response = handling => response,
             ended = session.ended(Renewal::Unsupported) => return Err(ended.into()),
         }
-    } else if is_routine {
-        handling.await
-    } else {
+    } else if let Some(call) = audited_call {
         let (response, written) = recording(handling).await;
         if !response.status().is_redirection() {
             audit::log(&caller, &link.peer, &call, response.status().as_str(), &written);
         }
         response
+    } else {
+        handling.await
     };
     Ok(streaming::end_with_session(response, session, permit))
 }

@@ -15,6 +15,7 @@ pub(crate) mod request_body;
 pub(crate) mod responses;
 pub(crate) mod routes;
 pub(crate) mod similar;
+pub(crate) mod steps;
 pub(crate) mod streaming;
 pub(crate) mod targets;
 pub(crate) mod unsupported;

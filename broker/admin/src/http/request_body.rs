@@ -7,7 +7,6 @@ use std::sync::{Arc, OnceLock};
 use axum::body::{Body, BodyDataStream, HttpBody};
 use axum::extract::Request;
 use axum::http::StatusCode;
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
@@ -16,6 +15,7 @@ use magnetar_broker_core::session::{Evicted, Payer, RequestCharge, RequestMemory
 use magnetar_common::shutdown::Signal;
 
 use crate::http::error::AdminError;
+use crate::http::steps::Handling;
 
 struct BodyMemory {
     memory: RequestMemory,
@@ -30,17 +30,20 @@ struct BodyMemory {
     is_interrupted: AtomicBool,
 }
 
+/// Returns whether a body is known to be so small that nobody is charged for it.
+pub(crate) fn is_small(body: &Body) -> bool {
+    body.size_hint().upper().is_some_and(|bytes| bytes <= UNCHARGED_BYTES as u64)
+}
+
 /// Runs the handler while charging the request body to `payer`. Responds with 503 if the body was evicted
 /// under memory pressure.
+#[magnetar_common::boxed]
 pub(crate) async fn run_charged(
     service: &BrokerService,
     payer: Payer,
     request: Request,
-    next: Next,
+    next: Handling,
 ) -> Response {
-    if request.body().size_hint().upper().is_some_and(|bytes| bytes <= UNCHARGED_BYTES as u64) {
-        return next.run(request).await;
-    }
     let memory = Arc::new(BodyMemory {
         memory: service.sessions.request_memory.clone(),
         payer,

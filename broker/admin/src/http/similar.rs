@@ -3,13 +3,10 @@
 //! A hint costs a listing, so callers must opt in; programs routinely use 404s to test whether something
 //! exists.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::RequestPartsExt;
-use axum::extract::{Request, State};
 use axum::http::request::Parts;
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use magnetar_broker_cluster::jobs::within;
 use magnetar_broker_core::service::BrokerService;
@@ -26,22 +23,14 @@ pub const HINTS: &str = "x-magnetar-hints";
 /// Time after which a 404 is sent without a hint.
 const HINT_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(crate) async fn suggest(
-    State(service): State<Arc<BrokerService>>,
-    request: Request,
-    next: Next,
-) -> Response {
-    if !request.headers().contains_key(HINTS) {
-        return next.run(request).await;
-    }
-    let (mut head, body) = request.into_parts();
-    let response = next.run(Request::from_parts(head.clone(), body)).await;
+/// Adds a hint to the response if it is a 404. `head` belongs to a request with the header [`HINTS`].
+pub(crate) async fn suggest(service: &BrokerService, mut head: Parts, response: Response) -> Response {
     let Some(error) = response.extensions().get::<AdminError>().filter(|error| error.is_not_found()).cloned()
     else {
         return response;
     };
     let timeout = service.inventory.timeout(HINT_TIMEOUT);
-    let found = within(&service.clock, timeout, hint(&service, &mut head)).await;
+    let found = within(&service.clock, timeout, hint(service, &mut head)).await;
     match found.flatten() {
         Some(hint) => {
             let mut hinted = error.with_hint(hint).into_response();

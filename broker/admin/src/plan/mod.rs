@@ -18,9 +18,10 @@ pub(crate) mod writes;
 
 use std::sync::Arc;
 
-use axum::body::to_bytes;
+use axum::body::{Body, to_bytes};
 use axum::extract::{MatchedPath, OriginalUri, Request, State};
 use axum::handler::Handler;
+use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
@@ -125,20 +126,17 @@ fn path_of_change(uri: &Uri) -> Option<Uri> {
     if rest.starts_with('/') { rest.parse().ok() } else { None }
 }
 
-/// Answers a request for a plan, and lets every other request pass.
-pub(crate) async fn intercept(
-    State((service, requirements)): State<(Arc<BrokerService>, Arc<Requirements>)>,
-    request: Request,
-    next: Next,
+/// Answers a request for a plan.
+pub(crate) async fn answer(
+    service: Arc<BrokerService>,
+    requirements: &Requirements,
+    head: Parts,
+    body: Body,
 ) -> Response {
-    if request.extensions().get::<Planning>().is_none() {
-        return next.run(request).await;
-    }
     // A response before the end of the body would break the connection of a client that is still sending.
-    let (head, body) = request.into_parts();
     let bytes_max = crate::body_bytes_max(head.uri.path());
     let response = match to_bytes(body, bytes_max).await {
-        Ok(body) => respond(service, &requirements, Request::from_parts(head, body.into())).await,
+        Ok(body) => respond(service, requirements, Request::from_parts(head, body.into())).await,
         Err(_) => {
             let reason = format!("the body is incomplete, or larger than {bytes_max} bytes");
             AdminError::new(StatusCode::PAYLOAD_TOO_LARGE, reason).into_response()

@@ -102,6 +102,7 @@ impl Permits {
 impl Session {
     /// Checks all the permissions, and charges the permit's holder to the first one's tenant.
     /// [`Self::ended`] resolves if one of them is revoked while the permit is held. Cancel-safe.
+    #[magnetar_common::boxed]
     pub async fn permit(&self, permissions: Vec<Permission>) -> Result<Permit, Denied> {
         let changes = self.0.sessions.node.policies.changes();
         let count = changes.count();

@@ -12,6 +12,7 @@ pub mod expansion;
 pub mod jms;
 pub mod keyed;
 pub mod marker;
+pub mod rest;
 pub mod schemas;
 pub mod selector;
 
