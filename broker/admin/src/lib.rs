@@ -65,9 +65,7 @@ fn body_bytes_max(path: &str) -> usize {
 /// Builds the router for the whole REST API, including authentication and authorization.
 pub fn router(service: Arc<BrokerService>) -> Router {
     let (router, requirements) = all_routes(&service).into_parts();
-    let state = (Arc::clone(&service), Arc::new(requirements));
-    let router = router.layer(middleware::from_fn_with_state(state, steps::run)).with_state(service);
-    plan::before(router)
+    steps::before(router.with_state(Arc::clone(&service)), service, requirements)
 }
 
 fn all_routes(service: &Arc<BrokerService>) -> Routes {

@@ -4,9 +4,10 @@
 
 use std::sync::Arc;
 
+use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::Method;
-use axum::middleware::Next;
+use axum::middleware::{self, Next};
 use axum::response::Response;
 use magnetar_broker_core::service::BrokerService;
 
@@ -15,12 +16,28 @@ use crate::http::routes::Requirements;
 use crate::http::{guard, similar};
 use crate::plan::{self, Planning};
 
+#[derive(Clone)]
+struct Steps {
+    service: Arc<BrokerService>,
+    requirements: Arc<Requirements>,
+    /// The router for the requests for plans, or `None` in that router itself.
+    for_plans: Option<Router>,
+}
+
+/// Puts the steps in front of all routes.
+pub(crate) fn before(routes: Router, service: Arc<BrokerService>, requirements: Requirements) -> Router {
+    let steps = Steps { service, requirements: Arc::new(requirements), for_plans: None };
+    let for_plans = Some(routes.clone().layer(middleware::from_fn_with_state(steps.clone(), run)));
+    routes.layer(middleware::from_fn_with_state(Steps { for_plans, ..steps }, run))
+}
+
 /// Runs a request. Every request except GET, HEAD and plans runs to its end, even if its caller disconnects.
-pub(crate) async fn run(
-    State((service, requirements)): State<(Arc<BrokerService>, Arc<Requirements>)>,
-    request: Request,
-    next: Next,
-) -> Response {
+async fn run(State(steps): State<Steps>, request: Request, next: Next) -> Response {
+    let Steps { service, requirements, for_plans } = steps;
+    let change = plan::path_of_change(request.uri());
+    if let (Some(rest), Some(uri)) = (for_plans, change) {
+        return Box::pin(plan::reroute(rest, uri, request)).await;
+    }
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD)
         || request.extensions().get::<Planning>().is_some();
     let handling = Handling { service: Arc::clone(&service), requirements: Arc::clone(&requirements), next };

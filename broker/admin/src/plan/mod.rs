@@ -19,11 +19,10 @@ pub(crate) mod writes;
 use std::sync::Arc;
 
 use axum::body::{Body, to_bytes};
-use axum::extract::{MatchedPath, OriginalUri, Request, State};
+use axum::extract::{MatchedPath, OriginalUri, Request};
 use axum::handler::Handler;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, Uri};
-use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json, RequestPartsExt, Router};
 use magnetar_broker_cluster::node::Node;
@@ -105,13 +104,8 @@ pub(crate) enum Planner {
 #[derive(Clone, Copy)]
 pub(crate) struct Planning;
 
-/// Returns a router that marks each request below [`PATH`], and routes it again by the path of its change.
-pub(crate) fn before(rest: Router) -> Router {
-    rest.clone().layer(middleware::from_fn_with_state(rest, reroute))
-}
-
-async fn reroute(State(rest): State<Router>, mut request: Request, next: Next) -> Response {
-    let Some(uri) = path_of_change(request.uri()) else { return next.run(request).await };
+/// Marks a request for a plan, and routes it again by `uri`, which is the path of its change.
+pub(crate) async fn reroute(rest: Router, uri: Uri, mut request: Request) -> Response {
     request.extensions_mut().insert(Planning);
     request.extensions_mut().insert(OriginalUri(uri.clone()));
     *request.uri_mut() = uri;
@@ -121,7 +115,8 @@ async fn reroute(State(rest): State<Router>, mut request: Request, next: Next) -
     response
 }
 
-fn path_of_change(uri: &Uri) -> Option<Uri> {
+/// Returns the path of the change if `uri` is below [`PATH`].
+pub(crate) fn path_of_change(uri: &Uri) -> Option<Uri> {
     let rest = uri.path_and_query()?.as_str().strip_prefix(PATH)?;
     if rest.starts_with('/') { rest.parse().ok() } else { None }
 }
