@@ -1,8 +1,10 @@
 //! Tests a producer of a local topic, with in-process bookies and a manual clock.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use magnetar_broker_cluster::loading::Loader;
 use magnetar_broker_cluster::lookup::Owner;
 use magnetar_broker_cluster::node::Node;
@@ -14,7 +16,7 @@ use magnetar_common::topic_name::TopicName;
 use magnetar_proto_pulsar::{api, entry};
 use tokio::sync::mpsc;
 
-use super::retry::PROGRESS_TIMEOUT;
+use super::retry::{PROGRESS_TIMEOUT, RETRY_DELAY_MIN};
 use super::{BatchWriter, ClientError, Messaging, Producer, ProducerEvent, ProducerOptions};
 
 fn is_timeout(event: Option<ProducerEvent>, expected: u64) -> bool {
@@ -52,6 +54,28 @@ async fn a_batch_writer_keeps_its_producer_between_batches_and_leaves_the_topic_
     assert_eq!(handle.stats().await.unwrap().publishers.len(), 1);
     writer.close().await;
     assert!(handle.stats().await.unwrap().publishers.is_empty());
+}
+
+#[tokio::test]
+async fn a_batch_writer_follows_a_topic_that_was_unloaded_between_batches_and_stores_each_entry_once() {
+    let world = World::start().await;
+    let messaging = messaging_with(&world, TopicPolicies::default()).await;
+    let topic: TopicName = "persistent://public/default/t".parse().unwrap();
+    let batch = vec![(topic.clone(), entry::build(&api::MessageMetadata::default(), &[0; 10_000])); 5];
+    let mut writer = BatchWriter::new(&messaging, ProducerOptions::default());
+    let mut outcomes = writer.write(batch.clone()).await;
+    messaging.node.topics.unload(&topic).await.unwrap();
+    {
+        let mut writing = pin!(writer.write(batch));
+        assert!((&mut writing).now_or_never().is_none());
+        world.clock.advance(RETRY_DELAY_MIN);
+        outcomes.extend(writing.await);
+    }
+    let positions = Vec::from_iter(outcomes.into_iter().map(|outcome| outcome.unwrap().position.unwrap()));
+    assert!(positions.len() == 10 && positions.is_sorted_by(|a, b| a < b), "{positions:?}");
+    let stats = messaging.node.topics.get(&topic).unwrap().stats().await.unwrap();
+    assert_eq!(stats.publishers.len(), 1);
+    assert_eq!(stats.msg_in_counter, 5);
 }
 
 #[tokio::test]
