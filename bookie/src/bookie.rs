@@ -31,6 +31,7 @@ use crate::engine::background::Background;
 use crate::engine::compaction::{self, Compactor};
 use crate::engine::gc;
 use crate::engine::scrub::Scrubber;
+use crate::engine::sharing::share_tails_when_allowed;
 use crate::engine::{Capacity, Disk, Engine, Limits, Mode, ReadOnlyReason};
 use crate::error::{FatalError, OpenError};
 use crate::identity::{Identity, IdentityError, Locks};
@@ -501,6 +502,8 @@ fn start_background(
 ) -> Background {
     let clock = &env.clock;
     let mut background = Background::new();
+    let engines = shards.all().to_vec();
+    background.spawn(share_tails_when_allowed(engines, metadata.clone(), clock.clone(), background.stop()));
     let count = shards.all().len() as u64;
     for (number, engine) in shards.all().iter().enumerate() {
         let freed = Arc::new(Notify::new());

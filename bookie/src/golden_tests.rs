@@ -9,6 +9,7 @@ use bytes::Bytes;
 use magnetar_common::storage::Storage;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
+use crate::body::{Body, Tail, TailId};
 use crate::checkpoint::{Checkpoint, Encoder, Head, LedgerRow, LogRow};
 use crate::entry_log::{self, Log};
 use crate::journal::record::{Record, RecordPosition};
@@ -62,6 +63,50 @@ fn journal_segment() {
     };
     replay(&storage, Path::new("/journal"), instance(), from, &mut keep).unwrap();
     assert_eq!(found, records());
+}
+
+fn shared_tail() -> Arc<Tail> {
+    Arc::new(Tail { id: TailId::InJournal { sequence: 1 }, bytes: Bytes::from_static(b"shared tail") })
+}
+
+#[test]
+fn journal_segment_with_a_shared_tail() {
+    let shared = |ledger| Record::Shared { head: body(ledger, 0), tail: shared_tail() };
+    let mut bytes = SegmentHeader { instance: instance(), segment: 1, first_sequence: 1 }.encode();
+    for (record, sequence) in [shared(1), Record::Reference { head: body(2, 0), carrier: 1 }].iter().zip(1..)
+    {
+        let place = RecordPosition { segment: 1, sequence, batch_offset: 0 };
+        record.encode(place, |part| bytes.extend_from_slice(part));
+    }
+    let golden = golden("journal-v1-tails.bin", &bytes);
+
+    let storage = memory(&["/journal"]);
+    overwrite(&storage, Path::new("/journal/journal-0000000000000001"), &golden);
+    let mut found = Vec::new();
+    let from = ReplayFrom { floor: None, sequence: 0 };
+    let mut keep = |_, record| {
+        found.push(record);
+        Ok::<(), ReplayError>(())
+    };
+    replay(&storage, Path::new("/journal"), instance(), from, &mut keep).unwrap();
+    assert_eq!(found, [shared(1), shared(2)]);
+}
+
+#[test]
+fn entry_log_with_a_shared_tail() {
+    let storage = memory(&["/ledgers"]);
+    let dir = Path::new("/ledgers");
+    let entries = [(1, Some(shared_tail())), (2, None), (3, Some(shared_tail()))]
+        .map(|(ledger, tail)| (LedgerId(ledger), EntryId(0), Body { head: body(ledger, 0), tail }));
+    entry_log::write(&storage, dir, instance(), 5, entries.iter().cloned()).unwrap();
+    let path = dir.join(entry_log::format::file_name(5));
+    golden("entry-log-v4.bin", &content(&storage, &path));
+
+    let (log, runs) = Log::open(&storage, &path, 5, instance()).unwrap();
+    assert_eq!(runs.len(), entries.len());
+    for (run, (_, _, body)) in runs.iter().zip(entries) {
+        assert_eq!(log.read(run.slots_at, 1, 0).unwrap(), [body.into_bytes()]);
+    }
 }
 
 const LOGGED: [(u64, u64); 4] = [(1, 0), (1, 1), (1, 4), (9, 7)];

@@ -3,6 +3,7 @@
 //! network. This crate must never know what entries mean, which broker owns a topic, or how many replicas of
 //! an entry exist on other bookies.
 
+mod body;
 mod bookie;
 mod cache;
 mod checkpoint;

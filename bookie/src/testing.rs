@@ -50,6 +50,25 @@ pub(crate) fn body(ledger: u64, entry: u64) -> Bytes {
     body.freeze()
 }
 
+/// Size of the payload that [`fanned_out`] adds to an entry.
+pub(crate) const FANOUT_BYTES: usize = 20_000;
+
+/// Returns an entry body that ends with the same bytes as every other one with this `message`.
+pub(crate) fn fanned_out(ledger: u64, entry: u64, message: u64) -> Bytes {
+    let mut bytes = body(ledger, entry).to_vec();
+    for word in 0..FANOUT_BYTES as u64 / 8 {
+        bytes.put_u64(((message << 32) + word + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    }
+    bytes.into()
+}
+
+/// Returns the offset of the last bytes of each copy of a message from [`fanned_out`] in a file's content.
+pub(crate) fn offsets_of_fanout(content: &[u8], message: u64) -> Vec<usize> {
+    let entry = fanned_out(0, 0, message);
+    let end = &entry[entry.len() - 16..];
+    content.windows(end.len()).enumerate().filter(|(_, bytes)| *bytes == end).map(|(at, _)| at).collect()
+}
+
 pub(crate) fn add(ledger: u64, entry: u64) -> Add {
     Add {
         ledger: LedgerId(ledger),

@@ -38,6 +38,8 @@ impl FormatVersion {
     pub const USAGE: Self = Self(6);
     /// The version in which groups and transactions can have more than 16 coordinators.
     pub const MORE_COORDINATORS: Self = Self(6);
+    /// The version in which a bookie stores the common end of several entries once.
+    pub const SHARED_TAILS: Self = Self(6);
     /// The newest version that this release supports.
     pub const NEWEST: Self = Self::WHOLE_JMS;
 

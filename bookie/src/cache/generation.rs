@@ -1,17 +1,20 @@
 //! One generation of the write cache, with its entries grouped by ledger and sorted by entry id.
 
-use bytes::Bytes;
-use magnetar_common::collections::HashMap;
+use magnetar_common::collections::{HashMap, HashSet};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use tokio::sync::OwnedSemaphorePermit;
+
+use crate::body::{Body, TailId};
 
 /// The entries accepted between two flushes. A generation is immutable once its flush has started.
 #[derive(Default)]
 pub(crate) struct Generation {
-    ledgers: HashMap<LedgerId, Vec<(EntryId, Bytes)>>,
+    ledgers: HashMap<LedgerId, Vec<(EntryId, Body)>>,
+    /// The tails of all entries that were inserted.
+    tails: HashSet<TailId>,
     /// Total number of entries in `ledgers`.
     entries: u64,
-    /// Total length of the bodies in `ledgers`.
+    /// Total length of the heads in `ledgers`, and of the `tails`.
     body_bytes: u64,
     /// The write cache capacity reserved for these entries. The capacity is released when the generation is
     /// dropped.
@@ -20,14 +23,17 @@ pub(crate) struct Generation {
 
 impl Generation {
     /// Inserts an entry, replacing any earlier entry with the same id.
-    pub(crate) fn insert(&mut self, ledger: LedgerId, entry: EntryId, body: Bytes) {
+    pub(crate) fn insert(&mut self, ledger: LedgerId, entry: EntryId, body: Body) {
+        self.body_bytes += self.bytes_added_by(&body) as u64;
+        if let Some(tail) = &body.tail {
+            self.tails.insert(tail.id);
+        }
         let entries = self.ledgers.entry(ledger).or_default();
         self.entries += 1;
-        self.body_bytes += body.len() as u64;
         match entries.last() {
             Some((last, _)) if *last >= entry => match entries.binary_search_by_key(&entry, |(id, _)| *id) {
                 Ok(at) => {
-                    self.body_bytes -= entries[at].1.len() as u64;
+                    self.body_bytes -= entries[at].1.head.len() as u64;
                     entries[at].1 = body;
                     self.entries -= 1;
                 }
@@ -37,7 +43,17 @@ impl Generation {
         }
     }
 
-    pub(crate) fn get(&self, ledger: LedgerId, entry: EntryId) -> Option<&Bytes> {
+    /// Returns the length of a body without the tail that this generation already has.
+    pub(crate) fn bytes_added_by(&self, body: &Body) -> usize {
+        let has_tail = body.tail.as_ref().is_some_and(|tail| self.tails.contains(&tail.id));
+        if has_tail { body.head.len() } else { body.len() }
+    }
+
+    pub(crate) fn has_tails(&self) -> bool {
+        !self.tails.is_empty()
+    }
+
+    pub(crate) fn get(&self, ledger: LedgerId, entry: EntryId) -> Option<&Body> {
         let entries = self.ledgers.get(&ledger)?;
         // Unless the ledger is striped, its ids are consecutive, and the position follows from the first id.
         let distance = usize::try_from(entry.0.checked_sub(entries.first()?.0.0)?).ok();
@@ -82,11 +98,11 @@ impl Generation {
     pub(crate) fn remove(&mut self, ledger: LedgerId) {
         let removed = self.ledgers.remove(&ledger).unwrap_or_default();
         self.entries -= removed.len() as u64;
-        self.body_bytes -= removed.iter().map(|(_, body)| body.len() as u64).sum::<u64>();
+        self.body_bytes -= removed.iter().map(|(_, body)| body.head.len() as u64).sum::<u64>();
     }
 
     /// Returns all entries, sorted by ledger id and then by entry id.
-    pub(crate) fn sorted(&self) -> impl Iterator<Item = (LedgerId, EntryId, Bytes)> + '_ {
+    pub(crate) fn sorted(&self) -> impl Iterator<Item = (LedgerId, EntryId, Body)> + '_ {
         let mut ledgers: Vec<_> = self.ledgers.iter().collect();
         ledgers.sort_unstable_by_key(|(ledger, _)| **ledger);
         ledgers.into_iter().flat_map(|(ledger, entries)| {
@@ -97,10 +113,12 @@ impl Generation {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
 
-    fn body(n: u8) -> Bytes {
-        Bytes::from(vec![n])
+    fn body(n: u8) -> Body {
+        Body::from(Bytes::from(vec![n]))
     }
 
     #[test]
@@ -109,7 +127,7 @@ mod tests {
         for (ledger, entry) in [(2, 5), (1, 3), (2, 1), (2, 9), (1, 0)] {
             generation.insert(LedgerId(ledger), EntryId(entry), body(entry as u8));
         }
-        let order: Vec<_> = generation.sorted().map(|(l, e, b)| (l.0, e.0, b[0])).collect();
+        let order: Vec<_> = generation.sorted().map(|(l, e, b)| (l.0, e.0, b.head[0])).collect();
         assert_eq!(order, [(1, 0, 0), (1, 3, 3), (2, 1, 1), (2, 5, 5), (2, 9, 9)]);
     }
 

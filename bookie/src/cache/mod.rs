@@ -8,6 +8,7 @@ mod generation;
 mod read_ahead;
 mod read_cache;
 mod span;
+mod tails;
 #[cfg(test)]
 mod tests;
 
@@ -20,6 +21,8 @@ pub(crate) use self::buffers::{BufferPool, POOLED_BYTES};
 pub(crate) use self::generation::Generation;
 pub(crate) use self::read_cache::{Found, ReadAhead, ReadCache};
 pub(crate) use self::span::{Key, Span, SpanFiller};
+use self::tails::TailFinder;
+use crate::body::Body;
 
 /// The two generations of the write cache. `active` receives new entries. `flushing` is read-only while it is
 /// being written to an entry log.
@@ -27,10 +30,24 @@ pub(crate) use self::span::{Key, Span, SpanFiller};
 pub(crate) struct WriteCache {
     pub(crate) active: Generation,
     flushing: Option<Arc<Generation>>,
+    /// `None` while entries must not share their tails.
+    tails: Option<TailFinder>,
 }
 
 impl WriteCache {
-    pub(crate) fn get(&self, ledger: LedgerId, entry: EntryId) -> Option<&Bytes> {
+    pub(crate) fn share_tails(&mut self) {
+        self.tails.get_or_insert_default();
+    }
+
+    /// Returns the form in which an entry is kept. The caller must insert it into the active generation.
+    pub(crate) fn split(&mut self, ledger: LedgerId, bytes: Bytes) -> Body {
+        match &mut self.tails {
+            Some(tails) => tails.split(ledger, bytes),
+            None => Body::from(bytes),
+        }
+    }
+
+    pub(crate) fn get(&self, ledger: LedgerId, entry: EntryId) -> Option<&Body> {
         let flushing = || self.flushing.as_ref()?.get(ledger, entry);
         self.active.get(ledger, entry).or_else(flushing)
     }
@@ -54,6 +71,9 @@ impl WriteCache {
             self.flushing.is_none(),
             "the previous generation must be released before the next flush starts"
         );
+        if let Some(tails) = &mut self.tails {
+            tails.clear();
+        }
         let generation = Arc::new(std::mem::take(&mut self.active));
         self.flushing = Some(generation.clone());
         generation

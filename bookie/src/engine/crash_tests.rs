@@ -89,6 +89,7 @@ impl History {
                 }
             }
         };
+        let is_fanout = self.below(6) == 0;
         let mut facts = Vec::new();
         let mut turn = engine.turn();
         for _ in 0..adds {
@@ -96,8 +97,8 @@ impl History {
             let next = self.next_entry.entry(ledger).or_default();
             let entry = *next;
             *next += 1;
-            let bytes =
-                Bytes::from([&body(ledger, entry)[..], &vec![entry as u8; entry as usize % 300]].concat());
+            let payload = if is_fanout { vec![9; 4_400] } else { vec![entry as u8; entry as usize % 300] };
+            let bytes = Bytes::from([&body(ledger, entry)[..], &payload[..]].concat());
             match turn.add(Add {
                 body: bytes.clone(),
                 recovery: entry.is_multiple_of(5),
@@ -137,6 +138,7 @@ impl History {
     /// Runs the bookie once, from startup until it crashes or shuts down cleanly.
     fn run_until_stopped(&mut self) {
         let (engine, done) = self.open();
+        engine.share_tails();
         self.check(&engine);
         for _ in 0..self.below(60) {
             self.turn(&engine);

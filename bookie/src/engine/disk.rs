@@ -5,10 +5,10 @@ use std::iter;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use magnetar_common::storage::Storage;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
+use crate::body::Body;
 use crate::checkpoint::{self, Checkpoint, Copies, LogRow};
 use crate::entry_log::{self, Log, OpenError, Run, format};
 use crate::identity::InstanceId;
@@ -105,7 +105,7 @@ impl Disk {
         &self,
         dir: usize,
         log: u64,
-        entries: impl Iterator<Item = (LedgerId, EntryId, Bytes)>,
+        entries: impl Iterator<Item = (LedgerId, EntryId, Body)>,
         pace: entry_log::Pace<'_>,
     ) -> Result<(OpenLog, Vec<Run>), OpenError> {
         let path = &self.ledger_dirs[dir];

@@ -14,6 +14,7 @@ use super::dirs::Dirs;
 use super::disk::{Disk, OpenLog};
 use super::flush::FlushJob;
 use super::{ENTRY_OVERHEAD_BYTES, Limits, State};
+use crate::body::Body;
 use crate::checkpoint::{self, Checkpoint, Copies, LogRow};
 use crate::entry_log::{self, Run};
 use crate::error::{FatalError, OpenError};
@@ -174,17 +175,9 @@ impl<'a> Loader<'a> {
     pub(super) fn apply(&mut self, sequence: u64, record: Record) -> Result<(), OpenError> {
         self.state.journal_bytes += record.encoded_len() as u64;
         match record {
-            Record::Entry(body) => {
-                self.reserve_cache_for_replay(sequence - 1, body.len() + ENTRY_OVERHEAD_BYTES)?;
-                let mut ids = &body[..];
-                let ledger = LedgerId(ids.get_u64());
-                let entry = EntryId(ids.get_u64());
-                let lac = EntryId::from_wire(ids.get_i64());
-                let known = self.state.ledgers.ensure(ledger);
-                known.note_entry(entry);
-                known.note_last_add_confirmed(lac);
-                self.state.cache.active.insert(ledger, entry, body);
-            }
+            Record::Entry(body) => self.apply_entry(sequence, Body::from(body))?,
+            Record::Shared { head, tail } => self.apply_entry(sequence, Body { head, tail: Some(tail) })?,
+            Record::Reference { .. } => unreachable!("a walk of the journal resolves every reference"),
             Record::MasterKey { ledger, key } => self.state.ledgers.restore_key(ledger, &key),
             Record::Fence { ledger } => self.state.ledgers.ensure(ledger).fence(0),
             Record::ExplicitLac { ledger, body } => {
@@ -195,6 +188,20 @@ impl<'a> Loader<'a> {
                 known.set_explicit_lac(body);
             }
         }
+        Ok(())
+    }
+
+    fn apply_entry(&mut self, sequence: u64, body: Body) -> Result<(), OpenError> {
+        let bytes = self.state.cache.active.bytes_added_by(&body);
+        self.reserve_cache_for_replay(sequence - 1, bytes + ENTRY_OVERHEAD_BYTES)?;
+        let mut ids = &body.head[..];
+        let ledger = LedgerId(ids.get_u64());
+        let entry = EntryId(ids.get_u64());
+        let lac = EntryId::from_wire(ids.get_i64());
+        let known = self.state.ledgers.ensure(ledger);
+        known.note_entry(entry);
+        known.note_last_add_confirmed(lac);
+        self.state.cache.active.insert(ledger, entry, body);
         Ok(())
     }
 

@@ -3,12 +3,11 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::disk::OpenLog;
-use super::read::EntryLocation;
-use super::{Engine, State};
+use super::{Engine, State, is_entry};
+use crate::body::Body;
 use crate::entry_log::{Log, OpenError, Run, Unreadable};
 use crate::index::{Offsets, Part, Slot};
 
@@ -35,12 +34,16 @@ impl LiveRange {
 
     /// Reads the next entries: at least one, and up to about `bytes_max` bytes. Returns an error if the first
     /// entry is unreadable. Blocks on disk I/O.
-    pub(super) fn read(&self, bytes_max: usize) -> Result<Vec<Bytes>, Unreadable> {
+    pub(super) fn read(&self, bytes_max: usize) -> Result<Vec<Body>, Unreadable> {
         let stretch = (self.part.last().0 - self.from.0 + 1).min(ENTRIES_PER_READ);
         let slot_at = self.log.slot_at(self.part.slot_of(self.from));
-        let place =
-            EntryLocation { log: self.log.clone(), slot_at, stretch, ledger: self.ledger, entry: self.from };
-        place.read(ENTRIES_PER_READ, bytes_max)
+        let extent = self.log.extent(slot_at, stretch, bytes_max)?;
+        let mut bodies = self.log.load_bodies(&extent, &Arc::default(), &|| false)?;
+        let numbered = bodies.iter().zip(self.from.0..);
+        let sound =
+            numbered.take_while(|(body, entry)| is_entry(&body.head, self.ledger, EntryId(*entry))).count();
+        bodies.truncate(sound);
+        if bodies.is_empty() { Err(Unreadable::Damaged { offset: slot_at }) } else { Ok(bodies) }
     }
 }
 
@@ -100,11 +103,10 @@ impl State {
         self.next_log - 1
     }
 
-    /// Leaves out the slots of adopted logs, whose distances are not the sizes of entries. The sizes of their
-    /// parts are estimated instead.
+    /// Leaves out the slots whose distances are not the sizes of entries. The sizes of their parts are estimated instead.
     pub(super) fn offsets(&self, slots: &[Slot]) -> PendingSlots {
         let log = |slot: &Slot| Some((*slot, self.logs.get(&u64::from(slot.log))?.log.clone()));
-        PendingSlots(slots.iter().filter_map(log).filter(|(_, log)| !log.is_adopted()).collect())
+        PendingSlots(slots.iter().filter_map(log).filter(|(_, log)| log.has_plain_slots()).collect())
     }
 }
 

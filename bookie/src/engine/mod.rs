@@ -32,6 +32,9 @@ mod presence_tests;
 mod read;
 mod read_ahead;
 pub(crate) mod scrub;
+pub(crate) mod sharing;
+#[cfg(test)]
+mod sharing_tests;
 mod space;
 mod space_report;
 #[cfg(test)]

@@ -102,10 +102,10 @@ impl State {
         let Some(entry) = entry.or(known.last_entry()) else { return unless_damaged(Lookup::NoEntry) };
         if let Some(body) = self.cache.get(ledger, entry) {
             assert!(
-                is_entry(body, ledger, entry),
+                is_entry(&body.head, ledger, entry),
                 "the write cache must return the entry that was requested"
             );
-            return Lookup::Cached(body.clone());
+            return Lookup::Cached(body.clone().into_bytes());
         }
         match self.place(known, ledger, entry) {
             Some(place) => Lookup::OnDisk(place),

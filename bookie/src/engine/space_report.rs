@@ -65,7 +65,7 @@ pub(crate) struct LogReport {
 pub(crate) struct LedgerReport {
     /// The id of the ledger.
     pub(crate) ledger: LedgerId,
-    /// Bytes in the records of the ledger's entries.
+    /// Bytes in the records of the ledger's entries, including the tails that they share with other ledgers.
     pub(crate) live_bytes: u64,
     /// Number of the ledger's entries in entry logs.
     pub(crate) entries: u64,
@@ -127,7 +127,8 @@ impl<T: Send + 'static> Engine<T> {
         let state = self.lock();
         let logs = state.logs.values().map(|open| {
             let log = open.log.id;
-            let live_bytes = state.ledgers.usage_of(open.log.id).bytes;
+            // The index counts a shared tail for each of its entries.
+            let live_bytes = state.ledgers.usage_of(open.log.id).bytes.min(open.log.bytes);
             let dead_bytes = state.log_space(&open.log).dead;
             let index_bytes = open.log.bytes.saturating_sub(live_bytes + dead_bytes);
             (log, LogReport { log, live_bytes, dead_bytes, index_bytes })

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{Engine, Lookup, State, is_entry};
+use super::{ENTRY_OVERHEAD_BYTES, Engine, Lookup, State, is_entry};
 use crate::guards;
 use crate::index::Ledger;
 use crate::journal::Submission;
@@ -56,6 +56,10 @@ pub(crate) struct Turn<'a, T: Send + 'static> {
     hits: u64,
     misses: u64,
     has_cache_capacity: bool,
+    /// The write cache capacity that the accepted entries use.
+    cached_bytes: usize,
+    /// Total length of the accepted entries' tails that the write cache already had.
+    repeated_bytes: usize,
     /// The sequence number that this turn's first record will get, if a fence has relied on that number.
     first_sequence: Option<u64>,
 }
@@ -69,6 +73,8 @@ impl<'a, T: Send + 'static> Turn<'a, T> {
             hits: 0,
             misses: 0,
             has_cache_capacity: true,
+            cached_bytes: 0,
+            repeated_bytes: 0,
             first_sequence: None,
         }
     }
@@ -107,8 +113,12 @@ impl<'a, T: Send + 'static> Turn<'a, T> {
         known.note_last_add_confirmed(add.last_add_confirmed);
         let lac = known.last_add_confirmed();
         self.state.waiters.advanced(ledger, lac);
+        let body = self.state.cache.split(ledger, body);
+        let added_bytes = self.state.cache.active.bytes_added_by(&body);
+        self.cached_bytes += added_bytes + ENTRY_OVERHEAD_BYTES;
+        self.repeated_bytes += body.len() - added_bytes;
         self.state.cache.active.insert(ledger, entry, body.clone());
-        self.records.push(Record::Entry(body));
+        self.records.push(Record::from(body));
         Ok(())
     }
 
@@ -219,9 +229,12 @@ impl<'a, T: Send + 'static> Turn<'a, T> {
     /// reserved for the accepted entries.
     pub(crate) fn finish(mut self, permit: Option<OwnedSemaphorePermit>, token: Option<T>) {
         let records = std::mem::take(&mut self.records);
-        let has_entries = records.iter().any(|record| matches!(record, Record::Entry(_)));
-        let bytes: usize = records.iter().map(Record::encoded_len).sum();
-        if let Some(permit) = permit.filter(|_| has_entries) {
+        let bytes = records.iter().map(Record::encoded_len).sum::<usize>() - self.repeated_bytes;
+        if let Some(mut permit) = permit.filter(|_| self.cached_bytes > 0) {
+            if self.repeated_bytes > 0 {
+                let unused = permit.num_permits().saturating_sub(self.cached_bytes);
+                drop(permit.split(unused));
+            }
             self.state.cache.active.hold(permit);
         }
         self.state.journal_bytes += bytes as u64 + self.engine.journal.queue.take_padding_bytes();

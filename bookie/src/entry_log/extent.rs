@@ -23,6 +23,7 @@ use magnetar_common::storage::{ALIGNMENT, align_up};
 use super::adopted::{self, GAP_BYTES_MAX};
 use super::format::{SLOT_BYTES, decode_entry};
 use super::reader::{Log, Unreadable};
+use crate::body::Body;
 use crate::cache::BufferPool;
 
 /// Maximum number of slots read at once. Together with a read's byte limit, this bounds the disk I/O of one
@@ -47,6 +48,8 @@ pub(crate) struct Extent {
     /// The byte range of each entry's record, in ascending order. Never empty. In an adopted log, other bytes
     /// can lie between two records.
     records: Vec<Range<u64>>,
+    /// The size of the entries' shared tails, which are read separately.
+    tail_bytes: u64,
 }
 
 impl Extent {
@@ -57,7 +60,9 @@ impl Extent {
     /// Returns the number of bytes that [`Log::load`] allocates for this extent.
     pub(crate) fn memory(&self) -> usize {
         let (start, end) = self.aligned();
-        BufferPool::capacity((end - start) as usize) + self.records.len() * size_of::<Bytes>()
+        BufferPool::capacity((end - start) as usize)
+            + self.records.len() * size_of::<Bytes>()
+            + self.tail_bytes as usize
     }
 
     fn end(&self) -> u64 {
@@ -83,20 +88,27 @@ impl Log {
         self.read_slots(&mut slots, slot_at)?;
         let entries_end = self.entries_end();
         let mut records: Vec<Range<u64>> = Vec::with_capacity(wanted);
+        let mut tail_bytes = 0;
         for mut pair in slots.windows(2 * SLOT_BYTES).step_by(SLOT_BYTES) {
             let slot = pair.get_u64();
-            let record = if self.is_adopted() { adopted::decode_slot(slot) } else { slot..pair.get_u64() };
+            let record = if self.is_adopted() {
+                adopted::decode_slot(slot)
+            } else {
+                self.offset_in(slot)..self.offset_in(pair.get_u64())
+            };
+            let with_tail = tail_bytes + self.tail_bytes_in(slot);
             let continues = records.first().zip(records.last()).is_none_or(|(first, last)| {
                 (last.end..=last.end + GAP_BYTES_MAX).contains(&record.start)
-                    && record.end.saturating_sub(first.start) <= max_bytes as u64
+                    && record.end.saturating_sub(first.start).saturating_add(with_tail) <= max_bytes as u64
             });
             if record.is_empty() || record.end > entries_end || !continues {
                 break;
             }
             records.push(record);
+            tail_bytes = with_tail;
         }
         let start = records.first().ok_or(damaged(slot_at))?.start;
-        let extent = Extent { start, records };
+        let extent = Extent { start, records, tail_bytes };
         if extent.end() - start > u64::from(u32::MAX) {
             return Err(damaged(slot_at));
         }
@@ -118,22 +130,36 @@ impl Log {
         buffers: &Arc<BufferPool>,
         should_yield: &dyn Fn() -> bool,
     ) -> Result<Vec<Bytes>, Unreadable> {
+        Ok(self.load_bodies(extent, buffers, should_yield)?.into_iter().map(Body::into_bytes).collect())
+    }
+
+    /// Works like [`Log::load`], but keeps the shared tails apart.
+    pub(crate) fn load_bodies(
+        &self,
+        extent: &Extent,
+        buffers: &Arc<BufferPool>,
+        should_yield: &dyn Fn() -> bool,
+    ) -> Result<Vec<Body>, Unreadable> {
         let bytes = self.bytes_of(extent, buffers, should_yield)?;
         let mut bodies = Vec::with_capacity(extent.records.len());
         for &Range { start: offset, end } in &extent.records {
             let record = bytes.slice((offset - extent.start) as usize..(end - extent.start) as usize);
-            let decoded = if self.is_adopted() {
-                adopted::decode_entry(&record)
-            } else {
-                decode_entry(self.id, offset, &record)
-            };
-            match decoded {
+            match self.decode(offset, &record) {
                 Ok(body) => bodies.push(body),
                 Err(_) if !bodies.is_empty() => break,
-                Err(_) => return Err(Unreadable::Damaged { offset }),
+                Err(reason) => return Err(reason),
             }
         }
         Ok(bodies)
+    }
+
+    /// Verifies the record that was read at `offset`, and reads its shared tail if it has one.
+    fn decode(&self, offset: u64, record: &Bytes) -> Result<Body, Unreadable> {
+        if self.is_adopted() {
+            return adopted::decode_entry(record).map(Body::from).map_err(|_| Unreadable::Damaged { offset });
+        }
+        let stored = decode_entry(self.id, offset, record).map_err(|_| Unreadable::Damaged { offset })?;
+        stored.complete(&*self.file, self.id)
     }
 
     /// Finds an extent with [`Log::extent`] and reads its entries with [`Log::load`].

@@ -1,4 +1,5 @@
-//! Defines the file format of a sorted entry log. An [adopted](super::adopted) log shares its runs and footer.
+//! Defines the file format of a sorted entry log. An [adopted](super::adopted) log shares its runs and footer,
+//! and a log with shared [tails](super::tails) has further kinds of records and slots.
 //!
 //! ```text
 //! header   magic[8] | version:u32 | instance[16] | log:u64 | crc32c:u32                                    (40 bytes)
@@ -22,6 +23,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use magnetar_proto_base::checksum::{crc32c, crc32c_parts};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
+use super::tails::StoredEntry;
 use crate::identity::InstanceId;
 
 pub(crate) const HEADER_BYTES: usize = 40;
@@ -35,8 +37,16 @@ pub(crate) const FOOTER_BYTES: usize = 68;
 /// The format version of the sorted logs that this code writes.
 pub(crate) const VERSION: u32 = 2;
 
-/// The format version of an adopted journal segment, and the highest version that can be read.
+/// The format version of an adopted journal segment.
 pub(crate) const ADOPTED_VERSION: u32 = 3;
+
+/// The format version of a sorted log with shared tails, and the highest version that can be read.
+pub(crate) const SHARED_VERSION: u32 = 4;
+
+/// The bit of a record's length field that is set if the record ends with a pointer to a tail.
+const HAS_POINTER: u32 = 1 << 31;
+
+const _: () = assert!(magnetar_common::sizes::FRAME_BYTES_MAX < HAS_POINTER as usize);
 
 /// The first format version in which each run stores its length in bytes.
 const VERSION_WITH_BYTES: u32 = 2;
@@ -53,7 +63,7 @@ pub(crate) struct Run {
     pub(crate) count: u64,
     /// File offset of the first entry's slot.
     pub(crate) slots_at: u64,
-    /// Total length of the entries' records including their headers, below 2^32.
+    /// Total length of the entries' records including their headers, as if none had a shared tail. It is below 2^32.
     pub(crate) bytes: u64,
 }
 
@@ -124,23 +134,34 @@ pub(crate) fn decode_header(bytes: &[u8]) -> Result<(InstanceId, u64), FormatErr
 
 /// Returns the record header (checksum and length) of an entry that is written at `offset` in entry log
 /// `log`.
-pub(crate) fn entry_header(log: u64, offset: u64, body: &[u8]) -> [u8; ENTRY_HEADER_BYTES] {
+pub(super) fn entry_header(
+    log: u64,
+    offset: u64,
+    body: &[u8],
+    has_pointer: bool,
+) -> [u8; ENTRY_HEADER_BYTES] {
     let len =
         u32::try_from(body.len()).expect("the frame limit keeps the length of an entry body within a u32");
+    let len = if has_pointer { len | HAS_POINTER } else { len };
     let mut out = [0; ENTRY_HEADER_BYTES];
     out[..4].copy_from_slice(&entry_crc(log, offset, len, body).to_be_bytes());
     out[4..].copy_from_slice(&len.to_be_bytes());
     out
 }
 
-/// Verifies an entry record that was read at `offset` in entry log `log`, and returns its body.
-pub(crate) fn decode_entry(log: u64, offset: u64, record: &Bytes) -> Result<Bytes, FormatError> {
+/// Returns the number of bytes after a record's header, according to its length field.
+pub(super) fn content_len(length_field: u32) -> usize {
+    (length_field & !HAS_POINTER) as usize
+}
+
+/// Verifies and decodes an entry record that was read at `offset` in entry log `log`.
+pub(super) fn decode_entry(log: u64, offset: u64, record: &Bytes) -> Result<StoredEntry, FormatError> {
     if record.len() < ENTRY_HEADER_BYTES {
         return Err(FormatError::Damaged);
     }
     let crc = (&record[..4]).get_u32();
     let len = (&record[4..]).get_u32();
-    let end = ENTRY_HEADER_BYTES.saturating_add(len as usize);
+    let end = ENTRY_HEADER_BYTES.saturating_add(content_len(len));
     if record.len() < end {
         return Err(FormatError::Damaged);
     }
@@ -148,7 +169,10 @@ pub(crate) fn decode_entry(log: u64, offset: u64, record: &Bytes) -> Result<Byte
     if entry_crc(log, offset, len, &body) != crc {
         return Err(FormatError::Damaged);
     }
-    Ok(body)
+    if len & HAS_POINTER == 0 {
+        return Ok(StoredEntry { head: body, tail: None });
+    }
+    StoredEntry::with_pointer(body).ok_or(FormatError::Damaged)
 }
 
 fn entry_crc(log: u64, offset: u64, len: u32, body: &[u8]) -> u32 {
@@ -211,8 +235,11 @@ fn runs_are_valid(footer: &Footer, runs: &[Run]) -> bool {
         entries = entries.saturating_add(run.count);
         bytes = bytes.saturating_add(run.bytes);
     }
-    let fills_log =
-        if footer.is_adopted() { bytes <= slots_at } else { bytes == slots_at || !footer.has_run_bytes() };
+    let fills_log = if footer.is_adopted() {
+        bytes <= slots_at
+    } else {
+        bytes == slots_at || !footer.has_run_bytes() || footer.has_tails()
+    };
     sorted && entries == footer.entries && fills_log
 }
 
@@ -231,6 +258,10 @@ impl Footer {
 
     pub(crate) fn is_adopted(&self) -> bool {
         self.version == ADOPTED_VERSION
+    }
+
+    pub(crate) fn has_tails(&self) -> bool {
+        self.version == SHARED_VERSION
     }
 
     pub(crate) fn encode(&self) -> Bytes {
@@ -257,7 +288,7 @@ impl Footer {
         }
         let mut rest = &bytes[8..checked];
         let version = rest.get_u32();
-        if version > ADOPTED_VERSION {
+        if version > SHARED_VERSION {
             return Err(FormatError::Newer { version });
         }
         let mut instance = [0; 16];

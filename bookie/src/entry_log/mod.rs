@@ -11,6 +11,7 @@ mod measure;
 mod reader;
 mod salvage;
 mod scan;
+mod tails;
 mod window;
 mod writer;
 

@@ -7,10 +7,9 @@ use std::sync::Arc;
 
 use magnetar_common::storage::{File, Storage};
 
-use super::format::{
-    ADOPTED_VERSION, FOOTER_BYTES, Footer, FormatError, HEADER_BYTES, Run, SLOT_BYTES, VERSION, decode_runs,
-};
+use super::format::{FOOTER_BYTES, Footer, FormatError, HEADER_BYTES, Run, SLOT_BYTES, decode_runs};
 use super::salvage::{Salvaged, salvage};
+use super::tails;
 use crate::identity::InstanceId;
 
 /// A sealed entry log that is open for reading. The file stays readable while this value exists, even after
@@ -142,7 +141,7 @@ impl Log {
         let runs_at = salvaged.slots.len() as u64 * SLOT_BYTES as u64;
         let runs = salvaged.runs.clone();
         let footer = Footer {
-            version: if salvaged.is_adopted { ADOPTED_VERSION } else { VERSION },
+            version: salvaged.version,
             instance,
             log: id,
             runs_at,
@@ -161,6 +160,21 @@ impl Log {
     /// Returns whether the log is an [adopted](super::adopted) journal segment.
     pub(crate) fn is_adopted(&self) -> bool {
         self.footer.is_adopted()
+    }
+
+    /// Returns whether each slot is just an offset, and the distance between two slots is the size of an entry.
+    pub(crate) fn has_plain_slots(&self) -> bool {
+        !self.is_adopted() && !self.footer.has_tails()
+    }
+
+    /// Returns the offset in a slot of a sorted log, without validating it.
+    pub(crate) fn offset_in(&self, slot: u64) -> u64 {
+        if self.footer.has_tails() { tails::offset_in(slot) } else { slot }
+    }
+
+    /// Returns the approximate size of the shared tail that belongs to a slot, or 0 if there is none.
+    pub(super) fn tail_bytes_in(&self, slot: u64) -> u64 {
+        if self.footer.has_tails() { tails::tail_bytes_in(slot) } else { 0 }
     }
 
     /// Returns whether the index in the log's file is damaged, so that it was rebuilt in memory.
@@ -214,9 +228,9 @@ impl Log {
     }
 
     /// Reads the offset stored in a slot, without validating it. The offset is the start of an entry's record
-    /// or, in the last slot, the end of the entries. The log must be sorted. Blocks on disk I/O.
+    /// or, in the last slot, the end of the entries. The log must have plain slots. Blocks on disk I/O.
     pub(crate) fn offset(&self, slot: u32) -> io::Result<u64> {
-        assert!(!self.is_adopted(), "only the slots of a sorted log are plain offsets");
+        assert!(self.has_plain_slots(), "only plain slots can be read as offsets");
         let mut offset = [0; SLOT_BYTES];
         self.read_slots(&mut offset, self.slot_at(slot))?;
         Ok(u64::from_be_bytes(offset))

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use magnetar_common::storage::Storage;
 
 use super::adopted::{IntactRecord, SegmentScan, encode_slot};
-use super::format::{Run, SLOT_BYTES};
+use super::format::{ADOPTED_VERSION, Run, SHARED_VERSION, VERSION};
 use super::reader::OpenError;
 use super::scan::{Scan, ScanItem};
 use super::writer::IndexBuilder;
@@ -33,8 +33,8 @@ pub(crate) struct Salvaged {
     pub(crate) failed: Vec<(Range<u64>, io::Error)>,
     /// Whether `runs` is known to contain every entry that was written to the log.
     pub(crate) complete: bool,
-    /// Whether the log is an adopted journal segment. Its `slots` then have the encoding of that format.
-    pub(crate) is_adopted: bool,
+    /// The format version whose encoding the `slots` have.
+    pub(crate) version: u32,
 }
 
 /// Scans a whole entry log and rebuilds its index. Damage is reported in the result; a log from another
@@ -50,8 +50,8 @@ pub(crate) fn salvage(
         return Ok(salvage_adopted(scan));
     }
     let mut scan = Scan::open(storage, path, id, instance)?;
-    let mut runs: Vec<Run> = Vec::new();
-    let mut slots: Vec<u64> = Vec::new();
+    let mut index = IndexBuilder::default();
+    let mut version = VERSION;
     let mut unreadable = Vec::new();
     let mut end = 0;
     while let Some(stretch) = scan.next()? {
@@ -62,26 +62,17 @@ pub(crate) fn salvage(
                 continue;
             }
         };
-        match runs.last_mut() {
-            Some(run) if run.ledger == found.ledger && run.last().0.checked_add(1) == Some(found.entry.0) => {
-                run.count += 1;
-                run.bytes += found.end() - found.offset;
-            }
-            _ => runs.push(Run {
-                ledger: found.ledger,
-                first: found.entry,
-                count: 1,
-                slots_at: (slots.len() * SLOT_BYTES) as u64,
-                bytes: found.end() - found.offset,
-            }),
+        index.add(found.ledger, found.entry, found.slot(), found.body.len() as u64);
+        end = found.end;
+        if found.body.tail.is_some() {
+            version = SHARED_VERSION;
         }
-        slots.push(found.offset);
-        end = found.end();
     }
+    let IndexBuilder { mut slots, runs } = index;
     let counted = scan.footer().is_none_or(|footer| footer.entries == slots.len() as u64);
     let complete = scan.end_known() && unreadable.is_empty() && counted;
     slots.push(end);
-    Ok(Salvaged { runs, slots, unreadable, failed: scan.take_failed(), complete, is_adopted: false })
+    Ok(Salvaged { runs, slots, unreadable, failed: scan.take_failed(), complete, version })
 }
 
 fn salvage_adopted(mut scan: SegmentScan) -> Salvaged {
@@ -98,7 +89,7 @@ fn salvage_adopted(mut scan: SegmentScan) -> Salvaged {
         unreadable: scan.unreadable,
         failed: scan.window.take_failed(),
         complete,
-        is_adopted: true,
+        version: ADOPTED_VERSION,
     }
 }
 

@@ -13,16 +13,18 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::{Buf, Bytes};
-use magnetar_common::storage::Storage;
+use bytes::Buf;
+use magnetar_common::storage::{File, Storage};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::format::{
-    ENTRY_HEADER_BYTES, FOOTER_BYTES, Footer, FormatError, HEADER_BYTES, SLOT_BYTES, decode_entry,
-    decode_header,
+    ENTRY_HEADER_BYTES, FOOTER_BYTES, Footer, FormatError, HEADER_BYTES, SLOT_BYTES, content_len,
+    decode_entry, decode_header,
 };
 use super::reader::OpenError;
+use super::tails;
 use super::window::Window;
+use crate::body::Body;
 use crate::identity::InstanceId;
 use crate::journal::record::BODY_BYTES_MAX;
 
@@ -52,13 +54,15 @@ pub(crate) struct Found {
     pub(crate) entry: EntryId,
     /// File offset of the entry's record.
     pub(crate) offset: u64,
-    pub(crate) body: Bytes,
+    /// File offset at which the record ends, including a tail that is stored with it.
+    pub(crate) end: u64,
+    pub(crate) body: Body,
 }
 
 impl Found {
-    /// Returns the file offset at which the entry's record ends.
-    pub(crate) fn end(&self) -> u64 {
-        self.offset + (ENTRY_HEADER_BYTES + self.body.len()) as u64
+    /// Returns the slot that an intact index has for the entry.
+    pub(crate) fn slot(&self) -> u64 {
+        tails::encode_slot(self.offset, self.body.tail_len())
     }
 
     fn id(&self) -> (LedgerId, EntryId) {
@@ -70,6 +74,10 @@ impl Found {
 pub(crate) struct Scan {
     log: u64,
     window: Window,
+    /// The file from which shared tails are read, so that they do not move the window.
+    file: Arc<dyn File>,
+    /// Whether the footer or an intact record has shown that the log has shared tails.
+    has_tails: bool,
     header_valid: bool,
     footer: Option<Footer>,
     /// The record offsets stored in the slots, sorted but not validated. Loaded on first use.
@@ -89,7 +97,8 @@ impl Scan {
         log: u64,
         instance: InstanceId,
     ) -> Result<Scan, OpenError> {
-        let mut window = Window::new(storage.open(path)?)?;
+        let file = storage.open(path)?;
+        let mut window = Window::new(file.clone())?;
         let checked = |found: Result<(InstanceId, u64), FormatError>| match found {
             Ok(owner) if owner != (instance, log) => Err(OpenError::Foreign),
             Ok(_) => Ok(true),
@@ -107,6 +116,8 @@ impl Scan {
         Ok(Scan {
             log,
             window,
+            file,
+            has_tails: footer.is_ok_and(|footer| footer.has_tails()),
             header_valid,
             // A footer with inconsistent fields is ignored.
             footer: footer.ok().filter(|footer| footer.slots_at().is_some()),
@@ -170,7 +181,7 @@ impl Scan {
             return Ok(None);
         }
         if let Some(found) = self.record_at(self.offset, BODY_BYTES_MAX)? {
-            self.offset = found.end();
+            self.offset = found.end;
             self.last = Some(found.id());
             return Ok(Some(ScanItem::Entry(found)));
         }
@@ -202,6 +213,7 @@ impl Scan {
         let mut at = offset;
         while let Some(mut slot) = self.window.peek(at, SLOT_BYTES)? {
             let slot = slot.get_u64();
+            let slot = self.offset_in(slot);
             let first_sound = at > offset || slot == HEADER_BYTES as u64;
             if !first_sound || slot <= previous || slot > offset {
                 return Ok(false);
@@ -215,13 +227,17 @@ impl Scan {
         Ok(false)
     }
 
-    /// Returns the record at `offset` if it is valid and sorts after the previous record.
+    fn offset_in(&self, slot: u64) -> u64 {
+        if self.has_tails { tails::offset_in(slot) } else { slot }
+    }
+
+    /// Returns the record at `offset` if it and its shared tail are valid, and it sorts after the previous record.
     fn record_at(&mut self, offset: u64, body_bytes_max: usize) -> io::Result<Option<Found>> {
         let limit = self.limit();
         let Some(head) = self.window.peek(offset, ENTRY_HEADER_BYTES + BODY_BYTES_MIN)? else {
             return Ok(None);
         };
-        let len = (&head[4..]).get_u32() as usize;
+        let len = content_len((&head[4..]).get_u32());
         let end = offset + (ENTRY_HEADER_BYTES + len) as u64;
         if !(BODY_BYTES_MIN..=body_bytes_max).contains(&len) || end > limit {
             return Ok(None);
@@ -232,8 +248,11 @@ impl Scan {
             return Ok(None);
         }
         let Some(record) = self.window.view(offset, ENTRY_HEADER_BYTES + len)? else { return Ok(None) };
-        let body = decode_entry(self.log, offset, &record).ok();
-        Ok(body.map(|body| Found { ledger: id.0, entry: id.1, offset, body }))
+        let Ok(stored) = decode_entry(self.log, offset, &record) else { return Ok(None) };
+        self.has_tails |= stored.tail.is_some();
+        let end = end + stored.tail.filter(|tail| tail.offset == end).map_or(0, |tail| u64::from(tail.len));
+        let body = stored.complete(&*self.file, self.log).ok();
+        Ok(body.map(|body| Found { ledger: id.0, entry: id.1, offset, end, body }))
     }
 
     /// Returns the offset of the next valid record after the unreadable record at the current offset, or the
@@ -279,7 +298,8 @@ impl Scan {
         let mut slots = Vec::new();
         while at < footer.runs_at {
             let Some(mut slot) = self.window.peek(at, SLOT_BYTES)? else { break };
-            slots.push(slot.get_u64());
+            let slot = slot.get_u64();
+            slots.push(self.offset_in(slot));
             at += SLOT_BYTES as u64;
         }
         slots.sort_unstable();
@@ -290,7 +310,7 @@ impl Scan {
     /// Returns the end offset of the damaged record at `offset`, according to its unverified length field.
     fn claimed_end(&mut self, offset: u64) -> io::Result<Option<u64>> {
         let head = self.window.peek(offset, ENTRY_HEADER_BYTES)?;
-        Ok(head.map(|head| offset + ENTRY_HEADER_BYTES as u64 + u64::from((&head[4..]).get_u32())))
+        Ok(head.map(|head| offset + (ENTRY_HEADER_BYTES + content_len((&head[4..]).get_u32())) as u64))
     }
 
     /// Returns the first offset in `range` at which either the slots section or a valid record with a body of
@@ -298,18 +318,19 @@ impl Scan {
     fn search(&mut self, range: Range<u64>, body_bytes_max: usize) -> io::Result<u64> {
         for offset in range.clone() {
             let Some(mut head) = self.window.peek(offset, ENTRY_HEADER_BYTES)? else { break };
-            let crc = head.get_u32();
-            let len = head.get_u32();
-            if (BODY_BYTES_MIN..=body_bytes_max).contains(&(len as usize)) {
-                if self.budget < u64::from(len) {
+            let word = head.get_u64();
+            // The second half of the word is the length field.
+            let len = content_len(word as u32);
+            if (BODY_BYTES_MIN..=body_bytes_max).contains(&len) {
+                if self.budget < len as u64 {
                     break;
                 }
-                self.budget -= u64::from(len);
+                self.budget -= len as u64;
                 if self.record_at(offset, body_bytes_max)?.is_some() {
                     return Ok(offset);
                 }
             }
-            let may_be_slots = self.footer.is_none() && (crc, len) == (0, HEADER_BYTES as u32);
+            let may_be_slots = self.footer.is_none() && self.offset_in(word) == HEADER_BYTES as u64;
             if may_be_slots && self.slots_begin_at(offset)? {
                 return Ok(offset);
             }

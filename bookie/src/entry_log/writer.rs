@@ -16,19 +16,21 @@
 //! The median rises by the time to write one chunk, because the journal may have to wait for that write.
 //! Smaller chunks cost a third of the bandwidth, so a flush uses them only when it has time to spare.
 
+use std::collections::HashMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use magnetar_common::storage::{ALIGNMENT, AlignedBuffer, File, Storage};
 use magnetar_proto_base::checksum::crc32c;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::format::{
-    ENTRY_HEADER_BYTES, Footer, Run, SLOT_BYTES, VERSION, encode_header, encode_runs, entry_header,
-    file_name, temporary_name,
+    ENTRY_HEADER_BYTES, Footer, Run, SHARED_VERSION, SLOT_BYTES, VERSION, encode_header, encode_runs,
+    entry_header, file_name, temporary_name,
 };
+use super::tails::{POINTER_BYTES, TailPointer, encode_slot};
+use crate::body::{Body, TailId};
 use crate::files::create_direct_replacing;
 use crate::identity::InstanceId;
 
@@ -51,10 +53,10 @@ pub(crate) fn write(
     dir: &Path,
     instance: InstanceId,
     log: u64,
-    entries: impl Iterator<Item = (LedgerId, EntryId, Bytes)>,
+    entries: impl Iterator<Item = (LedgerId, EntryId, impl Into<Body>)>,
 ) -> io::Result<u64> {
     let mut writer = Writer::create(storage, &dir.join(temporary_name(log)), instance, log)?;
-    writer.add_all(entries)?;
+    writer.add_all(entries.map(|(ledger, entry, body)| (ledger, entry, body.into())))?;
     writer.seal(storage, dir)
 }
 
@@ -64,6 +66,8 @@ pub(crate) struct Writer {
     log: u64,
     out: Output,
     index: IndexBuilder,
+    /// The shared tails that have been written.
+    tails: HashMap<TailId, TailPointer>,
 }
 
 impl Writer {
@@ -76,22 +80,30 @@ impl Writer {
     ) -> io::Result<Writer> {
         let mut out = Output::new(create_direct_replacing(&**storage, path)?, 0);
         out.put(&encode_header(instance, log))?;
-        Ok(Writer { instance, log, out, index: IndexBuilder::default() })
+        Ok(Writer { instance, log, out, index: IndexBuilder::default(), tails: HashMap::new() })
     }
 
     /// Appends an entry, which must sort after all earlier entries by ledger id and entry id. Blocks on disk
     /// I/O.
-    pub(crate) fn add(&mut self, ledger: LedgerId, entry: EntryId, body: &Bytes) -> io::Result<()> {
+    pub(crate) fn add(&mut self, ledger: LedgerId, entry: EntryId, body: &Body) -> io::Result<()> {
         let offset = self.out.position();
-        self.index.add(ledger, entry, offset, body.len() as u64);
-        self.out.put(&entry_header(self.log, offset, body))?;
-        self.out.put(body)
+        self.index.add(ledger, entry, encode_slot(offset, body.tail_len()), body.len() as u64);
+        let Some(tail) = &body.tail else {
+            self.out.put(&entry_header(self.log, offset, &body.head, false))?;
+            return self.out.put(&body.head);
+        };
+        let end = offset + (ENTRY_HEADER_BYTES + body.head.len() + POINTER_BYTES) as u64;
+        let pointer = *self.tails.entry(tail.id).or_insert_with(|| TailPointer::new(end, &tail.bytes));
+        let content = pointer.encode_after(&body.head);
+        self.out.put(&entry_header(self.log, offset, &content, true))?;
+        self.out.put(&content)?;
+        if pointer.offset == end { self.out.put(&tail.bytes) } else { Ok(()) }
     }
 
     /// Appends each entry with [`add`](Self::add). Blocks on disk I/O.
     pub(crate) fn add_all(
         &mut self,
-        mut entries: impl Iterator<Item = (LedgerId, EntryId, Bytes)>,
+        mut entries: impl Iterator<Item = (LedgerId, EntryId, Body)>,
     ) -> io::Result<()> {
         entries.try_for_each(|(ledger, entry, body)| self.add(ledger, entry, &body))
     }
@@ -100,7 +112,7 @@ impl Writer {
     /// on disk I/O.
     pub(crate) fn add_paced(
         &mut self,
-        entries: impl Iterator<Item = (LedgerId, EntryId, Bytes)>,
+        entries: impl Iterator<Item = (LedgerId, EntryId, Body)>,
         pace: Pace<'_>,
     ) -> io::Result<()> {
         for (ledger, entry, body) in entries {
@@ -128,7 +140,8 @@ impl Writer {
     /// Writes the index and the footer, syncs the file, and returns its size in bytes. Blocks on disk I/O.
     pub(crate) fn finish(self) -> io::Result<u64> {
         let entries_end = self.out.position();
-        self.index.finish(self.out, VERSION, self.instance, self.log, entries_end)
+        let version = if self.tails.is_empty() { VERSION } else { SHARED_VERSION };
+        self.index.finish(self.out, version, self.instance, self.log, entries_end)
     }
 }
 
@@ -144,8 +157,10 @@ impl IndexBuilder {
     /// Adds an entry, which must sort after all earlier entries by ledger id and entry id.
     pub(super) fn add(&mut self, ledger: LedgerId, entry: EntryId, slot: u64, body_bytes: u64) {
         let bytes = ENTRY_HEADER_BYTES as u64 + body_bytes;
+        // With shared tails, a small log can have more bytes of one ledger than a run can count.
+        let fits = |run: &Run| u32::try_from(run.bytes + bytes).is_ok();
         match self.runs.last_mut() {
-            Some(run) if run.ledger == ledger && run.first.0 + run.count == entry.0 => {
+            Some(run) if run.ledger == ledger && run.first.0 + run.count == entry.0 && fits(run) => {
                 run.count += 1;
                 run.bytes += bytes;
             }
@@ -256,6 +271,7 @@ impl Output {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use magnetar_common::storage::{MemoryStorage, Unsynced};
 
     use super::super::format::{FOOTER_BYTES, HEADER_BYTES, RUN_BYTES};
@@ -288,11 +304,21 @@ mod tests {
     }
 
     #[test]
+    fn a_run_ends_before_its_length_exceeds_32_bits() {
+        let mut index = IndexBuilder::default();
+        for entry in 0..5 {
+            index.add(LedgerId(1), EntryId(entry), entry, 1 << 30);
+        }
+        assert_eq!(Vec::from_iter(index.runs.iter().map(|run| run.count)), [3, 2]);
+    }
+
+    #[test]
     fn a_log_is_the_same_whatever_pieces_it_was_written_in() {
         let storage = crate::testing::memory(&["/logs"]);
         let dir = Path::new("/logs");
-        let entries =
-            || (0..60).map(|n| (LedgerId(1), EntryId(n), Bytes::from(vec![n as u8; 1 << (n % 20)])));
+        let entries = || {
+            (0..60).map(|n| (LedgerId(1), EntryId(n), Body::from(Bytes::from(vec![n as u8; 1 << (n % 20)]))))
+        };
         write(&storage, dir, instance(), 1, entries()).unwrap();
         let mut paced = Writer::create(&storage, &dir.join("paced"), instance(), 1).unwrap();
         paced

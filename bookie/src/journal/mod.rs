@@ -25,6 +25,7 @@ pub(crate) mod segment;
 #[cfg(test)]
 mod space_tests;
 mod sync_time;
+mod tails;
 #[cfg(test)]
 mod tests;
 pub(crate) mod walk;

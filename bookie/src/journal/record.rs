@@ -14,10 +14,16 @@
 //!   unreadable record had been durable. Replay uses this to distinguish corruption from a torn tail.
 //! - Zeros from the end of a batch to the next 4096-byte boundary are padding, because batches written with
 //!   direct I/O start and end on such boundaries.
+//! - An entry with a shared tail has the body `head_len:u64 | head | tail`, or `sequence:u64 | head` if the record with
+//!   that sequence number in the same segment has the tail.
+
+use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
 use magnetar_proto_base::checksum::{crc32c, crc32c_parts};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
+
+use crate::body::{Body, Tail, TailId};
 
 /// Size of the header that precedes a record's body.
 pub(crate) const HEADER_BYTES: usize = 29;
@@ -36,6 +42,11 @@ pub(crate) enum Record {
     /// An entry body exactly as received from the client. The first 16 bytes are the ledger id and the entry
     /// id.
     Entry(Bytes),
+    /// An entry that ends with a shared tail.
+    Shared { head: Bytes, tail: Arc<Tail> },
+    /// The stored form of a [`Record::Shared`] whose tail is in the record with the sequence number `carrier`. It is
+    /// never queued, and a walk never reports it.
+    Reference { head: Bytes, carrier: u64 },
     /// The master key with which a ledger was first written or fenced.
     MasterKey { ledger: LedgerId, key: [u8; 20] },
     /// A fence, after which the ledger rejects ordinary adds.
@@ -45,12 +56,14 @@ pub(crate) enum Record {
 }
 
 /// The values of a record's `kind` byte. Zero is never used, so that zeroed blocks cannot be mistaken for a
-/// record. The values 5 to 15 are reserved.
+/// record. The values 7 to 15 are reserved.
 mod kind {
     pub(super) const ENTRY: u8 = 1;
     pub(super) const MASTER_KEY: u8 = 2;
     pub(super) const FENCE: u8 = 3;
     pub(super) const EXPLICIT_LAC: u8 = 4;
+    pub(super) const SHARED: u8 = 5;
+    pub(super) const REFERENCE: u8 = 6;
 }
 
 /// The position of a record in the journal.
@@ -81,13 +94,27 @@ pub(crate) enum Unreadable {
     Unsupported,
 }
 
+impl From<Body> for Record {
+    fn from(Body { head, tail }: Body) -> Self {
+        match tail {
+            None => Record::Entry(head),
+            Some(tail) => Record::Shared { head, tail },
+        }
+    }
+}
+
+/// Returns the encoded size of a [`Record::Reference`] with this head.
+pub(super) fn reference_len(head: &[u8]) -> usize {
+    HEADER_BYTES + 8 + head.len()
+}
+
 impl Record {
-    /// Returns the encoded size of the record, including its header.
+    /// Returns the encoded size of the record, including its header and any tail.
     pub(crate) fn encoded_len(&self) -> usize {
         HEADER_BYTES + self.body_len()
     }
 
-    /// Returns the ledger id and the entry id if the record is an entry.
+    /// Returns the ledger id and the entry id if the record is an entry without a shared tail.
     pub(super) fn entry_ids(&self) -> Option<(LedgerId, EntryId)> {
         let Record::Entry(body) = self else { return None };
         let mut ids = &body[..];
@@ -97,6 +124,8 @@ impl Record {
     fn body_len(&self) -> usize {
         match self {
             Record::Entry(body) => body.len(),
+            Record::Shared { head, tail } => 8 + head.len() + tail.bytes.len(),
+            Record::Reference { head, .. } => 8 + head.len(),
             Record::MasterKey { .. } => 8 + MASTER_KEY_BYTES,
             Record::Fence { .. } => 8,
             Record::ExplicitLac { body, .. } => 8 + body.len(),
@@ -106,11 +135,13 @@ impl Record {
     /// Encodes the record and passes its bytes to `put` in pieces, which add up to
     /// [`encoded_len`](Self::encoded_len).
     pub(crate) fn encode(&self, place: RecordPosition, mut put: impl FnMut(&[u8])) {
-        let (kind, ledger, tail): (u8, Option<LedgerId>, &[u8]) = match self {
+        let (kind, number, content): (u8, Option<u64>, &[u8]) = match self {
             Record::Entry(body) => (kind::ENTRY, None, body),
-            Record::MasterKey { ledger, key } => (kind::MASTER_KEY, Some(*ledger), key),
-            Record::Fence { ledger } => (kind::FENCE, Some(*ledger), &[]),
-            Record::ExplicitLac { ledger, body } => (kind::EXPLICIT_LAC, Some(*ledger), body),
+            Record::Shared { head, .. } => (kind::SHARED, Some(head.len() as u64), head),
+            Record::Reference { head, carrier } => (kind::REFERENCE, Some(*carrier), head),
+            Record::MasterKey { ledger, key } => (kind::MASTER_KEY, Some(ledger.0), key),
+            Record::Fence { ledger } => (kind::FENCE, Some(ledger.0), &[]),
+            Record::ExplicitLac { ledger, body } => (kind::EXPLICIT_LAC, Some(ledger.0), body),
         };
         let mut head = [0; HEADER_BYTES + 8];
         let mut rest = &mut head[4..];
@@ -122,17 +153,36 @@ impl Record {
         rest.put_u64(place.sequence);
         rest.put_u32(place.batch_offset);
         rest.put_u8(kind);
-        rest.put_u64(ledger.map_or(0, |ledger| ledger.0));
-        let head_bytes = HEADER_BYTES + ledger.map_or(0, |_| 8);
-        let crc = crc32c_parts(&[&head[4..head_bytes], tail]);
+        rest.put_u64(number.unwrap_or(0));
+        let head_bytes = HEADER_BYTES + number.map_or(0, |_| 8);
+        let crc = match self {
+            Record::Shared { tail, .. } => crc32c_parts(&[&head[4..head_bytes], content, &tail.bytes[..]]),
+            _ => crc32c_parts(&[&head[4..head_bytes], content]),
+        };
         head[..4].copy_from_slice(&crc.to_be_bytes());
         put(&head[..head_bytes]);
-        put(tail);
+        put(content);
+        if let Record::Shared { tail, .. } = self {
+            put(&tail.bytes[..]);
+        }
     }
 
-    fn decode_body(kind: u8, mut body: Bytes) -> Option<Record> {
+    fn decode_body(kind: u8, sequence: u64, mut body: Bytes) -> Option<Record> {
         match kind {
             kind::ENTRY if body.len() >= ENTRY_BODY_BYTES_MIN => Some(Record::Entry(body)),
+            kind::SHARED if body.len() >= 8 => {
+                let head_bytes = usize::try_from(body.get_u64()).ok()?;
+                if !(ENTRY_BODY_BYTES_MIN..=body.len()).contains(&head_bytes) {
+                    return None;
+                }
+                let head = body.split_to(head_bytes);
+                let tail = Arc::new(Tail { id: TailId::InJournal { sequence }, bytes: body });
+                Some(Record::Shared { head, tail })
+            }
+            kind::REFERENCE if body.len() >= 8 + ENTRY_BODY_BYTES_MIN => {
+                let carrier = body.get_u64();
+                Some(Record::Reference { head: body, carrier })
+            }
             kind::MASTER_KEY if body.len() == 8 + MASTER_KEY_BYTES => {
                 let ledger = LedgerId(body.get_u64());
                 let mut key = [0; MASTER_KEY_BYTES];
@@ -195,8 +245,8 @@ pub(crate) fn decode(bytes: &Bytes) -> Result<(RecordPosition, Record, usize), U
     if crc32c(&bytes[4..end]) != header.crc {
         return Err(Unreadable::Checksum);
     }
-    let record =
-        Record::decode_body(header.kind, bytes.slice(HEADER_BYTES..end)).ok_or(Unreadable::Unsupported)?;
+    let record = Record::decode_body(header.kind, header.place.sequence, bytes.slice(HEADER_BYTES..end))
+        .ok_or(Unreadable::Unsupported)?;
     Ok((header.place, record, end))
 }
 
@@ -209,8 +259,12 @@ mod tests {
     const POSITION: RecordPosition = RecordPosition { segment: 7, sequence: 42, batch_offset: 2 };
 
     fn samples() -> Vec<Record> {
+        let id = TailId::InJournal { sequence: POSITION.sequence };
+        let tail = Arc::new(Tail { id, bytes: Bytes::from_static(b"tail") });
         vec![
             Record::Entry(Bytes::from(vec![9; 40])),
+            Record::Shared { head: Bytes::from(vec![9; 40]), tail },
+            Record::Reference { head: Bytes::from(vec![9; 40]), carrier: 41 },
             Record::MasterKey { ledger: LedgerId(3), key: [5; 20] },
             Record::Fence { ledger: LedgerId(u64::MAX >> 1) },
             Record::ExplicitLac { ledger: LedgerId(3), body: Bytes::from_static(b"blob") },

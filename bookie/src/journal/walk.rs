@@ -9,6 +9,7 @@
 //!   and so never acknowledged. The exception is when a later valid record was written *after the unreadable
 //!   record had become durable*, which proves corruption.
 //! - Zeros up to the next multiple of 4096 bytes are padding between batches.
+//! - A record whose shared tail is in an unreadable record counts as unreadable too.
 //! - Missing or unreadable records that the checkpoint covers are not data loss.
 
 use std::io;
@@ -21,6 +22,7 @@ use magnetar_common::storage::{ALIGNMENT, AlignedBuffer, File, Storage};
 use super::reader::Reader;
 use super::record::{self, BODY_BYTES_MAX, Header, Record, RecordPosition, Unreadable};
 use super::segment::{HEADER_BYTES, HeaderError, SegmentHeader, file_name, parse_file_name, parse_free_name};
+use super::tails::ReadTails;
 use crate::identity::InstanceId;
 
 /// The journal position, taken from the checkpoint, at which replay starts.
@@ -290,12 +292,16 @@ impl Live {
         let mut reader = Reader::new(self.handle.clone())?;
         // `padded_from` is the start of any padding that immediately precedes the current offset.
         let mut padded_from = None;
+        let mut tails = ReadTails::default();
         while self.next_first.is_none_or(|next| expected < next) {
             let offset = reader.offset();
             match reader.peek()? {
                 Ok((place, record, bytes)) if self.is_at(place, expected) => {
                     reader.skip(bytes);
-                    visit(WalkEvent::Record { place, record, bytes: bytes as u64 })?;
+                    visit(match tails.resolve(record, expected) {
+                        Some(record) => WalkEvent::Record { place, record, bytes: bytes as u64 },
+                        None => WalkEvent::Hole(self.hole_of_one(offset, bytes, expected)),
+                    })?;
                     expected += 1;
                     padded_from = None;
                     continue;
@@ -310,16 +316,9 @@ impl Live {
                     if let Some(header) = header {
                         let bytes = record::HEADER_BYTES + header.len;
                         reader.skip(bytes);
-                        let end = offset + bytes as u64;
-                        let missing = (expected, expected);
-                        let covered = expected <= self.covered;
                         visit(WalkEvent::Hole(Hole {
-                            offset,
-                            end,
-                            missing,
-                            covered,
-                            damaged: None,
                             unknown: true,
+                            ..self.hole_of_one(offset, bytes, expected)
                         }))?;
                         expected += 1;
                         continue;
@@ -357,6 +356,13 @@ impl Live {
             expected = sequence;
         }
         Ok(expected)
+    }
+
+    /// Describes a record that is intact, but cannot be used.
+    fn hole_of_one(&self, offset: u64, bytes: usize, sequence: u64) -> Hole {
+        let end = offset + bytes as u64;
+        let covered = sequence <= self.covered;
+        Hole { offset, end, missing: (sequence, sequence), covered, damaged: None, unknown: false }
     }
 
     fn is_at(&self, place: RecordPosition, sequence: u64) -> bool {

@@ -23,6 +23,7 @@ use super::preallocation::{Preallocation, PreallocationRequest};
 use super::queue::{Queue, Submission};
 use super::record::RecordPosition;
 use super::segment::SegmentHeader;
+use super::tails::WrittenTails;
 use crate::identity::InstanceId;
 use crate::metrics::Metrics;
 
@@ -58,6 +59,8 @@ pub(super) struct Writer<T> {
     waits_for_space: bool,
     /// The segment being written, or `None` before the first segment is started.
     active: Option<ActiveSegment>,
+    /// The shared tails that the active segment has.
+    tails: WrittenTails,
     /// The id of the next segment to start.
     next_segment: u64,
     /// The sequence number of the next record to write. Between batches, all earlier records are durable.
@@ -96,6 +99,7 @@ impl<T> Writer<T> {
             instance,
             waits_for_space: false,
             active: None,
+            tails: WrittenTails::default(),
             next_segment,
             batch: Vec::new(),
             async_writes: None,
@@ -160,17 +164,17 @@ impl<T> Writer<T> {
             self.next_sequence,
             "all earlier records must be durable before a batch is written"
         );
-        let size: usize = self.batch.iter().flat_map(|s| &s.records).map(|r| r.encoded_len()).sum();
-        let length = if self.device.is_direct() { size.next_multiple_of(ALIGNMENT) } else { size };
         let records: u64 = self.batch.iter().map(|s| s.records.len() as u64).sum();
-        if self.active.as_ref().is_none_or(|active| active.is_full(size as u64)) {
+        if self.active.as_ref().is_none_or(|active| active.is_full(self.batch_bytes() as u64)) {
             self.with_space(Self::begin_segment)?;
         }
         let since = self.metrics.now();
-        let (file, offset) = self.with_space(|this| this.reserve_batch(length as u64)).inspect_err(|_| {
+        let (file, offset) = self.with_space(Self::reserve_batch).inspect_err(|_| {
             // Preparing the blocks includes a sync, so its failure is counted as a failed journal sync.
             self.metrics.journal.synced(records, 0, self.metrics.now() - since, false);
         })?;
+        let size = self.batch_bytes();
+        let length = self.padded(size);
         let mut bytes = std::mem::take(&mut self.buffer);
         bytes.clear();
         bytes.reserve(length);
@@ -189,6 +193,15 @@ impl<T> Writer<T> {
             "a direct write must start on a block boundary, so that it never rewrites synced records"
         );
         Ok((Write { file, offset, size, records, since: self.metrics.now() }, bytes))
+    }
+
+    /// Returns the size of the batch in the active segment. It is larger in a new segment, which has no shared tails yet.
+    fn batch_bytes(&self) -> usize {
+        self.tails.encoded_len(self.batch.iter().flat_map(|s| &s.records))
+    }
+
+    fn padded(&self, bytes: usize) -> usize {
+        if self.device.is_direct() { bytes.next_multiple_of(ALIGNMENT) } else { bytes }
     }
 
     /// Records the end of a write, and returns its error.
@@ -226,7 +239,8 @@ impl<T> Writer<T> {
                     bytes,
                 });
             }
-            record.encode(place, |part| bytes.extend_from_slice(part));
+            let reference = self.tails.reference_for(record, place.sequence);
+            reference.as_ref().unwrap_or(record).encode(place, |part| bytes.extend_from_slice(part));
             self.next_sequence += 1;
         }
     }
@@ -258,13 +272,15 @@ impl<T> Writer<T> {
         }
     }
 
-    /// Reserves space for a batch of `bytes`, and returns the file and offset. If the active segment cannot
+    /// Reserves space for the batch, and returns the file and offset. If the active segment cannot
     /// grow because the disk is full, switches to the next segment, which may have reserved space.
-    fn reserve_batch(&mut self, bytes: u64) -> io::Result<(Arc<dyn File>, u64)> {
+    fn reserve_batch(&mut self) -> io::Result<(Arc<dyn File>, u64)> {
         let is_bulk = self.queue.placements.is_bulk();
+        let bytes = self.padded(self.batch_bytes()) as u64;
         match self.active().advance(bytes, is_bulk) {
             Err(error) if self.waits_for_space && is_full(&error) && !self.active().is_empty() => {
                 self.begin_segment()?;
+                let bytes = self.padded(self.batch_bytes()) as u64;
                 self.active().advance(bytes, is_bulk)
             }
             advanced => advanced,
@@ -317,6 +333,7 @@ impl<T> Writer<T> {
             };
             self.queue.placements.add_closed(closed);
         }
+        self.tails = WrittenTails::default();
         self.next_segment = segment + 1;
         self.preallocating = false;
         Ok(())

@@ -115,7 +115,9 @@ fn segment_states(store: &Store) -> Result<Vec<SegmentState>, OfflineError> {
                 state.records_to_replay += u64::from(place.sequence > covered);
                 let records = &mut state.records;
                 *match record {
-                    Record::Entry(_) => &mut records.entries,
+                    Record::Entry(_) | Record::Shared { .. } | Record::Reference { .. } => {
+                        &mut records.entries
+                    }
                     Record::MasterKey { .. } => &mut records.master_keys,
                     Record::Fence { .. } => &mut records.fences,
                     Record::ExplicitLac { .. } => &mut records.explicit_lacs,

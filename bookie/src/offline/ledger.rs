@@ -97,7 +97,7 @@ fn replay(
 fn apply(state: &mut LedgerState, ledger: LedgerId, record: &Record) -> Option<u64> {
     let confirmed = |mut bytes: &[u8]| EntryId::from_wire(bytes.try_get_i64().ok()?).map(|lac| lac.0);
     match record {
-        Record::Entry(body) => {
+        Record::Entry(body) | Record::Shared { head: body, .. } => {
             let mut ids = &body[..];
             if ids.get_u64() != ledger.0 {
                 return None;

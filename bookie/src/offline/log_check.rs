@@ -4,13 +4,14 @@
 use std::io;
 use std::ops::Range;
 
-use bytes::{Buf, Bytes};
+use bytes::Buf;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::report::{Finding, FindingKind, Severity, Verified};
 use super::store::{LogFile, Store};
+use crate::body::Body;
 use crate::entry_log::adopted::SegmentScan;
-use crate::entry_log::format::{ENTRY_HEADER_BYTES, FormatError, SLOT_BYTES};
+use crate::entry_log::format::{FormatError, SLOT_BYTES};
 use crate::entry_log::{Found, Log, OpenError, Run, Scan, ScanItem, Window};
 
 /// The verification of one entry log. Findings are passed to `find` in file order.
@@ -27,7 +28,7 @@ struct IndexedEntry {
     id: (LedgerId, EntryId),
     /// File offset of the entry's slot.
     slot_at: u64,
-    /// The record offset stored in the entry's slot.
+    /// The content of the entry's slot.
     slot: u64,
 }
 
@@ -173,7 +174,7 @@ struct IndexedCheck<'c, 'a, 'r> {
     /// The position of the next expected entry: the index of its run, and its index within that run.
     at: (usize, u64),
     /// The slot offset and the body of the previous intact entry.
-    last: Option<(u64, Bytes)>,
+    last: Option<(u64, Body)>,
     entries_end: u64,
 }
 
@@ -254,9 +255,10 @@ impl<'c, 'a, 'r> IndexedCheck<'c, 'a, 'r> {
             let path = &self.check.file.path;
             let finding = match &hole {
                 Some(hole) => {
-                    let offset = if hole.contains(&expected.slot) { expected.slot } else { hole.start };
+                    let start = self.log.offset_in(expected.slot);
+                    let offset = if hole.contains(&start) { start } else { hole.start };
                     let next = self.slots.peek(expected.slot_at + SLOT_BYTES as u64, SLOT_BYTES)?;
-                    let next = next.map_or(0, |mut next| next.get_u64());
+                    let next = self.log.offset_in(next.map_or(0, |mut next| next.get_u64()));
                     let end = if next > offset && next <= hole.end { next } else { hole.end };
                     Finding::damage(FindingKind::Entry, path, "the entry is damaged").at(offset, end - offset)
                 }
@@ -291,13 +293,13 @@ impl<'c, 'a, 'r> IndexedCheck<'c, 'a, 'r> {
                 path,
                 "the entry is intact, but the index does not list it",
             );
-            let bytes = (ENTRY_HEADER_BYTES + found.body.len()) as u64;
+            let bytes = found.end - found.offset;
             self.check.found(finding.at(found.offset, bytes).of(found.ledger.0, found.entry.0, true));
             self.last = None;
             return Ok(());
         };
         self.advance();
-        if expected.slot != found.offset {
+        if expected.slot != found.slot() {
             self.wrong_slot(expected.slot_at, Some((expected.id, &found.body)))?;
         }
         self.last = Some((expected.slot_at, found.body));
@@ -306,7 +308,7 @@ impl<'c, 'a, 'r> IndexedCheck<'c, 'a, 'r> {
 
     /// Reports a damaged slot. A slot marks the start of its own entry and the end of the previous entry, so
     /// each of the two is reported as lost if it cannot be read.
-    fn wrong_slot(&mut self, slot_at: u64, own: Option<((LedgerId, EntryId), &Bytes)>) -> io::Result<()> {
+    fn wrong_slot(&mut self, slot_at: u64, own: Option<((LedgerId, EntryId), &Body)>) -> io::Result<()> {
         let before = self.last.take().filter(|(at, body)| !self.readable(*at, body));
         let own_lost = own.is_some_and(|(_, body)| !self.readable(slot_at, body));
         let slot = |check: &LogCheck<'_>, detail: &str| {
@@ -339,8 +341,8 @@ impl<'c, 'a, 'r> IndexedCheck<'c, 'a, 'r> {
     }
 
     /// Returns whether the engine would read `body` through the slot at `slot_at`.
-    fn readable(&self, slot_at: u64, body: &Bytes) -> bool {
-        self.log.read(slot_at, 1, 0).is_ok_and(|read| read.first() == Some(body))
+    fn readable(&self, slot_at: u64, body: &Body) -> bool {
+        self.log.read(slot_at, 1, 0).is_ok_and(|read| read.first() == Some(&body.clone().into_bytes()))
     }
 
     fn id_of_slot(&self, slot_at: u64) -> Option<(LedgerId, EntryId)> {

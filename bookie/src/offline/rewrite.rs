@@ -4,11 +4,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, BytesMut};
 use magnetar_common::storage::Storage;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::store::{LogFile, Store};
+use crate::body::Body;
 use crate::entry_log::adopted::{IntactRecord, SegmentScan};
 use crate::entry_log::format::temporary_name;
 use crate::entry_log::{Log, OpenError, Scan, ScanItem, Writer};
@@ -112,11 +113,12 @@ impl IntactEntries {
         Ok(IntactEntries { source, entries: 0, failed: None })
     }
 
-    fn read_next(&mut self) -> io::Result<Option<(LedgerId, EntryId, Bytes)>> {
+    fn read_next(&mut self) -> io::Result<Option<(LedgerId, EntryId, Body)>> {
         match &mut self.source {
-            Source::Adopted(scan, records) => {
-                records.next().map(|record| Ok((record.id.0, record.id.1, scan.body(&record)?))).transpose()
-            }
+            Source::Adopted(scan, records) => records
+                .next()
+                .map(|record| Ok((record.id.0, record.id.1, Body::from(scan.body(&record)?))))
+                .transpose(),
             Source::Sorted(scan) => loop {
                 match scan.next()? {
                     Some(ScanItem::Entry(found)) => return Ok(Some((found.ledger, found.entry, found.body))),
@@ -129,7 +131,7 @@ impl IntactEntries {
 }
 
 impl Iterator for IntactEntries {
-    type Item = (LedgerId, EntryId, Bytes);
+    type Item = (LedgerId, EntryId, Body);
 
     fn next(&mut self) -> Option<Self::Item> {
         let next = self.read_next().map_err(|error| self.failed = Some(error)).ok().flatten();
@@ -145,7 +147,7 @@ struct Merged<'a> {
 }
 
 impl Iterator for Merged<'_> {
-    type Item = (LedgerId, EntryId, Bytes);
+    type Item = (LedgerId, EntryId, Body);
 
     fn next(&mut self) -> Option<Self::Item> {
         let next_whole = self.intact.peek().map(|(ledger, entry, _)| (ledger.0, entry.0));
@@ -156,7 +158,7 @@ impl Iterator for Merged<'_> {
                 body.put_u64(ledger);
                 body.put_u64(entry);
                 body.put_i64(EntryId::NONE_ON_WIRE);
-                Some((LedgerId(ledger), EntryId(entry), body.freeze()))
+                Some((LedgerId(ledger), EntryId(entry), Body::from(body.freeze())))
             }
             // The entry was listed as lost but is intact, so it needs no placeholder.
             Some(lost) if next_whole == Some(**lost) => {

@@ -19,8 +19,8 @@ use crate::journal::segment::HEADER_BYTES;
 use crate::journal::walk::{Hole, SegmentFile, SegmentStatus, WalkEvent};
 
 /// Verifies all files in one sequential pass, and passes each finding to `find` as soon as it is found.
-/// Memory use is bounded by the checkpoint, the index of one entry log, and twice the largest entry. Returns
-/// an error if a bookie is running on the directories. Blocks on disk I/O.
+/// Memory use is bounded by the checkpoint, the index of one entry log, one journal segment, and twice the largest
+/// entry. Returns an error if a bookie is running on the directories. Blocks on disk I/O.
 pub fn verify(
     storage: &Arc<dyn Storage>,
     dirs: &Dirs,

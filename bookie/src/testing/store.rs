@@ -1,5 +1,6 @@
 //! An engine on in-memory storage, for tests of background tasks such as compaction and garbage collection.
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, mpsc};
 
@@ -8,7 +9,7 @@ use futures::FutureExt;
 use magnetar_common::storage::Storage;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
-use super::{add, body, instance, metrics};
+use super::{FANOUT_BYTES, add, body, fanned_out, instance, metrics};
 use crate::engine::{Add, Disk, Engine, Limits, Lookup};
 use crate::journal::DeviceOptions;
 
@@ -75,6 +76,19 @@ impl Store {
     pub(crate) fn add(&self, ledger: u64, entries: impl IntoIterator<Item = u64>) {
         for entry in entries {
             self.put(ledger, entry, 0);
+        }
+    }
+
+    /// Stores one message as the same entry of each ledger, in turns of several ledgers, and waits until it is durable.
+    pub(crate) fn fan_out(&self, ledgers: Range<u64>, entry: u64) {
+        for some in Vec::from_iter(ledgers).chunks(10) {
+            let permit = self.engine.reserve_cache(some.len() * 2 * FANOUT_BYTES).now_or_never().flatten();
+            let mut turn = self.engine.turn();
+            for ledger in some {
+                turn.add(Add { body: fanned_out(*ledger, entry, entry), ..add(*ledger, entry) }).unwrap();
+            }
+            turn.finish(permit, Some(0));
+            self.done.recv().unwrap();
         }
     }
 

@@ -69,8 +69,10 @@ impl<T: Send + 'static> Engine<T> {
         // The last generation's final records may have been written only after it was taken.
         unflushed.take_through(unflushed.taken);
         let entries = &unflushed.written.entries;
+        let has_tails = self.lock().cache.active.has_tails();
         // An adoption uses up a segment file, which the journal needs for itself when space is low.
         placements.is_bulk()
+            && !has_tails
             && !self.mode.borrow().is_low_on_space()
             && scattered_ledgers(entries, spanned_bytes(entries), Thresholds::of(&self.limits)).is_some()
     }
@@ -188,6 +190,10 @@ impl Plan {
     /// Returns `None` if the segments are not worth adopting, or if they lack some of the generation's
     /// entries. The journal does not report the entries that were replayed at startup.
     fn new(generation: &Generation, written: Written, thresholds: Thresholds) -> Option<Self> {
+        // An adopted log cannot hold an entry with a shared tail, whose record is not complete by itself.
+        if generation.has_tails() {
+            return None;
+        }
         let Written { mut entries, closed } = written;
         entries.retain(|placement| generation.get(placement.ledger, placement.entry).is_some());
         let mut segments = Vec::new();
@@ -221,7 +227,7 @@ impl Plan {
             "an adopted record must hold the entry that the write cache has"
         );
         let source = if self.scattered.contains(&ledger) {
-            Source::Copy(body.clone())
+            Source::Copy(body.clone().into_bytes())
         } else {
             Source::InPlace(offset..offset + bytes)
         };

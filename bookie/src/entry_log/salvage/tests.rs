@@ -8,7 +8,7 @@ use magnetar_common::storage::File;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::*;
-use crate::entry_log::format::{FOOTER_BYTES, HEADER_BYTES, file_name};
+use crate::entry_log::format::{ENTRY_HEADER_BYTES, FOOTER_BYTES, HEADER_BYTES, file_name};
 use crate::entry_log::window::Window;
 use crate::entry_log::{self, Found, Log};
 use crate::testing::{body, content, instance, memory, overwrite};
@@ -30,8 +30,9 @@ fn written(ids: &[(u64, u64)]) -> TestLog {
     let bytes = content(&storage, &path);
     let mut offset = HEADER_BYTES as u64;
     let entries = entries.map(|(ledger, entry, body)| {
-        let found = Found { ledger, entry, offset, body };
-        offset = found.end();
+        let end = offset + (ENTRY_HEADER_BYTES + body.len()) as u64;
+        let found = Found { ledger, entry, offset, end, body: body.into() };
+        offset = found.end;
         found
     });
     let entries = entries.collect();
@@ -61,7 +62,7 @@ impl TestLog {
     }
 
     fn entries_end(&self) -> u64 {
-        self.entries.last().unwrap().end()
+        self.entries.last().unwrap().end
     }
 }
 
@@ -90,9 +91,9 @@ fn a_flipped_bit_costs_the_entry_it_hits_and_no_other() {
         bad[bit / 8] ^= 1 << (bit % 8);
         let salvaged = log.salvaged(&bad);
         let missing = log.missing(&salvaged);
-        let hit: Vec<_> = log.entries.iter().filter(|f| (f.offset..f.end()).contains(&at)).collect();
+        let hit: Vec<_> = log.entries.iter().filter(|f| (f.offset..f.end).contains(&at)).collect();
         assert_eq!(missing, hit, "bit {bit}");
-        let lost: Vec<_> = hit.iter().map(|found| found.offset..found.end()).collect();
+        let lost: Vec<_> = hit.iter().map(|found| found.offset..found.end).collect();
         assert_eq!(salvaged.unreadable, lost, "bit {bit}");
         assert_eq!(salvaged.complete, hit.is_empty(), "bit {bit}");
     }
@@ -120,7 +121,7 @@ fn a_cut_log_keeps_every_entry_before_the_cut() {
     for cut in 0..log.bytes.len() {
         let salvaged = log.salvaged(&log.bytes[..cut]);
         let missing = log.missing(&salvaged);
-        let lost: Vec<_> = log.entries.iter().filter(|found| found.end() > cut as u64).collect();
+        let lost: Vec<_> = log.entries.iter().filter(|found| found.end > cut as u64).collect();
         assert_eq!(missing, lost, "cut at {cut}");
         let slots_whole = cut as u64 >= log.entries_end() + 8 * (IDS.len() as u64 + 1);
         assert_eq!(salvaged.complete, slots_whole, "cut at {cut}");

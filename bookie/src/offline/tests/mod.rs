@@ -5,6 +5,7 @@ mod damage;
 mod inspect;
 mod repair;
 mod roles;
+mod tails;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
