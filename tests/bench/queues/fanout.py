@@ -20,11 +20,10 @@ from turns import cpu_seconds
 
 QUEUES: int = 1_000
 MESSAGES: int = 20
-BODY: bytes = os.urandom(100_000)
-# The exchange, the routing key and the body of each publish for one message.
-LOADS: dict[str, list[tuple[str, str, bytes]]] = {
-    "100 KB to 1,000 queues": [("all", "", BODY)],
-    "100 KB to one queue and 64 B to 1,000": [("", "bodies", BODY), ("all", "", BODY[:64])],
+# The exchange, the routing key and the size of the body of each publish for one message.
+LOADS: dict[str, list[tuple[str, str, int]]] = {
+    "100 KB to 1,000 queues": [("all", "", 100_000)],
+    "100 KB to one queue and 64 B to 1,000": [("", "bodies", 100_000), ("all", "", 64)],
 }
 
 
@@ -44,12 +43,13 @@ def declare(address: str) -> BlockingChannel:
     return channel
 
 
-def turn(channel: BlockingChannel, pid: int, load: list[tuple[str, str, bytes]]) -> tuple[float, float]:
+def turn(channel: BlockingChannel, pid: int, load: list[tuple[str, str, int]]) -> tuple[float, float]:
     """Returns the milliseconds of CPU time and the megabytes written for each message."""
     before = cpu_seconds(pid), written_bytes(pid)
     for _ in range(MESSAGES):
-        for exchange, key, body in load:
-            channel.basic_publish(exchange, key, body, pika.BasicProperties(delivery_mode=2))
+        for exchange, key, size in load:
+            # Each message has its own body, because a bookie would store equal ones only once.
+            channel.basic_publish(exchange, key, os.urandom(size), pika.BasicProperties(delivery_mode=2))
     # Both servers write in the background too.
     time.sleep(3)
     return (cpu_seconds(pid) - before[0]) * 1e3 / MESSAGES, (written_bytes(pid) - before[1]) / 1e6 / MESSAGES
