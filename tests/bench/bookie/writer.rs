@@ -174,6 +174,10 @@ impl Writer {
             for (at, field) in frame[BODY_AT..].chunks_exact_mut(8).zip(fields) {
                 at.copy_from_slice(&field.to_be_bytes());
             }
+            // A bookie would store the equal payloads of different ledgers only once.
+            if let Some(end) = frame[BODY_AT + HEADER_BYTES..].last_chunk_mut::<8>() {
+                *end = ledger.id.0.to_be_bytes();
+            }
             ledger.next += 1;
             ledger.sent.push_back(now);
         }
