@@ -28,6 +28,7 @@ pub mod protocol;
 mod reader;
 mod recovery;
 mod reopening;
+mod repeated_payload;
 mod replicas;
 pub mod replication;
 pub mod restore;

@@ -5,6 +5,7 @@ use crate::connection::{AddTimes, Connection, Context, Load};
 use crate::protocol::hedged::Speculation;
 use crate::protocol::slow_bookies::{SlowBookies, SlowConfig};
 use crate::protocol::support::Support;
+use crate::repeated_payload::LastPayload;
 use magnetar_common::collections::HashMap;
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::BookieId;
@@ -50,6 +51,7 @@ struct Shared {
     wake: Arc<Notify>,
     single_reads: Mutex<Speculation>,
     batch_reads: Mutex<Speculation>,
+    last_payload: LastPayload,
 }
 
 struct BookieState {
@@ -87,6 +89,7 @@ impl Pool {
             shared: Arc::new(Shared {
                 lanes,
                 members: Mutex::default(),
+                last_payload: LastPayload::default(),
                 slow: Mutex::new(SlowBookies::new(slow)),
                 slow_version: watch::Sender::new(0),
                 active: AtomicBool::new(false),
@@ -181,6 +184,10 @@ impl Pool {
         if !self.shared.active.load(Ordering::Relaxed) && !self.shared.active.swap(true, Ordering::Relaxed) {
             self.shared.wake.notify_one();
         }
+    }
+
+    pub(crate) fn last_payload(&self) -> &LastPayload {
+        &self.shared.last_payload
     }
 
     /// Returns whether any entry was sent since the previous call.

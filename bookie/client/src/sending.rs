@@ -5,6 +5,7 @@ use crate::fence_check::Sockets;
 use crate::pool::Pool;
 use crate::protocol::quorum::Slots;
 use crate::protocol::writer::{AddOutcome, PendingEntry, WriterMachine};
+use crate::repeated_payload::SentPayload;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 use futures::channel::mpsc;
@@ -38,6 +39,8 @@ pub(crate) struct EnsembleSender {
     heads_bytes: usize,
     /// The most recently encoded add header, which is reused for all bookies of the entry's write set.
     last_head: Option<(EntryId, Bytes)>,
+    /// The newest entry's payload while it is unconfirmed, if it is large.
+    sent_payload: Option<Arc<SentPayload>>,
     done_sender: mpsc::UnboundedSender<AddDone>,
     /// The receiver of add outcomes. Its length is bounded by the adds that are outstanding on the bookie
     /// connections. Tokio's channel would keep two blocks of 32 outcomes for every idle ledger.
@@ -97,6 +100,7 @@ impl EnsembleSender {
             heads: BytesMut::new(),
             heads_bytes: 0,
             last_head: None,
+            sent_payload: None,
             done_sender,
             done,
             received: None,
@@ -147,6 +151,9 @@ impl EnsembleSender {
     /// Updates this writer's share of its lane's in-flight bytes. Must be called before entries are sent
     /// and after entries are acknowledged.
     pub(crate) fn count(&mut self, machine: &WriterMachine) {
+        if machine.in_flight_entries() == 0 {
+            self.sent_payload = None;
+        }
         let overhead = machine.in_flight_entries().saturating_mul(ENTRY_OVERHEAD);
         let bytes = usize::try_from(machine.in_flight_bytes()).unwrap_or(usize::MAX);
         self.count_as(bytes.saturating_add(overhead));
@@ -254,7 +261,10 @@ impl EnsembleSender {
             length: entry.length,
         };
         let prefix = entry.prefix.as_deref().unwrap_or_default();
-        let sealed = self.digest.seal_parts(&header, prefix, &entry.payload);
+        let checksum = self.pool.last_payload().note(&entry.payload, &mut self.sent_payload);
+        let sealed = checksum
+            .and_then(|checksum| self.digest.seal_checksummed(&header, prefix, checksum))
+            .unwrap_or_else(|| self.digest.seal_parts(&header, prefix, &entry.payload));
         let sealed = sealed.as_ref();
         if self.heads.capacity() < sealed.len() * 4 + prefix.len() {
             self.heads_bytes = (self.heads_bytes * 2).clamp(HEADS_BYTES_MIN, HEADS_BYTES_MAX);

@@ -13,6 +13,48 @@ pub fn crc32c_parts(parts: &[&[u8]]) -> u32 {
     of_parts(CrcAlgorithm::Crc32Iscsi, parts)
 }
 
+/// The CRC-32C of some bytes, in a form from which the checksum of anything that ends with them follows in constant time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Crc32cSuffix {
+    crc: u32,
+    /// The polynomial `x` to the power of the suffix's length in bits.
+    shift: u32,
+}
+
+impl Crc32cSuffix {
+    /// Computes the checksum of a suffix.
+    pub fn of(bytes: &[u8]) -> Self {
+        // The highest bit is the coefficient of x^0, so these values are 1 and x^8.
+        let mut shift = 1 << 31;
+        let mut power = 1 << 23;
+        let mut length = bytes.len();
+        while length > 0 {
+            if length & 1 == 1 {
+                shift = multiply(shift, power);
+            }
+            power = multiply(power, power);
+            length >>= 1;
+        }
+        Crc32cSuffix { crc: crc32c(bytes), shift }
+    }
+
+    /// Returns the CRC-32C of `parts` followed by the suffix.
+    pub fn after(&self, parts: &[&[u8]]) -> u32 {
+        multiply(self.shift, crc32c_parts(parts)) ^ self.crc
+    }
+}
+
+/// Multiplies two polynomials modulo that of CRC-32C.
+fn multiply(left: u32, mut right: u32) -> u32 {
+    const POLYNOMIAL: u32 = 0x82f6_3b78;
+    let mut product = 0;
+    for bit in (0..u32::BITS).rev() {
+        product ^= right * ((left >> bit) & 1);
+        right = (right >> 1) ^ (POLYNOMIAL * (right & 1));
+    }
+    product
+}
+
 /// Computes CRC-32 (IEEE, as in zlib), which maps a topic to a namespace bundle and is BookKeeper's older
 /// entry digest.
 pub fn crc32(bytes: &[u8]) -> u32 {
@@ -63,6 +105,7 @@ mod tests {
         fn parts_hash_like_the_whole(bytes: Vec<u8>, cut in 0usize..64) {
             let (head, tail) = bytes.split_at(cut.min(bytes.len()));
             prop_assert_eq!(crc32c_parts(&[head, tail]), crc32c(&bytes));
+            prop_assert_eq!(Crc32cSuffix::of(tail).after(&[head]), crc32c(&bytes));
             prop_assert_eq!(crc32_parts(&[head, b"", tail]), crc32(&bytes));
         }
     }

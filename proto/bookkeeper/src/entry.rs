@@ -10,7 +10,7 @@ use bytes::{Buf, Bytes};
 use hmac::{Hmac, KeyInit, Mac};
 use sha1::{Digest as _, Sha1};
 
-use magnetar_proto_base::checksum::{crc32_parts, crc32c_parts};
+use magnetar_proto_base::checksum::{Crc32cSuffix, crc32_parts, crc32c_parts};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 /// Size of the entry header, which precedes the digest.
@@ -155,6 +155,25 @@ impl Digest {
             if prefix.is_empty() { &[&encoded, payload] } else { &[&encoded, prefix, payload] };
         let digest_bytes = self.write(parts, &mut bytes[HEADER_BYTES..]);
         Sealed { bytes, len: HEADER_BYTES + digest_bytes }
+    }
+
+    /// Works like [`seal_parts`](Self::seal_parts) with the payload's checksum in place of the payload. Returns `None` if
+    /// the ledger has another type of digest.
+    pub fn seal_checksummed(
+        &self,
+        header: &BodyHeader,
+        prefix: &[u8],
+        payload: Crc32cSuffix,
+    ) -> Option<Sealed> {
+        if self.digest_type != DigestType::Crc32c {
+            return None;
+        }
+        let encoded = header.encode();
+        let len = HEADER_BYTES + self.digest_type.digest_bytes();
+        let mut bytes = [0; HEADER_BYTES + MAX_DIGEST_BYTES];
+        bytes[..HEADER_BYTES].copy_from_slice(&encoded);
+        bytes[HEADER_BYTES..len].copy_from_slice(&payload.after(&[&encoded[..], prefix]).to_be_bytes());
+        Some(Sealed { bytes, len })
     }
 
     /// Verifies an entry body's digest and ids, and returns its header and payload without copying. Pass

@@ -2,6 +2,7 @@
 //! panic.
 
 use bytes::{Bytes, BytesMut};
+use magnetar_proto_base::checksum::Crc32cSuffix;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_base::read_buffer::FrameTooLarge;
 use magnetar_proto_bookkeeper::entry::{BodyHeader, Digest, DigestType};
@@ -203,6 +204,18 @@ proptest! {
         body[index] ^= mask;
         let opened = digest.open(body.into(), header.ledger_id, Some(header.entry_id));
         prop_assert!(opened.is_err() || digest_type == DigestType::Dummy);
+    }
+
+    #[test]
+    fn a_known_checksum_gives_the_same_digest_as_its_payload(
+        digest_type in digest_type(),
+        header in body_header(),
+        prefix in bytes(30),
+        payload in bytes(1000),
+    ) {
+        let digest = Digest::new(digest_type, b"");
+        let expected = (digest_type == DigestType::Crc32c).then(|| digest.seal_parts(&header, &prefix, &payload));
+        prop_assert!(digest.seal_checksummed(&header, &prefix, Crc32cSuffix::of(&payload)) == expected);
     }
 
     #[test]
