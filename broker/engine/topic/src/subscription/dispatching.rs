@@ -313,6 +313,9 @@ impl Subscription {
                 self.skip_aborted(last, cx);
                 continue;
             }
+            if self.keeps_known_head(cx) {
+                return progress;
+            }
             if self.stream(source.up_to, cx, runs) {
                 progress = true;
                 continue;

@@ -677,3 +677,26 @@ async fn a_queue_without_consumers_keeps_no_entries_beyond_the_budget_for_reads(
         }
     }
 }
+
+#[tokio::test]
+async fn a_queue_without_consumers_does_not_examine_its_first_message_for_each_new_one() {
+    static EXAMINED: Mutex<usize> = Mutex::new(0);
+    fn counting(entry: &Entry) -> Traits {
+        *EXAMINED.lock().unwrap() += usize::from(text_of(&entry.bytes) == "first");
+        Traits::default()
+    }
+    let world = World::start().await;
+    for topic in both_kinds(&world).await {
+        let queue = Protocol::attach(&topic, QueueOptions { describe: counting, ..plain() }).await;
+        queue.join(1, &[]);
+        publish(&topic, &["first"]).await;
+        queue.status(true).await;
+        let before = *EXAMINED.lock().unwrap();
+        for _ in 0..3 {
+            publish(&topic, &["later"]).await;
+        }
+        queue.status(false).await;
+        assert_eq!(*EXAMINED.lock().unwrap(), before);
+        assert_eq!(queue.pull_texts().await, ["first", "later", "later", "later"]);
+    }
+}

@@ -15,6 +15,7 @@ mod offering;
 mod prefetch;
 mod pulling;
 mod rejections;
+mod resting;
 mod retrying;
 mod room;
 mod sorting;
@@ -105,6 +106,8 @@ pub(super) struct Queue {
     cleared_before: Option<Position>,
     /// Whether the last dispatch has seen the first message and left it in the queue.
     has_seen_head: bool,
+    /// The last entry that has stayed as the first message, if it is a single message without a time to live.
+    lasting_head: Option<Position>,
     /// Whether the tenant has no room for a pull of that message.
     lacks_room: bool,
     /// The time at which that message expires, at which a lease ends, or at which memory may be free again.
@@ -414,6 +417,7 @@ impl Subscriptions {
             split: BTreeMap::new(),
             cleared_before: None,
             has_seen_head: false,
+            lasting_head: None,
             lacks_room: false,
             wakes_at: None,
             pulls: VecDeque::new(),

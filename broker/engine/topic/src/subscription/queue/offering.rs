@@ -424,6 +424,8 @@ impl Subscription {
                 self.queue_mut().wake_by(cx.now + Duration::from_millis(at_ms - cx.now_ms));
             }
             self.queue_mut().has_seen_head = true;
+            self.queue_mut().lasting_head =
+                (ttl_ms.is_none() && message.part.is_none()).then_some(entry.position);
             if !self.queue().watchers.is_empty() && self.may_lend(cx) {
                 self.wake_watchers();
             }
