@@ -226,7 +226,7 @@ impl StoredEntries {
         let engine = self.0[layout::shard_of(ledger, self.0.len())].as_ref()?;
         let found = engine.turn().lookup(ledger, Some(entry));
         match found {
-            Lookup::Cached(body) => Some(body),
+            Lookup::Cached(body) => Some(body.into_bytes()),
             Lookup::OnDisk(place) => place.read(1, 0).ok()?.pop(),
             Lookup::NoEntry | Lookup::NoLedger | Lookup::Unknown => None,
         }

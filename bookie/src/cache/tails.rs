@@ -47,7 +47,7 @@ struct Candidate {
 impl TailFinder {
     /// Splits an entry into its head and its tail, if a recent entry of another ledger ends with most of its bytes.
     pub(super) fn split(&mut self, ledger: LedgerId, bytes: Bytes) -> Body {
-        // Entries are compared, and later joined, under the engine's lock, which must be held briefly.
+        // Entries are compared under the engine's lock, which must be held briefly.
         if bytes.len() > ORDINARY_FRAME_BYTES_MAX {
             return Body::from(bytes);
         }

@@ -120,7 +120,7 @@ impl History {
         for ((ledger, entry), expected) in &self.known.entries {
             let lookup = engine.turn().lookup(LedgerId(*ledger), Some(EntryId(*entry)));
             let found = match lookup {
-                Lookup::Cached(body) => body,
+                Lookup::Cached(body) => body.into_bytes(),
                 Lookup::OnDisk(place) => place.read(1, 0).unwrap().remove(0),
                 _ => panic!("acknowledged entry {ledger}:{entry} was lost"),
             };

@@ -62,7 +62,7 @@ pub(super) enum ReadOutcome {
 
 pub(super) fn read_entry(engine: &Engine<u64>, ledger: u64, entry: u64) -> ReadOutcome {
     match engine.turn().lookup(LedgerId(ledger), Some(EntryId(entry))) {
-        Lookup::Cached(body) => ReadOutcome::Body(body),
+        Lookup::Cached(body) => ReadOutcome::Body(body.into_bytes()),
         Lookup::OnDisk(place) => match place.read(1, 0) {
             Ok(mut bodies) => ReadOutcome::Body(bodies.remove(0)),
             Err(Unreadable::Damaged { .. } | Unreadable::Io(_)) => ReadOutcome::Unreadable,

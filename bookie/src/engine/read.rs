@@ -6,6 +6,7 @@ use bytes::{Buf, Bytes};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
 use super::State;
+use crate::body::Body;
 use crate::cache::{BufferPool, Key};
 use crate::entry_log::{Extent, Log, Unreadable};
 use crate::index::Ledger;
@@ -14,7 +15,7 @@ use crate::index::Ledger;
 #[derive(Clone)]
 pub(crate) enum Lookup {
     /// The entry is in the write cache, and this is its body.
-    Cached(Bytes),
+    Cached(Body),
     OnDisk(EntryLocation),
     /// The bookie has the ledger but definitely does not have the entry.
     NoEntry,
@@ -105,7 +106,7 @@ impl State {
                 is_entry(&body.head, ledger, entry),
                 "the write cache must return the entry that was requested"
             );
-            return Lookup::Cached(body.clone().into_bytes());
+            return Lookup::Cached(body.clone());
         }
         match self.place(known, ledger, entry) {
             Some(place) => Lookup::OnDisk(place),

@@ -79,7 +79,7 @@ impl Running {
 
     fn read(&self, ledger: u64, entry: u64) -> Option<bytes::Bytes> {
         match self.engine.turn().lookup(LedgerId(ledger), Some(EntryId(entry))) {
-            Lookup::Cached(body) => Some(body),
+            Lookup::Cached(body) => Some(body.into_bytes()),
             Lookup::OnDisk(place) => Some(place.read(1, 0).unwrap().remove(0)),
             _ => None,
         }
@@ -88,7 +88,7 @@ impl Running {
     fn holds(&self, ledger: u64, entries: impl IntoIterator<Item = u64>) {
         for entry in entries {
             let found = match self.engine.turn().lookup(LedgerId(ledger), Some(EntryId(entry))) {
-                Lookup::Cached(body) => body,
+                Lookup::Cached(body) => body.into_bytes(),
                 Lookup::OnDisk(place) => place.read(1, 0).unwrap().remove(0),
                 _ => panic!("entry {ledger}:{entry} was lost"),
             };

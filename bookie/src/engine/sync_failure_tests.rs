@@ -121,7 +121,7 @@ fn a_failed_sync_stops_acknowledgements_and_loses_no_acknowledged_data() {
             match *fact {
                 Fact::Entry(ledger, entry) => {
                     let found = match engine.turn().lookup(LedgerId(ledger), Some(EntryId(entry))) {
-                        Lookup::Cached(body) => body,
+                        Lookup::Cached(body) => body.into_bytes(),
                         Lookup::OnDisk(place) => place.read(1, 0).unwrap().remove(0),
                         _ => panic!("sync {n}: acknowledged entry {ledger}:{entry} was lost"),
                     };

@@ -81,7 +81,7 @@ impl Running {
 
     fn read(&self, ledger: u64, entry: u64) -> Option<Bytes> {
         match self.lookup(ledger, Some(entry)) {
-            Lookup::Cached(body) => Some(body),
+            Lookup::Cached(body) => Some(body.into_bytes()),
             Lookup::OnDisk(place) => Some(place.read(1, 0).unwrap().remove(0)),
             _ => None,
         }
@@ -231,7 +231,9 @@ fn a_journal_that_fits_the_cache_is_flushed_after_startup() {
     let storage = journalled(10);
     let without_threads = open_by(Engine::open_stepped, &storage, limits()).unwrap();
     for entry in 0..10 {
-        assert!(matches!(without_threads.lookup(1, Some(entry)), Lookup::Cached(body) if body == big(entry)));
+        assert!(
+            matches!(without_threads.lookup(1, Some(entry)), Lookup::Cached(body) if body.head == big(entry))
+        );
     }
     assert_eq!(files(&storage, LEDGERS, ".elog").len(), 0, "startup writes no entry log");
     drop(without_threads);
@@ -421,7 +423,7 @@ fn large(entry: u64, fill: u8) -> Add {
 /// Reads an entry through the caches, as the server does.
 fn read_cached(running: &Running, entry: u64, next_requested: bool) -> Result<Bytes, ()> {
     match running.lookup(1, Some(entry)) {
-        Lookup::Cached(body) => Ok(body),
+        Lookup::Cached(body) => Ok(body.into_bytes()),
         Lookup::OnDisk(place) => {
             let span = running.engine.read(&place, next_requested).map_err(|_| ())?;
             Ok(span.body(LedgerId(1), EntryId(entry)).unwrap())

@@ -123,7 +123,7 @@ pub(crate) enum ReadOp {
 /// The reason why an entry body could not be fetched.
 pub(super) enum Miss {
     Code(Code),
-    /// The entry is only on disk, and this view cannot read from disk.
+    /// This view cannot return the entry, because it is only on disk or must be copied.
     Disk,
 }
 
@@ -139,8 +139,9 @@ pub(super) trait View {
 impl<T: Send + 'static> View for Turn<'_, T> {
     fn fetch(&mut self, ledger: LedgerId, entry: Option<EntryId>) -> Result<Bytes, Miss> {
         match self.lookup_counted(ledger, entry) {
-            Lookup::Cached(body) => Ok(body),
-            Lookup::OnDisk(_) => Err(Miss::Disk),
+            Lookup::Cached(body) if body.tail.is_none() => Ok(body.head),
+            // An entry with a shared tail must be copied, which the read queue does outside the lock.
+            Lookup::Cached(_) | Lookup::OnDisk(_) => Err(Miss::Disk),
             absent => Err(Miss::Code(absence(&absent))),
         }
     }
@@ -211,7 +212,7 @@ impl View for DiskView<'_> {
         }
         let found = self.shared.shards.of(ledger).turn().lookup(ledger, entry);
         match found {
-            Lookup::Cached(body) => Ok(body),
+            Lookup::Cached(body) => Ok(body.into_bytes()),
             Lookup::OnDisk(place) => self.read(ledger, &place),
             absent => Err(Miss::Code(absence(&absent))),
         }

@@ -99,7 +99,7 @@ impl Store {
     /// Reads an entry. Returns `None` if the entry is definitely absent.
     pub(crate) fn read(&self, ledger: u64, entry: u64) -> Option<Bytes> {
         match self.engine.turn().lookup(LedgerId(ledger), Some(EntryId(entry))) {
-            Lookup::Cached(body) => Some(body),
+            Lookup::Cached(body) => Some(body.into_bytes()),
             Lookup::OnDisk(place) => Some(place.read(1, 0).unwrap().remove(0)),
             Lookup::NoEntry | Lookup::NoLedger => None,
             Lookup::Unknown => panic!("the lookup reported possible data loss, but no log should be damaged"),

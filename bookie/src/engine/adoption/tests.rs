@@ -101,7 +101,7 @@ impl Bookie {
     fn read(&self, (ledger, entry): (u64, u64)) -> Option<Bytes> {
         let found = self.engine.turn().lookup(LedgerId(ledger), Some(EntryId(entry)));
         match found {
-            Lookup::Cached(body) => Some(body),
+            Lookup::Cached(body) => Some(body.into_bytes()),
             Lookup::OnDisk(place) => Some(place.read(1, 0).ok()?.remove(0)),
             Lookup::Unknown => None,
             Lookup::NoEntry | Lookup::NoLedger => panic!("entry {ledger}:{entry} is reported as absent"),

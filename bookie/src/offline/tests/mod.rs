@@ -99,7 +99,7 @@ impl Running {
     fn read(&self, ledger: u64, entry: u64) -> Option<Bytes> {
         let found = self.engine.turn().lookup(LedgerId(ledger), Some(EntryId(entry)));
         match found {
-            Lookup::Cached(body) => Some(body),
+            Lookup::Cached(body) => Some(body.into_bytes()),
             Lookup::OnDisk(place) => Some(place.read(1, 0).ok()?.remove(0)),
             _ => None,
         }
