@@ -38,6 +38,7 @@ pub(super) struct TailFinder {
 }
 
 struct Candidate {
+    /// The ledger of the last entry that ended like the candidate.
     ledger: LedgerId,
     bytes: Bytes,
     /// The tail that the candidate last had in common with another entry.
@@ -60,6 +61,7 @@ impl TailFinder {
             && let Some(tail) = candidate.common_tail(&bytes, &mut self.next_number)
         {
             self.has_found = true;
+            candidate.ledger = ledger;
             let head = Bytes::copy_from_slice(&bytes[..bytes.len() - tail.bytes.len()]);
             return Body { head, tail: Some(tail) };
         }
@@ -125,6 +127,7 @@ mod tests {
         assert_eq!(tail_of(1, 1), None);
         let second = tail_of(2, 0).unwrap();
         assert!(Arc::ptr_eq(&second, &tail_of(3, 0).unwrap()));
+        assert_eq!(tail_of(3, 1), None, "a ledger that repeats itself is no fanout");
     }
 
     #[test]
