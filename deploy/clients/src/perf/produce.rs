@@ -55,7 +55,7 @@ pub async fn produce(client: &Client, config: ProduceConfig) -> anyhow::Result<(
             producer,
             pace,
             left: left.clone(),
-            template: filler(config.size),
+            template: filler(config.size, start_ns.wrapping_add(number as u64)),
             keys: config.keys,
             recorder,
             batch_due_ns: None,
@@ -69,9 +69,10 @@ pub async fn produce(client: &Client, config: ProduceConfig) -> anyhow::Result<(
     report::print_summary(&config.target, "produce", &figures)
 }
 
-/// Returns pseudo-random payload bytes, so that compression cannot make the benchmark cheaper.
-fn filler(size: usize) -> BytesMut {
-    let mut state = 0x9e37_79b9_7f4a_7c15_u64;
+/// Returns pseudo-random payload bytes, so that compression cannot make the benchmark cheaper. Each producer needs its own
+/// `seed`, because a bookie stores the equal payloads of different topics only once.
+fn filler(size: usize, seed: u64) -> BytesMut {
+    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     (0..size)
         .map(|_| {
             state ^= state << 13;
