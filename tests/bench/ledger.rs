@@ -115,11 +115,12 @@ async fn measure(settings: &Settings, bookies: &[Bookie]) -> Result<Vec<Round>> 
     let mut rounds = Vec::new();
     for number in 0..settings.rounds {
         let mut writer = client.create(options()).await?;
-        let payload = Bytes::from(vec![7; settings.payload_bytes]);
-        append(&mut writer, &payload, settings.in_flight, WARMUP).await?;
+        // The payloads alternate, because the client computes the checksum of a repeated one only once.
+        let payloads = [7, 8].map(|byte| Bytes::from(vec![byte; settings.payload_bytes]));
+        append(&mut writer, &payloads, settings.in_flight, WARMUP).await?;
         let before = Cpu::of(bookies)?;
         let clock = SystemClock::default();
-        let entries = append(&mut writer, &payload, settings.in_flight, settings.span).await?;
+        let entries = append(&mut writer, &payloads, settings.in_flight, settings.span).await?;
         let took = clock.now();
         let after = Cpu::of(bookies)?;
         let per_million = |seconds: f64| seconds * 1e6 / entries as f64;
@@ -146,14 +147,15 @@ fn options() -> LedgerOptions {
 }
 
 /// Appends entries for `span` and returns the number that were acknowledged.
-async fn append(writer: &mut Writer, payload: &Bytes, in_flight: u64, span: Duration) -> Result<u64> {
+async fn append(writer: &mut Writer, payloads: &[Bytes; 2], in_flight: u64, span: Duration) -> Result<u64> {
     let clock = SystemClock::default();
     let pushed = |writer: &Writer| writer.last_add_pushed().map_or(0, |last| last.0 + 1);
     let first = pushed(writer);
     let mut confirmed = first;
     while clock.now() < span || confirmed < pushed(writer) {
         while clock.now() < span && pushed(writer) - confirmed < in_flight {
-            writer.append(payload.clone())?;
+            let payload = payloads[(pushed(writer) % 2) as usize].clone();
+            writer.append(payload)?;
         }
         match writer.next().await {
             Event::Confirmed { last } => confirmed = last.0 + 1,

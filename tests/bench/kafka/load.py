@@ -60,6 +60,8 @@ class Load:
 
     def send(self, count: int, samples_all: bool) -> None:
         """Sends up to `count` records, and fewer if the client's queue is full."""
+        # A bookie would store the equal batches of different partitions only once.
+        self.value = os.urandom(len(self.value))
         try:
             for number in range(count):
                 key = os.urandom(8) if self.is_keyed else None
