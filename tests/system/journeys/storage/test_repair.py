@@ -1,6 +1,7 @@
 """A bookie loses a disk, a file or bytes. The cluster reports that, restores the replicas, and takes a new disk."""
 
 import json
+import os
 import shutil
 import socket
 import struct
@@ -31,7 +32,7 @@ class Repair(unittest.TestCase):
         """Starts one bookie for each replica, and stores closed ledgers of one message each."""
         on = self.start(replicas, flags, f"--ensemble {replicas} --write-quorum {replicas} --ack-quorum {replicas}")
         for _ in range(count):
-            on.send("t", [bytes(10_000)])
+            on.send("t", [os.urandom(10_000)])
             on.admin("topics unload t")
         return on
 

@@ -28,7 +28,8 @@ class Scaling(unittest.TestCase):
 
     def fill(self, topic, count):
         self.on.admin(f"topics create-subscription {topic} -s backlog")
-        values = [f"{number:<30000}".encode() for number in range(count)]
+        # A bookie would store the equal ends of messages in different ledgers only once.
+        values = [f"{topic} {number}".rjust(30_000).encode() for number in range(count)]
         producer = self.on.client.create_producer(topic)
         # A ledger grows beyond its limit while the next one is being created, so the messages are sent one at a time.
         for value in values:
