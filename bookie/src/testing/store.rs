@@ -1,5 +1,6 @@
 //! An engine on in-memory storage, for tests of background tasks such as compaction and garbage collection.
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, mpsc};
 
@@ -8,7 +9,7 @@ use futures::FutureExt;
 use magnetar_common::storage::Storage;
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 
-use super::{add, body, instance, metrics};
+use super::{FANOUT_BYTES, add, body, fanned_out, instance, metrics};
 use crate::engine::{Add, Disk, Engine, Limits, Lookup};
 use crate::journal::DeviceOptions;
 
@@ -78,6 +79,19 @@ impl Store {
         }
     }
 
+    /// Stores one message as the same entry of each ledger, in turns of several ledgers, and waits until it is durable.
+    pub(crate) fn fan_out(&self, ledgers: Range<u64>, entry: u64) {
+        for some in Vec::from_iter(ledgers).chunks(10) {
+            let permit = self.engine.reserve_cache(some.len() * 2 * FANOUT_BYTES).now_or_never().flatten();
+            let mut turn = self.engine.turn();
+            for ledger in some {
+                turn.add(Add { body: fanned_out(*ledger, entry, entry), ..add(*ledger, entry) }).unwrap();
+            }
+            turn.finish(permit, Some(0));
+            self.done.recv().unwrap();
+        }
+    }
+
     pub(crate) fn flush(&self) {
         assert!(self.engine.flush_now().unwrap(), "the flush must not run out of disk space");
     }
@@ -85,7 +99,7 @@ impl Store {
     /// Reads an entry. Returns `None` if the entry is definitely absent.
     pub(crate) fn read(&self, ledger: u64, entry: u64) -> Option<Bytes> {
         match self.engine.turn().lookup(LedgerId(ledger), Some(EntryId(entry))) {
-            Lookup::Cached(body) => Some(body),
+            Lookup::Cached(body) => Some(body.into_bytes()),
             Lookup::OnDisk(place) => Some(place.read(1, 0).unwrap().remove(0)),
             Lookup::NoEntry | Lookup::NoLedger => None,
             Lookup::Unknown => panic!("the lookup reported possible data loss, but no log should be damaged"),
