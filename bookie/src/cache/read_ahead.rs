@@ -119,7 +119,10 @@ impl Readers {
         self.clock += 1;
         let clock = self.clock;
         let reads_here = |cursor: &Cursor| cursor.from <= entry && entry < cursor.next;
-        match self.find(span.key.ledger, reads_here) {
+        // A reader steps back to an entry that did not fit its last response. A second cursor would halve its share.
+        let is_just_ahead = |cursor: &Cursor| cursor.from == span.end();
+        let has_own = self.find(span.key.ledger, reads_here).is_some();
+        match self.find(span.key.ledger, |cursor| if has_own { reads_here(cursor) } else { is_just_ahead(cursor) }) {
             Some(cursor) => {
                 cursor.used = clock;
                 while let Some((first, _)) = cursor.ahead.pop_front_if(|(first, _)| *first <= entry) {

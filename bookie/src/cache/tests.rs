@@ -202,3 +202,15 @@ fn waiters_are_released_when_a_span_or_read_ahead_job_fails() {
         assert!(matches!(found.join().unwrap(), Found::Missing { .. }));
     });
 }
+
+#[test]
+fn a_reader_that_steps_back_into_the_previous_span_keeps_its_read_size() {
+    let mut fixture = Fixture::new(4 << 20);
+    for entry in 0..10_000 {
+        fixture.read(entry, true);
+        fixture.read(entry + 1, true);
+        fixture.read(entry, true);
+    }
+    assert_eq!(fixture.misses, [512 * KIB]);
+    assert!(fixture.aheads.iter().all(|(_, count)| *count == 1024), "{:?}", fixture.aheads);
+}

@@ -357,7 +357,7 @@ fn batch(
     let mut bodies: Vec<Bytes> = Vec::new();
     let mut bytes = BATCH_FIXED_BYTES;
     let mut entry = first;
-    while bodies.len() < count_max {
+    while bodies.len() < count_max && (bytes < bytes_max || bodies.is_empty()) {
         let body = match split(view.fetch(ledger, Some(entry)))? {
             (_, Some(body)) => body,
             (code, None) if bodies.is_empty() => return Ok((code, bodies)),
