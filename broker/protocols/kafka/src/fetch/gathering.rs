@@ -41,6 +41,8 @@ pub(super) struct PartitionFetch {
 pub(super) struct FetchProgress {
     pub(super) bytes: usize,
     pub(super) bytes_max: usize,
+    /// The size of the last batch that was offered to the response, whether or not it has fitted.
+    pub(super) last_batch_bytes: usize,
     /// The memory reserved for the collected bytes and for the read in progress.
     pub(super) charge: Charge,
     /// Whether a partition has more data than fits in the response. If so, the response is sent without
@@ -136,7 +138,7 @@ impl PartitionFetch {
         if self.next >= end {
             open.reader.cancel_background_read();
         }
-        while self.next < end && progress.has_capacity(self.bytes_left) {
+        while self.next < end && progress.is_worth_a_read(self.bytes_left) {
             let wanted = progress.reserve(self.bytes_left).await;
             progress.background_reads -= usize::from(open.reader.has_background_read());
             let may_start = progress.background_reads < BACKGROUND_READS_MAX;
@@ -187,7 +189,7 @@ impl PartitionFetch {
         if self.isolation == Isolation::Committed && !self.response.batches.is_empty() {
             self.stable = self.stable.max(self.next);
         }
-        progress.is_behind |= self.next < end && !progress.has_capacity(self.bytes_left);
+        progress.is_behind |= self.next < end && !progress.is_worth_a_read(self.bytes_left);
         Ok(())
     }
 }
@@ -274,6 +276,7 @@ impl BatchAppender<'_> {
     /// partition is then accepted.
     fn add(&mut self, first: u64, end: u64, batch: Bytes) -> bool {
         let progress = &mut *self.progress;
+        progress.last_batch_bytes = batch.len();
         // The first batch of a response is sent regardless of its size, because its consumer would otherwise
         // be stuck.
         if progress.bytes > 0
@@ -293,6 +296,13 @@ impl BatchAppender<'_> {
 impl FetchProgress {
     fn has_capacity(&self, bytes_left: usize) -> bool {
         self.bytes == 0 || (bytes_left > 0 && self.bytes < self.bytes_max)
+    }
+
+    /// Returns whether another batch is likely to fit. A read returns at least one batch, so every remaining partition of a
+    /// nearly full response would otherwise read one in vain. A response that is less than half full always goes on.
+    fn is_worth_a_read(&self, bytes_left: usize) -> bool {
+        let expected = self.last_batch_bytes.min(self.bytes_max / 2);
+        self.has_capacity(bytes_left) && self.bytes + expected <= self.bytes_max
     }
 
     /// Reserves response memory for the next read, and returns the maximum number of bytes to read.

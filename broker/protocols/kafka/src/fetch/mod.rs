@@ -158,6 +158,7 @@ impl FetchState {
         let mut progress = FetchProgress {
             bytes: 0,
             bytes_max: size(request.max_bytes).min(RESPONSE_BYTES_MAX),
+            last_batch_bytes: 0,
             charge: context.session.account().charge(Purpose::Responses, 0),
             is_behind: false,
             resumes_at: None,
