@@ -122,7 +122,9 @@ impl Readers {
         // A reader steps back to an entry that did not fit its last response. A second cursor would halve its share.
         let is_just_ahead = |cursor: &Cursor| cursor.from == span.end();
         let has_own = self.find(span.key.ledger, reads_here).is_some();
-        match self.find(span.key.ledger, |cursor| if has_own { reads_here(cursor) } else { is_just_ahead(cursor) }) {
+        match self
+            .find(span.key.ledger, |cursor| if has_own { reads_here(cursor) } else { is_just_ahead(cursor) })
+        {
             Some(cursor) => {
                 cursor.used = clock;
                 while let Some((first, _)) = cursor.ahead.pop_front_if(|(first, _)| *first <= entry) {

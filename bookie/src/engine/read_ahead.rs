@@ -37,7 +37,9 @@ impl<T: Send + 'static> Engine<T> {
     /// [`Self::note_hit`].
     pub(crate) fn cached_span(&self, place: &EntryLocation) -> Option<Arc<Span>> {
         let key = place.key();
-        self.reads.peek(key.ledger, key.log, key.first).filter(|span| span.body(key.ledger, key.first).is_some())
+        self.reads
+            .peek(key.ledger, key.log, key.first)
+            .filter(|span| span.body(key.ledger, key.first).is_some())
     }
 
     /// Counts the use of a span from [`Self::cached_span`], and reads ahead of its reader. Never blocks.

@@ -459,7 +459,9 @@ mod tests {
     #[tokio::test]
     async fn only_many_entries_that_fill_their_buffer_are_attached() {
         let buffer = Bytes::from(vec![7; 4 << 20]);
-        for (count, step, is_attached) in [(1_000, 1_050, true), (200, 1_050, true), (100, 1_050, false), (1_000, 4_000, false)] {
+        for (count, step, is_attached) in
+            [(1_000, 1_050, true), (200, 1_050, true), (100, 1_050, false), (1_000, 4_000, false)]
+        {
             let outbound = opened();
             let attachments = Attachments::default();
             outbound.set_attachments(Some(attachments.clone()));

@@ -1,8 +1,11 @@
 //! Encodes a Fetch response as slices for a vectored write, so that large stored batches are not copied.
 
+mod request;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use kacrab_protocol::primitives::write_unsigned_varint;
 
+pub use self::request::{Request, RequestedPartition, Topic, read};
 use super::frame::{Header, LENGTH_BYTES, set_length};
 use super::{Code, Text, batch};
 

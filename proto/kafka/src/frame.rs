@@ -42,8 +42,8 @@ pub enum RequestError {
     /// The request lists more partitions, topics or groups than the given limit.
     #[error("a request may list at most {0} partitions, topics or groups")]
     TooMany(usize),
-    /// A tagged field extends past the end of the frame.
-    #[error("malformed request: a tagged field extends past the end of the frame")]
+    /// A field extends past the end of the frame.
+    #[error("malformed request: a field extends past the end of the frame")]
     Truncated,
     /// The request does not match its schema.
     #[error("malformed request: {0}")]

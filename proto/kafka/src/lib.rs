@@ -1,7 +1,7 @@
 //! Encodes and decodes Kafka's protocol: its frames, and the requests that the broker supports.
 //!
 //! The broker uses this crate, which is the only one that depends on `kacrab_protocol`. Produce requests and
-//! Fetch responses carry payloads and have hand-written codecs here; all other messages use the generated
+//! Fetch are on the hot paths and have hand-written codecs here; all other messages use the generated
 //! ones. This crate must never track session state.
 
 mod api;

@@ -78,11 +78,11 @@ fn head(body: &mut Bytes, is_flexible: bool) -> Result<Produce, ProtocolError> {
     Ok(Produce { acks: wire::read_i16(body)?, timeout_ms: wire::read_i32(body)?, partitions: Vec::new() })
 }
 
-fn length(body: &mut Bytes, is_flexible: bool) -> Result<i32, ProtocolError> {
+pub(super) fn length(body: &mut Bytes, is_flexible: bool) -> Result<i32, ProtocolError> {
     Ok(if is_flexible { wire::read_compact_array_length(body)? } else { wire::read_array_length(body)? })
 }
 
-fn name(body: &mut Bytes, is_flexible: bool) -> Result<Text, ProtocolError> {
+pub(super) fn name(body: &mut Bytes, is_flexible: bool) -> Result<Text, ProtocolError> {
     Ok(if is_flexible { wire::read_compact_string(body)? } else { wire::read_string(body)? })
 }
 

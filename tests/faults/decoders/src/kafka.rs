@@ -10,7 +10,7 @@ use magnetar_proto_kafka::batch::{self, Codec, HEADER_BYTES};
 use magnetar_proto_kafka::frame::Header;
 use magnetar_proto_kafka::messages::*;
 use magnetar_proto_kafka::record::{self, Record};
-use magnetar_proto_kafka::{Api, produce};
+use magnetar_proto_kafka::{Api, fetch, produce};
 
 use crate::entries;
 use crate::memory::{self, Meter};
@@ -62,6 +62,10 @@ pub(crate) fn check_body(api: Api, version: i16, body: &mut Bytes, meter: &mut M
                 })*
             }
         };
+    }
+    if api == Api::Fetch {
+        // The broker uses this decoder. The generated one finds the end of the body.
+        _ = meter.measure(body.len(), || fetch::read(body.clone(), version, PARTITIONS_MAX));
     }
     check! {
         Fetch: fetch_request::FetchRequestData;

@@ -20,8 +20,7 @@ use magnetar_broker_topic::accounts::{Charge, Purpose};
 use magnetar_broker_topic::{BackgroundReads, Isolation};
 use magnetar_proto_kafka::Code;
 use magnetar_proto_kafka::fetch::{self, Partition};
-use magnetar_proto_kafka::frame::{Header, RequestError};
-use magnetar_proto_kafka::messages::fetch_request::FetchRequestData;
+use magnetar_proto_kafka::frame::Header;
 
 use self::gathering::{FetchProgress, PartitionFetch};
 use self::partitions::{PartitionId, Partitions};
@@ -83,7 +82,7 @@ pub(super) fn isolation(level: i8) -> Isolation {
     if level == 0 { Isolation::Uncommitted } else { Isolation::Committed }
 }
 
-fn count_by_rack(context: &Context, request: &FetchRequestData, bytes: usize) {
+fn count_by_rack(context: &Context, request: &fetch::Request, bytes: usize) {
     let service = &context.service;
     let theirs = request.rack_id.as_bytes();
     let Some(own) = service.config.rack.as_ref().filter(|_| !theirs.is_empty()) else { return };
@@ -132,12 +131,9 @@ impl FetchState {
         &mut self,
         context: &Context,
         header: &Header,
-        mut body: Bytes,
+        body: Bytes,
     ) -> Result<Vec<Bytes>, CloseReason> {
-        let request = FetchRequestData::read(&mut body, header.version)?;
-        if request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>() > REQUEST_ITEMS_MAX {
-            return Err(RequestError::TooMany(REQUEST_ITEMS_MAX).into());
-        }
+        let request = fetch::read(body, header.version, REQUEST_ITEMS_MAX)?;
         let clock = &context.service.clock;
         let now = clock.now();
         if let Err(code) = self.list_partitions(context, &request, now) {
@@ -215,7 +211,7 @@ impl FetchState {
     fn list_partitions(
         &mut self,
         context: &Context,
-        request: &FetchRequestData,
+        request: &fetch::Request,
         now: Duration,
     ) -> Result<(), Code> {
         let service = &context.service;

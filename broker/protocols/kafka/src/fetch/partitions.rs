@@ -12,7 +12,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use magnetar_broker_topic::{BackgroundReads, Bounds, IndexReader, Isolation};
 use magnetar_common::collections::HashMap;
-use magnetar_proto_kafka::messages::fetch_request::{FetchRequestData, FetchTopic};
+use magnetar_proto_kafka::fetch::{Request, Topic};
 use magnetar_proto_kafka::{Text, text};
 use slab::Slab;
 use tokio::task::coop;
@@ -168,7 +168,7 @@ impl Partitions {
     }
 
     /// Applies a request that names all its partitions.
-    pub(super) fn replace_list(&mut self, request: &FetchRequestData, now: Duration) {
+    pub(super) fn replace_list(&mut self, request: &Request, now: Duration) {
         self.clear_list();
         for topic in &request.topics {
             self.add_to_list(topic, false, now);
@@ -176,13 +176,13 @@ impl Partitions {
     }
 
     /// Applies a request of a session, which names only the changes.
-    pub(super) fn change_list(&mut self, request: &FetchRequestData, now: Duration) {
+    pub(super) fn change_list(&mut self, request: &Request, now: Duration) {
         for topic in &request.topics {
             self.add_to_list(topic, true, now);
         }
-        for topic in &request.forgotten_topics_data {
-            let Some(known) = self.topics.get(&topic.topic) else { continue };
-            for id in topic.partitions.iter().filter_map(|number| known.ids.get(number)) {
+        for (topic, numbers) in &request.forgotten {
+            let Some(known) = self.topics.get(topic) else { continue };
+            for id in numbers.iter().filter_map(|number| known.ids.get(number)) {
                 let member = &mut self.members[*id];
                 if member.list.take() == Some(self.list.number) {
                     member.listed_at = now;
@@ -193,24 +193,24 @@ impl Partitions {
         }
     }
 
-    fn add_to_list(&mut self, topic: &FetchTopic, is_incremental: bool, now: Duration) {
+    fn add_to_list(&mut self, topic: &Topic, is_incremental: bool, now: Duration) {
         if topic.partitions.is_empty() {
             return;
         }
-        let known = match self.topics.get_mut(&topic.topic) {
+        let known = match self.topics.get_mut(&topic.name) {
             Some(known) => known,
             None => {
                 // A slice would keep the whole request alive.
-                let name = text(topic.topic.as_str());
+                let name = text(topic.name.as_str());
                 self.names_bytes += name.as_bytes().len();
                 self.topics.entry(name.clone()).or_insert(TopicMembers { name, ids: HashMap::default() })
             }
         };
         for partition in &topic.partitions {
-            let id = *known.ids.entry(partition.partition).or_insert_with(|| {
+            let id = *known.ids.entry(partition.index).or_insert_with(|| {
                 self.may_have_unopened = true;
                 self.members.insert(Box::new(Member {
-                    key: (known.name.clone(), partition.partition),
+                    key: (known.name.clone(), partition.index),
                     offset: 0,
                     bytes_max: 0,
                     open: None,
@@ -223,8 +223,8 @@ impl Partitions {
                 }))
             });
             let member = &mut self.members[id];
-            member.offset = partition.fetch_offset;
-            member.bytes_max = partition.partition_max_bytes;
+            member.offset = partition.offset;
+            member.bytes_max = partition.bytes_max;
             member.listed_at = now;
             if member.list.replace(self.list.number) != Some(self.list.number) {
                 self.list.len += 1;
