@@ -211,6 +211,28 @@ fn only_the_last_position_in_a_deleted_topic_is_out_of_range_in_its_successor() 
 }
 
 #[test]
+fn no_batch_is_read_for_a_response_that_has_no_room_for_it() {
+    let (broker, mut client) = start();
+    client.create("m", PARTITIONS);
+    for partition in 0..PARTITIONS {
+        client.wire.send(&produce_frame_for("m", partition, &plain(&"x".repeat(1_000))));
+        client.response().unwrap();
+    }
+    let all = request((0..PARTITIONS).map(|number| (number, 0)));
+    send(&mut client, &FetchRequestData { max_bytes: 2_500, ..all });
+    assert_eq!(receive(&mut client).1.iter().flat_map(values).count(), 2);
+    let topics = broker.service().topics.loaded();
+    let read = broker.run(async move {
+        let mut read = 0;
+        for topic in topics {
+            read += topic.stats().await.unwrap().msg_out_counter;
+        }
+        read
+    });
+    assert_eq!(read, 2);
+}
+
+#[test]
 fn the_partitions_of_a_session_are_charged_and_those_of_one_request_are_not_kept() {
     let (broker, mut consumer) = start();
     let mut fetch = |session_epoch| {
