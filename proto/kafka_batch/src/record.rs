@@ -157,12 +157,20 @@ fn take<'a>(
     record.is_empty().then_some(Fields { offset_delta, timestamp, key, value })
 }
 
+/// Reads a zigzag varint. Every produced record has six of them, and nearly all have one or two bytes.
+#[inline(always)]
 fn take_number(rest: &mut &[u8]) -> Option<i64> {
-    let zigzag = decode_varint(rest).ok()?;
+    let (zigzag, after) = match *rest {
+        [low @ 0..0x80, after @ ..] => (u64::from(*low), after),
+        [low, high @ 0..0x80, after @ ..] => (u64::from(*low & 0x7f) | (u64::from(*high) << 7), after),
+        mut long => (decode_varint(&mut long).ok()?, long),
+    };
+    *rest = after;
     Some((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed())
 }
 
 /// Reads a length-prefixed byte string. Returns `Some(None)` for null, and `None` if the input is malformed.
+#[inline(always)]
 fn take_bytes<'a>(rest: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
     match take_number(rest)? {
         -1 => Some(None),
@@ -221,4 +229,22 @@ fn put_number(number: i64, out: &mut BytesMut) {
 fn put_bytes(part: Option<&Bytes>, out: &mut BytesMut) {
     put_number(part.map_or(-1, |bytes| bytes.len() as i64), out);
     out.put_slice(part.map_or(&[], |bytes| bytes));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_of_every_length_are_read_back_and_refused_when_cut_off() {
+        for number in (-9_000..9_000).chain([1 << 20, i64::MIN, i64::MAX]) {
+            let mut out = BytesMut::new();
+            put_number(number, &mut out);
+            assert_eq!(take_number(&mut &out[..out.len() - 1]), None);
+            out.put_u8(7);
+            let mut rest = &out[..];
+            assert_eq!(take_number(&mut rest), Some(number));
+            assert_eq!(rest, [7]);
+        }
+    }
 }
