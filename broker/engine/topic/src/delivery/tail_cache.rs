@@ -33,7 +33,7 @@ pub(crate) fn expired_before_ms(age: Duration, unix_ms: u64) -> u64 {
 /// Maximum bytes of acknowledged entries that stay cached, for readers that start slightly before the end.
 const ACKNOWLEDGED_BYTES_MAX: usize = 256 * 1024;
 
-/// Maximum bytes that stay cached while no consumer is connected. A broker can have many thousands of such topics.
+/// Maximum bytes that stay cached while no subscription has a consumer. A broker can have many thousands of such topics.
 const UNATTENDED_BYTES_MAX: usize = 32 * 1024;
 
 /// Cache size that is guaranteed to a topic until it has dispatched its new entries, however many other topics there are.
@@ -267,6 +267,12 @@ impl TailCache {
         let first = self.entries.partition_point(|entry| entry.end_index() <= index);
         let is_there = self.entries.get(first).is_some_and(|entry| entry.index <= index);
         self.entries.range(if is_there { first } else { self.entries.len() }..)
+    }
+
+    /// Returns the position of the last cached entry whose messages all precede this message index.
+    pub(crate) fn last_before_index(&self, index: u64) -> Option<Position> {
+        let count = self.entries.partition_point(|entry| entry.end_index() <= index);
+        Some(self.entries[count.checked_sub(1)?].position)
     }
 
     /// Returns the cached entries that begin at or after this message index.

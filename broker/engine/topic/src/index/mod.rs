@@ -132,6 +132,11 @@ impl Index {
         Arc::strong_count(&self.tail) - 1
     }
 
+    /// Returns the lowest index that a reader may still ask for, unless it seeks. Returns `None` if there is no reader.
+    pub(super) fn slowest_reader(&self) -> Option<u64> {
+        self.tail.slowest_reader()
+    }
+
     pub(super) fn start(&self) -> u64 {
         self.bounds.borrow().start
     }

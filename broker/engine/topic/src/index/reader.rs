@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use super::isolation::{Isolation, Visible};
 use super::ledger_view::{IndexedPosition, LedgerView, READ_ENTRIES};
-use super::tail::Tail;
+use super::tail::Follower;
 use super::{Bounds, Index};
 use crate::actor::Topic;
 use crate::compaction::Compacted;
@@ -26,8 +26,8 @@ use crate::large_reads::{LargeRead, RESERVED_BYTES_MAX, largest};
 use crate::operation::Subject;
 use crate::transactions::PositionSet;
 
-/// A reader of a topic by message index. While it exists, the topic stays loaded and its newest entries stay
-/// cached.
+/// A reader of a topic by message index. While it exists, the topic stays loaded and the newest entries that
+/// it has not read stay cached.
 pub struct IndexReader {
     topic: Handle,
     pub(super) bounds: watch::Receiver<Bounds>,
@@ -40,7 +40,7 @@ pub struct IndexReader {
     cold: Option<(u64, MaybeDone<RemoteHandle<LedgerRead>>)>,
     /// The reader's part in the topic's shared reads, while it is catching up.
     catch_up: Option<Arc<CatchUp>>,
-    tail: Arc<Tail>,
+    follower: Follower,
     /// The size of the largest entry of the last read from a ledger.
     last_entry_bytes: usize,
 }
@@ -163,9 +163,9 @@ impl Handle {
     #[magnetar_common::boxed]
     pub async fn index_reader(&self) -> Result<IndexReader, TopicError> {
         let bounds = self.index().await?;
-        let tail = self.run_sync(|topic| {
+        let follower = self.run_sync(|topic| {
             topic.upkeep.note_use();
-            Ok(Arc::clone(&topic.index()?.tail))
+            Ok(Follower::new(&topic.index()?.tail))
         });
         Ok(IndexReader {
             topic: self.clone(),
@@ -174,7 +174,7 @@ impl Handle {
             converter: None,
             cold: None,
             catch_up: None,
-            tail: tail.await?,
+            follower: follower.await?,
             last_entry_bytes: 0,
         })
     }
@@ -232,14 +232,16 @@ impl IndexReader {
     /// Adds entries that a consumer gets to the namespace's usage. A read cannot do that, because its caller may drop
     /// some entries and read them again.
     pub fn meter(&self, sent: &[Entry]) {
-        self.tail.meter(sent);
+        self.follower.tail.meter(sent);
     }
 
     fn read_tail(&mut self, from: u64, bytes_max: usize) -> Option<Read> {
         if self.topic.is_closed() {
             return None;
         }
-        let entries = self.tail.deliver(from, ReadLimit { messages: u64::MAX, bytes: bytes_max.max(1) })?;
+        self.follower.move_to(from);
+        let entries =
+            self.follower.tail.deliver(from, ReadLimit { messages: u64::MAX, bytes: bytes_max.max(1) })?;
         self.catch_up = None;
         self.cold = None;
         Some(Read::Entries(entries))

@@ -3,7 +3,8 @@
 //! The tail holds only entries that every reader may have unchanged and at once. Any other read goes through the task.
 //! The entries are also in the topic's cache, which is charged for them.
 
-use std::collections::VecDeque;
+use std::collections::btree_map::Entry as MapEntry;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,11 +36,68 @@ struct Recent {
     end: u64,
     /// The deliveries to all readers by index, whether or not they came from the tail.
     outgoing: Counter,
+    /// The number of readers that need the entries from each index on. No count is 0.
+    readers_at: BTreeMap<u64, usize>,
+}
+
+impl Recent {
+    fn add_reader(&mut self, index: u64) {
+        *self.readers_at.entry(index).or_default() += 1;
+    }
+
+    fn remove_reader(&mut self, index: u64) {
+        if let MapEntry::Occupied(mut count) = self.readers_at.entry(index) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
+    }
+}
+
+/// One reader's reference to the tail. The topic keeps the cached entries that the reader may still need.
+pub(super) struct Follower {
+    pub(super) tail: Arc<Tail>,
+    /// The index at which the last delivery began, or 0 before the first one.
+    index: u64,
+    /// The longest distance by which the reader has gone back, as one does that serves several clients in turns.
+    margin: u64,
+}
+
+impl Follower {
+    pub(super) fn new(tail: &Arc<Tail>) -> Self {
+        tail.recent.lock().add_reader(0);
+        Follower { tail: Arc::clone(tail), index: 0, margin: 0 }
+    }
+
+    pub(super) fn move_to(&mut self, index: u64) {
+        let before = self.first_needed();
+        self.margin = self.margin.max(self.index.saturating_sub(index));
+        self.index = index;
+        let mut recent = self.tail.recent.lock();
+        recent.remove_reader(before);
+        recent.add_reader(self.first_needed());
+    }
+
+    fn first_needed(&self) -> u64 {
+        self.index.saturating_sub(self.margin)
+    }
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        self.tail.recent.lock().remove_reader(self.first_needed());
+    }
 }
 
 impl Tail {
     pub(super) fn new(state: &TopicState) -> Arc<Self> {
-        let recent = Recent { entries: VecDeque::new(), end: 0, outgoing: Counter::new(state.now()) };
+        let recent = Recent {
+            entries: VecDeque::new(),
+            end: 0,
+            outgoing: Counter::new(state.now()),
+            readers_at: BTreeMap::new(),
+        };
         let clock = state.env.environment.clock.clone();
         Arc::new(Tail {
             recent: Mutex::new(recent),
@@ -51,6 +109,10 @@ impl Tail {
 
     pub(super) fn outgoing(&self) -> MappedMutexGuard<'_, Counter> {
         MutexGuard::map(self.recent.lock(), |recent| &mut recent.outgoing)
+    }
+
+    pub(super) fn slowest_reader(&self) -> Option<u64> {
+        self.recent.lock().readers_at.first_key_value().map(|(index, _)| *index)
     }
 
     /// Returns the entry that contains `from` and those after it, and counts them as delivered. Returns `None` if the tail

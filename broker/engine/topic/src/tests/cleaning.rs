@@ -59,7 +59,7 @@ async fn pass(world: &World, topic: &Handle, time: Duration) {
     }
 }
 
-async fn kafka_producer(topic: &Handle) -> Peer {
+pub(super) async fn kafka_producer(topic: &Handle) -> Peer {
     topic.index().await.unwrap();
     Peer::producing(topic).await
 }
@@ -73,7 +73,7 @@ fn records(texts: &[&str]) -> Vec<Record> {
     (0..).zip(texts).map(record).collect()
 }
 
-async fn produce(producer: &mut Peer, texts: &[&str]) -> u64 {
+pub(super) async fn produce(producer: &mut Peer, texts: &[&str]) -> u64 {
     produce_batch(producer, batch::build(&records(texts), texts.len() as u32 - 1)).await
 }
 

@@ -16,6 +16,7 @@ mod failover;
 mod filters;
 mod hung_consumers;
 mod inactivity;
+mod index_readers;
 mod key_order;
 mod large_entries;
 mod lifecycle;

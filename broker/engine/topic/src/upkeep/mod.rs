@@ -430,19 +430,22 @@ impl Upkeep {
     }
 }
 
-/// Evicts the entries that all connected consumers have acknowledged from the tail cache.
+/// Evicts the entries that all connected consumers have acknowledged, and that all readers by index have passed, from the
+/// tail cache.
 fn release_cache(parts: &mut TopicParts<'_>) {
     parts.subscriptions.release_runs();
     parts.state.cache.keep_to_budget();
-    // Readers by index never acknowledge, so the cache is kept for them.
-    if parts.state.index_readers() > 0 {
-        return;
+    let mut passed = None;
+    if let Some(index) = parts.state.index.as_ref().and_then(|index| index.slowest_reader()) {
+        let Some(last) = parts.state.cache.last_before_index(index) else { return };
+        passed = Some(last);
     }
+    let limited = |position: Position| passed.map_or(position, |last| last.min(position));
     if let Some(mark) = parts.subscriptions.slowest_connected_mark() {
         if let Some(position) = mark.position() {
-            parts.state.cache.release(position);
+            parts.state.cache.release(limited(position));
         }
     } else if let Some(position) = parts.state.readable_up_to() {
-        parts.state.cache.release_unattended(position);
+        parts.state.cache.release_unattended(limited(position));
     }
 }
