@@ -36,8 +36,9 @@ const COPY_BYTES_MAX: usize = 2 << 10;
 /// content.
 const TAIL_BYTES_MAX: usize = 64 << 10;
 
-/// Minimum average size of the runs in memory of the entries that are attached to a response. The client keeps each
-/// run's whole buffer of up to 1 MiB alive, so fewer or scattered entries are copied.
+/// Minimum size of the entries that are attached to a response, and minimum average size of their runs in memory. The
+/// client keeps each run's whole buffer of up to 1 MiB alive, so fewer or scattered entries are copied.
+const ATTACHED_BYTES_MIN: usize = 512 << 10;
 const ATTACHED_RUN_BYTES_MIN: usize = 128 << 10;
 
 /// Maximum distance in memory between two entries of a run.
@@ -119,7 +120,7 @@ impl Queue {
         };
         let runs = bodies.chunk_by(is_adjacent).count();
         let bytes: usize = bodies.iter().map(Bytes::len).sum();
-        if bytes >= runs.max(1) * ATTACHED_RUN_BYTES_MIN {
+        if bytes >= ATTACHED_BYTES_MIN.max(runs * ATTACHED_RUN_BYTES_MIN) {
             attachments.attach(request_id, std::mem::take(bodies));
         }
     }
@@ -459,9 +460,7 @@ mod tests {
     #[tokio::test]
     async fn only_many_entries_that_fill_their_buffer_are_attached() {
         let buffer = Bytes::from(vec![7; 4 << 20]);
-        for (count, step, is_attached) in
-            [(1_000, 1_050, true), (200, 1_050, true), (100, 1_050, false), (1_000, 4_000, false)]
-        {
+        for (count, step, is_attached) in [(1_000, 1_050, true), (100, 1_050, false), (1_000, 4_000, false)] {
             let outbound = opened();
             let attachments = Attachments::default();
             outbound.set_attachments(Some(attachments.clone()));
