@@ -33,7 +33,7 @@ pub(crate) fn expired_before_ms(age: Duration, unix_ms: u64) -> u64 {
 /// Maximum bytes of acknowledged entries that stay cached, for readers that start slightly before the end.
 const ACKNOWLEDGED_BYTES_MAX: usize = 256 * 1024;
 
-/// Maximum bytes that stay cached while no subscription has a consumer. A broker can have many thousands of such topics.
+/// Maximum bytes that stay cached while no consumer is connected. A broker can have many thousands of such topics.
 const UNATTENDED_BYTES_MAX: usize = 32 * 1024;
 
 /// Cache size that is guaranteed to a topic until it has dispatched its new entries, however many other topics there are.

@@ -58,29 +58,29 @@ impl Recent {
 /// One reader's reference to the tail. The topic keeps the cached entries that the reader may still need.
 pub(super) struct Follower {
     pub(super) tail: Arc<Tail>,
-    /// The index at which the last delivery began, or 0 before the first one.
-    index: u64,
-    /// The longest distance by which the reader has gone back, as one does that serves several clients in turns.
+    /// The highest index at which a delivery has begun, or 0 before the first one.
+    highest: u64,
+    /// The longest distance by which the reader has gone back from there, as one does that serves several clients in turns.
     margin: u64,
 }
 
 impl Follower {
     pub(super) fn new(tail: &Arc<Tail>) -> Self {
         tail.recent.lock().add_reader(0);
-        Follower { tail: Arc::clone(tail), index: 0, margin: 0 }
+        Follower { tail: Arc::clone(tail), highest: 0, margin: 0 }
     }
 
     pub(super) fn move_to(&mut self, index: u64) {
         let before = self.first_needed();
-        self.margin = self.margin.max(self.index.saturating_sub(index));
-        self.index = index;
+        self.highest = self.highest.max(index);
+        self.margin = self.margin.max(self.highest - index);
         let mut recent = self.tail.recent.lock();
         recent.remove_reader(before);
         recent.add_reader(self.first_needed());
     }
 
     fn first_needed(&self) -> u64 {
-        self.index.saturating_sub(self.margin)
+        self.highest - self.margin
     }
 }
 

@@ -440,12 +440,15 @@ fn release_cache(parts: &mut TopicParts<'_>) {
         let Some(last) = parts.state.cache.last_before_index(index) else { return };
         passed = Some(last);
     }
-    let limited = |position: Position| passed.map_or(position, |last| last.min(position));
     if let Some(mark) = parts.subscriptions.slowest_connected_mark() {
         if let Some(position) = mark.position() {
-            parts.state.cache.release(limited(position));
+            parts.state.cache.release(passed.map_or(position, |last| last.min(position)));
         }
     } else if let Some(position) = parts.state.readable_up_to() {
-        parts.state.cache.release_unattended(limited(position));
+        match passed {
+            // A reader that reconnects, or takes over from another member of its group, starts slightly before the others.
+            Some(last) => parts.state.cache.release(last.min(position)),
+            None => parts.state.cache.release_unattended(position),
+        }
     }
 }
