@@ -188,15 +188,18 @@ struct LogView<'a> {
 }
 
 impl LogView<'_> {
-    fn read_cached(&mut self, ledger: LedgerId, place: EntryLocation) -> Result<Bytes, Miss> {
-        let span = self.shared.shards.of(ledger).cached_span(&place).ok_or(Miss::Disk)?;
+    fn read_cached(&mut self, ledger: LedgerId, place: &EntryLocation) -> Result<Bytes, Miss> {
+        let span = self.shared.shards.of(ledger).cached_span(place).ok_or(Miss::Disk)?;
         let body = body_in(&span, ledger, place.entry()).ok_or(Miss::Disk)?;
         self.span = Some((Arc::clone(&span), place.stretch_end()));
-        self.hits.push((span, place));
+        self.hits.push((span, place.clone()));
         Ok(body)
     }
 
     fn read(&mut self, ledger: LedgerId, place: &EntryLocation) -> Result<Bytes, Miss> {
+        if self.source == Source::ReadCache {
+            return self.read_cached(ledger, place);
+        }
         let metrics = self.shared.shards.metrics();
         let begun = metrics.now();
         let span = self.shared.shards.of(ledger).read(place, self.next_requested);
@@ -233,7 +236,6 @@ impl View for LogView<'_> {
         let found = self.shared.shards.of(ledger).turn().lookup(ledger, entry);
         match found {
             Lookup::Cached(body) => Ok(body),
-            Lookup::OnDisk(place) if self.source == Source::ReadCache => self.read_cached(ledger, place),
             Lookup::OnDisk(place) => self.read(ledger, &place),
             absent => Err(Miss::Code(absence(&absent))),
         }
