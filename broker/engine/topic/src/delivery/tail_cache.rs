@@ -269,6 +269,12 @@ impl TailCache {
         self.entries.range(if is_there { first } else { self.entries.len() }..)
     }
 
+    /// Returns the position of the last cached entry whose messages all precede this message index.
+    pub(crate) fn last_before_index(&self, index: u64) -> Option<Position> {
+        let count = self.entries.partition_point(|entry| entry.end_index() <= index);
+        Some(self.entries[count.checked_sub(1)?].position)
+    }
+
     /// Returns the cached entries that begin at or after this message index.
     pub(crate) fn since_index(&self, index: u64) -> impl Iterator<Item = &Entry> {
         // The callers want few entries, and a binary search would touch memory that is not in the processor's cache.
