@@ -200,7 +200,7 @@ impl fmt::Debug for NamespaceName {
 impl TopicName {
     /// Builds the name of a regular topic from its parts, and validates the local name.
     pub fn new(domain: Domain, namespace: NamespaceName, local: &str) -> Result<Self, InvalidName> {
-        let full = format!("{}://{namespace}/{local}", domain.as_str());
+        let full = [domain.as_str(), "://", namespace.as_str(), "/", local].concat();
         if local.is_empty() || local.len() > LOCAL_BYTES_MAX || local.contains(char::is_control) {
             return Err(invalid(
                 &full,
@@ -317,6 +317,11 @@ impl TopicName {
 
     /// Returns the partition index, or `None` if this is not a partition.
     pub fn partition(&self) -> Option<u32> {
+        self.split_partition().map(|(_, partition)| partition)
+    }
+
+    /// Splits a partition's name into the full name of its topic and its index.
+    fn split_partition(&self) -> Option<(&str, u32)> {
         // A search for the suffix would read the whole name of every topic that is not a partition.
         let count = self.full.bytes().rev().take_while(u8::is_ascii_digit).count();
         let (rest, digits) = self.full.split_at(self.full.len() - count);
@@ -326,20 +331,24 @@ impl TopicName {
         // Pulsar's Java brokers store the partition index in an i32.
         let partition = Some(partition).filter(|number| *number <= i32::MAX.unsigned_abs())?;
         // "-partition-3" alone is a topic of that name, not a partition of the topic "".
-        (!base.ends_with('/')).then_some(partition)
+        (!base.ends_with('/')).then_some((base, partition))
     }
 
     /// Returns the name without its partition suffix, if it has one.
     pub fn without_partition(&self) -> Self {
-        match (self.partition(), self.full.rsplit_once(PARTITION_SUFFIX)) {
-            (Some(_), Some((base, _))) => Self { full: base.into(), ..self.clone() },
-            _ => self.clone(),
+        match self.split_partition() {
+            Some((base, _)) => self.with_full_name(base),
+            None => self.clone(),
         }
     }
 
     /// Returns the name of partition `number` of this topic.
     pub fn with_partition(&self, number: u32) -> Self {
-        Self { full: format!("{}{PARTITION_SUFFIX}{number}", self.full).into(), ..self.clone() }
+        self.with_full_name(&[self.as_str(), PARTITION_SUFFIX, number.to_string().as_str()].concat())
+    }
+
+    fn with_full_name(&self, full: &str) -> Self {
+        Self { full: full.into(), domain: self.domain, form: self.form, namespace: self.namespace.clone() }
     }
 
     /// Returns the name of the topic's managed ledger: `tenant/namespace/<scheme>/<encoded local>`.
