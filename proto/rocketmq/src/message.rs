@@ -75,15 +75,15 @@ pub fn id(host: SocketAddrV4, physical_offset: u64) -> String {
 impl Message {
     /// Appends the message. Its topic and its properties must be within their limits, or a client could not decode it.
     pub fn put(&self, place: &Place<&str>, out: &mut BytesMut) {
-        let properties = self.properties.encode();
+        let property_bytes = self.properties.encoded_bytes();
         assert!(
-            place.topic.len() <= TOPIC_BYTES_MAX && properties.len() <= properties::BYTES_MAX,
+            place.topic.len() <= TOPIC_BYTES_MAX && property_bytes <= properties::BYTES_MAX,
             "the message must fit its encoding"
         );
         let put_host = |out: &mut BytesMut, host: SocketAddrV4| {
             out.put_u64(u64::from(host.ip().to_bits()) << 32 | u64::from(host.port()))
         };
-        let size = FIXED_BYTES + self.body.len() + place.topic.len() + properties.len();
+        let size = FIXED_BYTES + self.body.len() + place.topic.len() + property_bytes;
         out.reserve(size);
         for number in [
             size as u32,
@@ -109,8 +109,10 @@ impl Message {
         out.put_slice(&self.body);
         out.put_u8(place.topic.len() as u8);
         out.put_slice(place.topic.as_bytes());
-        out.put_u16(properties.len() as u16);
-        out.put_slice(properties.as_bytes());
+        out.put_u16(property_bytes as u16);
+        for part in self.properties.encoded_parts() {
+            out.put_slice(part.as_bytes());
+        }
     }
 
     /// Decodes what [`Self::put`] has appended.

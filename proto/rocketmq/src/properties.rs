@@ -39,11 +39,11 @@ impl Properties {
     }
 
     pub fn encode(&self) -> String {
-        let mut text = String::with_capacity(self.encoded_bytes());
-        for (name, value) in &self.0 {
-            text.extend([name, "\u{1}", value, "\u{2}"]);
-        }
-        text
+        self.encoded_parts().collect()
+    }
+
+    pub(crate) fn encoded_parts(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().flat_map(|(name, value)| [name.as_str(), "\u{1}", value.as_str(), "\u{2}"])
     }
 
     pub fn encoded_bytes(&self) -> usize {

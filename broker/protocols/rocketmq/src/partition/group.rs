@@ -134,6 +134,7 @@ impl Group {
         Activity { is_consumed: now < self.progress.lock().consumed_until, lock_holder }
     }
 
+    /// Each kind of work has its own box, so that a pull does not allocate and copy the large futures of the others.
     pub(super) async fn work(
         &self,
         rocketmq: &RocketMqBroker,
@@ -157,7 +158,27 @@ impl Group {
             }
         }
         match work {
-            GroupWork::Pull(pull) => return self.pull(rocketmq, partition, pull).await,
+            GroupWork::Pull(pull) => Box::pin(self.pull(rocketmq, partition, pull)).await,
+            GroupWork::Wait { offset: Some(offset), timeout } => {
+                let wait = Box::pin(self.wait_for_pull(rocketmq, partition, *offset));
+                _ = rocketmq.within(*timeout, wait).await;
+                Ok(Answer::Done.into())
+            }
+            other => Box::pin(self.work_without_pull(rocketmq, partition, other, now)).await,
+        }
+    }
+
+    async fn work_without_pull(
+        &self,
+        rocketmq: &RocketMqBroker,
+        partition: &Partition,
+        work: &GroupWork,
+        now: Duration,
+    ) -> Outcome<Reply> {
+        match work {
+            GroupWork::Pull(_) | GroupWork::Wait { offset: Some(_), .. } => {
+                unreachable!("the caller serves pulls")
+            }
             GroupWork::Pop(pop) => return self.pop(rocketmq, partition, pop).await,
             GroupWork::Offset { starts_young } => {
                 return Ok(Answer::Offset(self.offset(rocketmq, partition, *starts_young).await?).into());
@@ -178,9 +199,6 @@ impl Group {
             }
             GroupWork::Wait { offset: None, timeout } => {
                 _ = rocketmq.within(*timeout, self.wait_for_pop()).await
-            }
-            GroupWork::Wait { offset: Some(offset), timeout } => {
-                _ = rocketmq.within(*timeout, self.wait_for_pull(rocketmq, partition, *offset)).await
             }
             GroupWork::Commit { offset } => {
                 // An offset beyond the end belongs to a deleted topic of this name, so the group starts anew or stays.
@@ -410,7 +428,7 @@ impl Group {
             }
             progress.moved_to.is_some()
         };
-        let moved_to = if has_moved { self.take_move(partition).await? } else { None };
+        let moved_to = if has_moved { Box::pin(self.take_move(partition)).await? } else { None };
         // A consumer may wait at an offset behind an open transaction, which another protocol's tools have given it.
         let next = moved_to
             .unwrap_or(pull.offset)
@@ -441,7 +459,7 @@ impl Group {
             }
         };
         let next = if next < bounds.end {
-            partition.scan(next..bounds.end, Purpose::Delivery, collect).await?
+            Box::pin(partition.scan(next..bounds.end, Purpose::Delivery, collect)).await?
         } else {
             next
         };

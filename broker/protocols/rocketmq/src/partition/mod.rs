@@ -110,6 +110,10 @@ impl RocketMqBroker {
         }
         match work {
             Work::Append => partition.begin_append(self, payload.clone(), None).await?.await.map(Reply::from),
+            Work::OfGroup(group, work) => {
+                let group = partition.group(group)?;
+                group.work(self, &partition, work).await
+            }
             other => Box::pin(partition.work(self, other)).await,
         }
     }
@@ -278,7 +282,7 @@ impl Partition {
 
     async fn work(self: &Arc<Self>, rocketmq: &RocketMqBroker, work: &Work) -> Outcome<Reply> {
         Ok(match work {
-            Work::Append => unreachable!("the caller appends"),
+            Work::Append | Work::OfGroup(..) => unreachable!("the caller does the frequent work"),
             Work::Bounds => Answer::Bounds(self.fresh_bounds().await?).into(),
             Work::OffsetAt { unix_ms } => Answer::Offset(self.offset_at(*unix_ms).await?).into(),
             Work::Read { offset } => {
@@ -292,7 +296,6 @@ impl Partition {
             Work::ClaimSearch { search, broker } => {
                 Answer::Flag(self.searches.claim(*search, broker, rocketmq.now())).into()
             }
-            Work::OfGroup(name, work) => self.group(name)?.work(rocketmq, self, work).await?,
             Work::TargetOf(held) => {
                 let found = self.schedule()?.read(holding::position_of(*held)).await?;
                 let found =

@@ -201,7 +201,7 @@ impl Request<'_> {
         let mut known = self.rocketmq.state.clients.filter(&self.shared.contact, name(), topic);
         if known.is_none() {
             // After a change of its route, a client pulls from this broker long before it sends a heartbeat here.
-            let members = self.rocketmq.members(name()).await?.into_iter();
+            let members = Box::pin(self.rocketmq.members(name())).await?.into_iter();
             known = members
                 .filter_map(|mut member| member.filters.remove(topic))
                 .find(|(_, announced)| *announced == version);
