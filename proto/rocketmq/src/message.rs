@@ -1,5 +1,6 @@
 //! Encodes and decodes messages as a pull returns them, the batches of a send, and the ids that a broker gives out.
 
+use std::fmt::Write;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -15,6 +16,7 @@ pub const NO_HOST: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0);
 const MAGIC: u32 = 0xdaa3_20a7;
 /// The size of a message without its body, its topic and its properties.
 const FIXED_BYTES: usize = 91;
+const ID_BYTES: usize = 32;
 
 /// The bits of a send's `sysFlag`.
 pub mod system_flag {
@@ -69,7 +71,10 @@ pub struct Place<T = String> {
 
 /// Returns the broker's id of a message.
 pub fn id(host: SocketAddrV4, physical_offset: u64) -> String {
-    format!("{:08X}{:08X}{physical_offset:016X}", host.ip().to_bits(), host.port())
+    let mut id = String::with_capacity(ID_BYTES);
+    write!(id, "{:08X}{:08X}{physical_offset:016X}", host.ip().to_bits(), host.port())
+        .expect("writing to a string cannot fail");
+    id
 }
 
 impl Message {

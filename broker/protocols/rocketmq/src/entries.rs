@@ -3,7 +3,9 @@
 //! A send is one entry in Pulsar's format, so that every protocol reads it. Its properties keep their names, its born
 //! time is the event time, and its order key or its first key is the entry's key.
 
+use std::fmt::Write;
 use std::io::Read;
+use std::net::SocketAddrV4;
 
 use bytes::{Bytes, BytesMut};
 use magnetar_broker_core::client::check_entry_size;
@@ -117,7 +119,7 @@ fn single(message: Message) -> (SingleMessageMetadata, Bytes) {
     let own = [
         (flag != 0).then(|| (FLAG, flag.to_string())),
         (retries != 0).then(|| (RETRIES, retries.to_string())),
-        (born_host != NO_HOST).then(|| (BORN_HOST, born_host.to_string())),
+        (born_host != NO_HOST).then(|| (BORN_HOST, text_of_host(born_host))),
     ];
     let given = properties
         .into_iter()
@@ -131,6 +133,13 @@ fn single(message: Message) -> (SingleMessageMetadata, Bytes) {
         ..Default::default()
     };
     (metadata, body)
+}
+
+/// Returns the same text as `to_string`, which would grow its buffer twice for each message.
+fn text_of_host(host: SocketAddrV4) -> String {
+    let mut text = String::with_capacity("255.255.255.255:65535".len());
+    write!(text, "{host}").expect("writing to a string cannot fail");
+    text
 }
 
 fn envelope(now_ms: u64) -> MessageMetadata {
