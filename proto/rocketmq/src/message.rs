@@ -1,5 +1,6 @@
 //! Encodes and decodes messages as a pull returns them, the batches of a send, and the ids that a broker gives out.
 
+use std::fmt::Write;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -15,6 +16,7 @@ pub const NO_HOST: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0);
 const MAGIC: u32 = 0xdaa3_20a7;
 /// The size of a message without its body, its topic and its properties.
 const FIXED_BYTES: usize = 91;
+const ID_BYTES: usize = 32;
 
 /// The bits of a send's `sysFlag`.
 pub mod system_flag {
@@ -69,21 +71,24 @@ pub struct Place<T = String> {
 
 /// Returns the broker's id of a message.
 pub fn id(host: SocketAddrV4, physical_offset: u64) -> String {
-    format!("{:08X}{:08X}{physical_offset:016X}", host.ip().to_bits(), host.port())
+    let mut id = String::with_capacity(ID_BYTES);
+    write!(id, "{:08X}{:08X}{physical_offset:016X}", host.ip().to_bits(), host.port())
+        .expect("writing to a string cannot fail");
+    id
 }
 
 impl Message {
     /// Appends the message. Its topic and its properties must be within their limits, or a client could not decode it.
     pub fn put(&self, place: &Place<&str>, out: &mut BytesMut) {
-        let properties = self.properties.encode();
+        let property_bytes = self.properties.encoded_bytes();
         assert!(
-            place.topic.len() <= TOPIC_BYTES_MAX && properties.len() <= properties::BYTES_MAX,
+            place.topic.len() <= TOPIC_BYTES_MAX && property_bytes <= properties::BYTES_MAX,
             "the message must fit its encoding"
         );
         let put_host = |out: &mut BytesMut, host: SocketAddrV4| {
             out.put_u64(u64::from(host.ip().to_bits()) << 32 | u64::from(host.port()))
         };
-        let size = FIXED_BYTES + self.body.len() + place.topic.len() + properties.len();
+        let size = FIXED_BYTES + self.body.len() + place.topic.len() + property_bytes;
         out.reserve(size);
         for number in [
             size as u32,
@@ -109,8 +114,10 @@ impl Message {
         out.put_slice(&self.body);
         out.put_u8(place.topic.len() as u8);
         out.put_slice(place.topic.as_bytes());
-        out.put_u16(properties.len() as u16);
-        out.put_slice(properties.as_bytes());
+        out.put_u16(property_bytes as u16);
+        for part in self.properties.encoded_parts() {
+            out.put_slice(part.as_bytes());
+        }
     }
 
     /// Decodes what [`Self::put`] has appended.
