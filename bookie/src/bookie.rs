@@ -522,6 +522,7 @@ fn start_background(
             live_ratio: config.compaction_live_ratio,
             bytes_per_second: config.compaction_bytes_per_second.div_ceil(count),
             small_bytes: config.fitted_write_cache_bytes() as u64 / count / compaction::SMALL_LOG_DIVISOR,
+            sweep_interval: config.merge_interval,
         };
         let stop = background.stop();
         let compactor =

@@ -130,6 +130,9 @@ pub struct Config {
     /// logs that are small relative to `write_cache_bytes`. With 0, entry logs are never rewritten and are
     /// removed only when they have no live entries. Default 64 MiB.
     pub compaction_bytes_per_second: u64,
+    /// Interval between the sweeps that merge the short runs of quiet ledgers. Ledgers that are deleted sooner are never
+    /// copied. Default 1 h. Only tests change it.
+    pub merge_interval: Duration,
     /// Maximum number of bytes per second that scrubbing reads in the background to find damaged entries.
     /// Scrubbing begins five minutes after startup and reads each entry at most once a day. 0 disables
     /// scrubbing. Default 4 MiB.
@@ -185,6 +188,7 @@ impl Config {
             gc_grace: Duration::from_secs(30),
             compaction_live_ratio: 0.8,
             compaction_bytes_per_second: 64 << 20,
+            merge_interval: Duration::from_secs(3600),
             scrub_bytes_per_second: 4 << 20,
             lease_ttl: Duration::from_secs(30),
             http: None,

@@ -58,6 +58,8 @@ crash_points! {
     HeldMessageReleased,
     /// A segment of a scalable topic is sealed, and the topic's record does not list its successors yet.
     SegmentSealed,
+    /// A bookie has merged short runs into a new entry log, and has not yet freed their old copies.
+    RunsMerged,
 }
 
 /// A function that returns a future to wait for, if the calling process is to be stopped at the point.

@@ -162,6 +162,8 @@ pub struct BrokerConfig {
     pub cursor_chains: ChainLimits,
     /// Maximum memory for the keys of one compaction. By default only its tenant's share limits it. Only tests change it.
     pub compaction_bytes: usize,
+    /// Maximum number of topics for whose deletion a request waits. The default takes about a second. Only tests change it.
+    pub awaited_topics_max: u64,
 }
 
 impl Default for BrokerConfig {
@@ -210,6 +212,7 @@ impl Default for BrokerConfig {
             dispatch_limits: DispatchLimits::default(),
             cursor_chains: ChainLimits::default(),
             compaction_bytes: usize::MAX,
+            awaited_topics_max: 5_000,
         }
     }
 }

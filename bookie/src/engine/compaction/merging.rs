@@ -9,7 +9,6 @@
 //! of runs, and an entry is merged a logarithmic number of times.
 
 use std::collections::{BTreeMap, HashSet};
-use std::time::Duration;
 
 use magnetar_proto_base::ids::LedgerId;
 
@@ -19,9 +18,6 @@ use crate::engine::Engine;
 use crate::engine::log_index::LiveRange;
 use crate::entry_log::format::{RUN_BYTES, SLOT_BYTES};
 use crate::index::Part;
-
-/// Interval between sweeps. Ledgers that are deleted sooner are never copied.
-pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// A run is short if it is smaller than this, so that reading it wastes a part of a disk block.
 const SHORT_BYTES: u64 = 4 << 10;

@@ -19,11 +19,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use magnetar_common::clock::SharedClock;
+use magnetar_common::crash_points::{self, CrashPoint};
 use tokio::sync::Notify;
 
 use self::choice::{small, sparse};
 pub(super) use self::freeing::RetiredLogs;
-use self::merging::{SWEEP_INTERVAL, Sweep};
+use self::merging::Sweep;
 use self::rewrite::{CompactError, Compaction, LogSpace};
 use crate::engine::Engine;
 use crate::engine::background::{RateLimit, StopSignal, blocking};
@@ -67,6 +68,8 @@ pub(crate) struct Settings {
     pub(crate) bytes_per_second: u64,
     /// Entry logs below this size are merged, even if all their entries are live.
     pub(crate) small_bytes: u64,
+    /// Interval between the sweeps that merge short runs.
+    pub(crate) sweep_interval: Duration,
 }
 
 /// The background task that removes, rewrites and merges entry logs to reclaim space.
@@ -93,7 +96,7 @@ impl<T: Send + 'static> Compactor<T> {
         let mut unreadable = HashSet::new();
         let mut repaired_ledgers = 0;
         let mut sweep = Sweep::default();
-        let mut next_sweep = self.clock.now() + SWEEP_INTERVAL;
+        let mut next_sweep = self.clock.now() + self.settings.sweep_interval;
         while !self.stop.requested() {
             tokio::select! {
                 () = self.freed.notified() => {}
@@ -105,7 +108,7 @@ impl<T: Send + 'static> Compactor<T> {
                 unreadable.clear();
             }
             if self.settings.bytes_per_second > 0 && sweep.is_finished() && self.clock.now() >= next_sweep {
-                next_sweep = self.clock.now() + SWEEP_INTERVAL;
+                next_sweep = self.clock.now() + self.settings.sweep_interval;
                 // This fails only if the runtime is shutting down.
                 sweep = blocking(&self.engine, |engine| engine.begin_sweep()).await.unwrap_or_default();
             }
@@ -254,7 +257,11 @@ impl<T: Send + 'static> Compactor<T> {
         let (rest, job) = blocking(&self.engine, begin).await?;
         *sweep = rest;
         let Some(job) = job? else { return Ok(None) };
-        self.copy(job).await
+        let freed = self.copy(job).await?;
+        if freed.is_some() {
+            crash_points::reached(CrashPoint::RunsMerged).await;
+        }
+        Ok(freed)
     }
 
     /// Completes a rewrite within the rate limit. Returns the number of bytes freed, or `None` if the task was stopped

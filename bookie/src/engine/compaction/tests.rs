@@ -12,6 +12,7 @@ use crate::testing::{BODY_BYTES, JOURNAL, LEDGERS, Store, content, files, log_by
 
 const LEDGERS_STORED: u64 = 40;
 const ENTRIES: u64 = 60;
+const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 
 fn empty(memory: &MemoryStorage) -> (Arc<dyn Storage>, Store) {
     let storage: Arc<dyn Storage> = Arc::new(memory.clone());
@@ -44,7 +45,11 @@ impl Fixture {
             }
             store.flush();
         }
-        Fixture::over(storage, store, Settings { live_ratio: 0.8, bytes_per_second, small_bytes: 0 })
+        Fixture::over(
+            storage,
+            store,
+            Settings { live_ratio: 0.8, bytes_per_second, small_bytes: 0, sweep_interval: SWEEP_INTERVAL },
+        )
     }
 
     fn over(storage: Arc<dyn Storage>, store: Store, settings: Settings) -> Fixture {
@@ -186,7 +191,12 @@ async fn small_logs_are_merged_though_everything_in_them_lives_and_large_ones_ar
     let (storage, store) = empty(&MemoryStorage::new());
     store.add(1, 0..200);
     store.flush();
-    let settings = Settings { live_ratio: 0.8, bytes_per_second: 50_000, small_bytes: 150_000 };
+    let settings = Settings {
+        live_ratio: 0.8,
+        bytes_per_second: 50_000,
+        small_bytes: 150_000,
+        sweep_interval: SWEEP_INTERVAL,
+    };
     let fixture = Fixture::over(storage, store, settings);
     let large = files(&fixture.storage, LEDGERS, ".elog").remove(0);
     for flush in 0..40 {
@@ -224,7 +234,12 @@ async fn short_runs_are_merged_only_after_the_sweep_interval() {
     let fixture = Fixture::over(
         storage,
         store,
-        Settings { live_ratio: 0.8, bytes_per_second: 1 << 30, small_bytes: 0 },
+        Settings {
+            live_ratio: 0.8,
+            bytes_per_second: 1 << 30,
+            small_bytes: 0,
+            sweep_interval: SWEEP_INTERVAL,
+        },
     );
     let runs = || fixture.store.engine.ledger_summary(LedgerId(1)).unwrap().runs;
     for _ in 0..300 {

@@ -14,9 +14,6 @@ use super::resume::JOB_NAME;
 /// The route at which a broker runs [`Deletions::own_progress`].
 pub const DELETION_PROGRESS: Endpoint<String, Vec<DeletionProgress>> = Endpoint::new(Route::DeletionProgress);
 
-/// Maximum number of topics for whose deletion a request waits. They take about a second.
-pub(super) const AWAITED_TOPICS_MAX: u64 = 5_000;
-
 /// The state of the deletion of a tenant or a namespace.
 #[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -122,7 +119,8 @@ impl Deletions {
 
     /// Returns whether a tenant or a namespace has too many topics for a request to wait for their deletion.
     pub(super) async fn is_large(&self, target: &Target) -> Result<bool, StoreError> {
-        Ok(self.count_topics(target, AWAITED_TOPICS_MAX).await? > AWAITED_TOPICS_MAX)
+        let max = self.node.config.awaited_topics_max;
+        Ok(self.count_topics(target, max).await? > max)
     }
 
     /// Counts the stored topics of a tenant or a namespace, and stops once there are more than `max`.

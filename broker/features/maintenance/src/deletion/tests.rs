@@ -29,7 +29,6 @@ use magnetar_common::topic_name::{NamespaceName, TopicName};
 use magnetar_proto_pulsar::api;
 use serde_json::json;
 
-use super::progress::AWAITED_TOPICS_MAX;
 use super::resume::{SeenMarks, round};
 use super::{Deletion, DeletionProgress, Deletions, Dependents};
 
@@ -342,7 +341,7 @@ async fn the_leader_deletes_a_large_namespace_and_reports_its_progress() {
     let world = world().await;
     let broker = broker(&world);
     let (namespace, before) = doomed_namespace(&broker).await;
-    let topics = AWAITED_TOPICS_MAX + 1;
+    let topics = broker.node.config.awaited_topics_max + 1;
     store_empty(&broker, &namespace, topics).await;
     let target = Target::Namespace(namespace);
     assert_eq!(broker.delete_or_begin(&target, true).await.unwrap(), Deletion::InBackground);
