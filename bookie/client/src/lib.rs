@@ -15,6 +15,7 @@ mod draft;
 mod ensemble_change;
 mod error;
 mod fence_check;
+pub mod guards;
 mod health;
 mod ids;
 mod info;

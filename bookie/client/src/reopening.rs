@@ -22,6 +22,7 @@ use magnetar_proto_bookkeeper::{BookieId, Code};
 use crate::client::{Client, LedgerOptions, quorum_of};
 use crate::draft::Draft;
 use crate::error::LedgerError;
+use crate::guards::REOPENING_NEEDS_CONFIRMED_END;
 use crate::placement::{self, Constraints};
 use crate::writer::ClosedLedger;
 use crate::{metadata, restore};
@@ -83,7 +84,8 @@ impl Client {
         };
         let with_ledger = answers.iter().filter(|answer| **answer == Some(Code::NoEntry)).count();
         let without_ledger = answers.iter().filter(|answer| **answer == Some(Code::NoLedger)).count();
-        with_ledger >= ack_quorum as usize && with_ledger + without_ledger == ensemble.len()
+        let is_in_doubt = with_ledger < ack_quorum as usize || with_ledger + without_ledger < ensemble.len();
+        !REOPENING_NEEDS_CONFIRMED_END.stops(is_in_doubt)
     }
 }
 

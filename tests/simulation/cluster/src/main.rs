@@ -11,12 +11,14 @@ mod cluster;
 mod content;
 mod damage;
 mod dice;
+mod fanout;
 mod history;
 mod lifecycle;
 mod plan;
 mod probes;
 mod progress;
 mod queues;
+mod quiet;
 mod recovery;
 mod reload;
 mod retention;
@@ -130,6 +132,10 @@ enum Command {
     Access(SeedOptions),
     /// Runs one script with and without unloads and kills, and checks that all responses are the same.
     Reload(SeedOptions),
+    /// Runs one seed in which a quiet topic is unloaded, moved and killed, and checks that its records stay small.
+    Quiet(SeedOptions),
+    /// Runs one seed in which several queues get the same large bodies, and checks that each queue keeps its own.
+    Fanout(SeedOptions),
     /// Runs a large cluster through a few events, and prints the load on the metadata store.
     Scale {
         /// The number of brokers and of namespaces. There are three times as many bookies.
@@ -191,6 +197,8 @@ fn main() -> ExitCode {
         Command::Sizing(SeedOptions { seed, log }) => run::run_routes(seed, RouteScenario::Sizing, log),
         Command::Access(SeedOptions { seed, log }) => run::run_routes(seed, RouteScenario::Access, log),
         Command::Reload(SeedOptions { seed, log }) => run::run_routes(seed, RouteScenario::Reload, log),
+        Command::Quiet(SeedOptions { seed, log }) => run::run_routes(seed, RouteScenario::Quiet, log),
+        Command::Fanout(SeedOptions { seed, log }) => run::run_routes(seed, RouteScenario::Fanout, log),
         Command::Shrink { seed } => search::shrink(seed),
     }
 }

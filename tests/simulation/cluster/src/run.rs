@@ -23,7 +23,7 @@ use crate::plan::{Action, Plan, StepId};
 use crate::progress::{self, LastingFault};
 use crate::subscriptions::SubscriptionScenario;
 use crate::world::{self, Host, World, now, running_host, sleep, within};
-use crate::{access, damage, lifecycle, queues, reload, scale, scenario, system_calls};
+use crate::{access, damage, fanout, lifecycle, queues, quiet, reload, scale, scenario, system_calls};
 
 /// The first word of the last line of a run that passed, and of one that failed. The rule follows the latter.
 pub(crate) const PASSED: &str = "passed";
@@ -138,17 +138,25 @@ pub(crate) enum RouteScenario {
     Sizing,
     Access,
     Reload,
+    Quiet,
+    Fanout,
 }
 
 /// Runs a scenario with routes, and prints its figures.
 pub(crate) fn run_routes(seed: u64, scenario: RouteScenario, log: Targets) -> ExitCode {
     let mut plan = Plan::generate(seed);
     plan.cluster.has_all_protocols = true;
-    if matches!(scenario, RouteScenario::Access | RouteScenario::Reload | RouteScenario::Retention) {
+    if matches!(
+        scenario,
+        RouteScenario::Access | RouteScenario::Reload | RouteScenario::Retention | RouteScenario::Fanout
+    ) {
         plan.cluster.exclude_stalling_disks();
     }
     if scenario == RouteScenario::Queues {
         queues::adapt(&mut plan.cluster);
+    }
+    if scenario == RouteScenario::Quiet {
+        quiet::adapt(&mut plan.cluster);
     }
     if scenario == RouteScenario::BookiePools {
         crate::bookie_pools::adapt(&mut plan.cluster);
@@ -176,6 +184,8 @@ pub(crate) fn run_routes(seed: u64, scenario: RouteScenario, log: Targets) -> Ex
                 RouteScenario::Sizing => Box::pin(crate::sizing::run(&context, dice)).await,
                 RouteScenario::Access => access::run(&context, dice).await,
                 RouteScenario::Reload => reload::run(&context, dice).await,
+                RouteScenario::Quiet => Box::pin(quiet::run(&context, dice)).await,
+                RouteScenario::Fanout => Box::pin(fanout::run(&context, dice)).await,
             }
         };
         let figures =

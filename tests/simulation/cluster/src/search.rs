@@ -1,6 +1,6 @@
 //! Runs many seeds, each in a process of its own, and shrinks those that fail.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::ops::Range;
 use std::process::{Command, ExitCode, Stdio};
@@ -42,6 +42,8 @@ pub(crate) enum Scenario {
     Sizing,
     Access,
     Reload,
+    Quiet,
+    Fanout,
     Aim,
 }
 
@@ -50,8 +52,8 @@ impl Scenario {
     /// those occurs.
     fn of_seed(seed: u64) -> Self {
         use Scenario::{
-            Access, Aim, BookiePools, Damage, Failover, Hang, Lifecycle, Progress, Queues, Reload, Retention,
-            Run, Sizing,
+            Access, Aim, BookiePools, Damage, Failover, Fanout, Hang, Lifecycle, Progress, Queues, Quiet,
+            Reload, Retention, Run, Sizing,
         };
         let turns = [
             Run,
@@ -77,6 +79,8 @@ impl Scenario {
             BookiePools,
             Progress,
             Sizing,
+            Quiet,
+            Fanout,
         ];
         turns[(seed % turns.len() as u64) as usize]
     }
@@ -160,6 +164,8 @@ struct Totals {
     failed_seeds: BTreeSet<u64>,
     /// The names of the guards that have stopped something.
     guards: BTreeSet<String>,
+    /// The number of seeds that have taken each rare path.
+    paths: BTreeMap<String, u64>,
 }
 
 /// Runs `seeds` until they or the time are used up. Without `keep_going`, stops at the first failure and shrinks it.
@@ -184,6 +190,9 @@ pub(crate) fn search(
             let report = Report::of_command(seed, vec![command.clone(), seed.to_string()], None);
             let mut totals = totals.lock();
             totals.guards.extend(probes::reached_in(&report.0).map(str::to_owned));
+            for path in probes::paths_in(&report.0) {
+                *totals.paths.entry(path.to_owned()).or_default() += 1;
+            }
             totals.runs += 1;
             for (sum, name) in totals.figures.iter_mut().zip(FIGURES) {
                 *sum += report.figure(name);
@@ -200,7 +209,7 @@ pub(crate) fn search(
         }
     });
 
-    let Totals { runs, figures, failed_seeds, guards } = totals.into_inner();
+    let Totals { runs, figures, failed_seeds, guards, paths } = totals.into_inner();
     let [seconds, suspended, messages, commits, operations, events, faults] = figures;
     println!(
         "{} of {runs} seeds failed in {:.0?}; the others covered {:.1} simulated hours and {} days of suspension, \
@@ -211,6 +220,8 @@ pub(crate) fn search(
         seconds as f64 / 3600.0,
         suspended / 86_400,
     );
+    let counts = Vec::from_iter(paths.iter().map(|(path, seeds)| format!("{path}={seeds}")));
+    println!("seeds that have taken each rare path: {}", counts.join(" "));
     let is_expected = |guard: &Guard| scenario.is_none_or(|scenario| scenario == Scenario::of_guard(*guard));
     let expected = aimed::guards().into_iter().filter(is_expected).map(|guard| guard.0);
     let unreached = Vec::from_iter(expected.filter(|name| !guards.contains(*name)));

@@ -42,13 +42,18 @@ fn a_seed_gives_the_same_trace_in_another_process_and_with_logging() {
 
 #[test]
 fn no_guarantee_is_violated_under_fixed_seeds() {
-    search("run", 8, 1_000);
+    let report = search("run", 8, 1_000);
+    if is_full_run() {
+        for path in ["LedgerReopened", "RunsMerged", "DeletionInBackground"] {
+            assert!(report.contains(path), "no seed has taken the path {path}: {report}");
+        }
+    }
 }
 
 #[test]
 fn every_guard_against_a_loss_is_reached_and_holds() {
     // Consecutive seeds have different cases.
-    let report = search("aim", 26, 520);
+    let report = search("aim", 27, 540);
     assert!(!report.contains("no seed has reached"), "{report}");
 }
 
@@ -118,6 +123,17 @@ fn a_hung_key_shared_consumer_that_stops_other_keys_is_found() {
 #[test]
 fn a_reload_at_any_step_changes_no_response() {
     search("reload", 2, 100);
+}
+
+#[test]
+fn a_quiet_topic_keeps_small_records_across_unloads_moves_and_kills() {
+    let report = search("quiet", 2, 100);
+    assert!(report.contains("LedgerReopened"), "{report}");
+}
+
+#[test]
+fn each_queue_of_a_fanout_keeps_its_bodies_when_the_others_are_emptied() {
+    search("fanout", 3, 200);
 }
 
 #[test]

@@ -48,6 +48,7 @@ pub(crate) enum Case {
     ResentMessage,
     BranchInDoubt,
     BlockedTarget,
+    RolledBackLedger,
 }
 
 impl Case {
@@ -63,7 +64,7 @@ impl Case {
     pub(crate) fn adapt(self, cluster: &mut ClusterPlan, seed: u64) {
         cluster.is_alone = false;
         cluster.brokers = 2;
-        cluster.idle_topics = None;
+        cluster.idle_topics = (self == Case::RolledBackLedger).then_some(crate::quiet::IDLE_TIME);
         cluster.thresholds = Thresholds::default();
         cluster.ledger_entries_max = 50_000;
         cluster.ledger_age_max = Duration::from_secs(3_600);
@@ -107,6 +108,7 @@ impl Case {
             Case::ResentMessage => jms::resend_after_crash(context, dice).await,
             Case::BranchInDoubt => jms::leave_branch_in_doubt(context, dice).await,
             Case::BlockedTarget => jms::block_scheduled_target(context, dice).await,
+            Case::RolledBackLedger => storage::roll_back_ledger(context, dice).await,
         }
     }
 }
@@ -115,6 +117,7 @@ impl Case {
 pub(crate) fn guards() -> Vec<Guard> {
     [
         magnetar_bookie::guards::ALL,
+        magnetar_ledger::guards::ALL,
         magnetar_broker_log::guards::ALL,
         magnetar_broker_topic::dispatch::guards::ALL,
         magnetar_broker_topic::guards::ALL,

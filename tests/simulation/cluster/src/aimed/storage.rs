@@ -5,6 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::future::join;
+use magnetar_common::layout;
+use magnetar_common::metadata::{Expect, MetadataStore};
 use magnetar_common::storage::Storage;
 use serde_json::{Value, json};
 
@@ -15,6 +17,7 @@ use crate::clients::route::{SERVICE_TIMEOUT, Sender, expect_all, receive};
 use crate::clients::{ClientSettings, Context};
 use crate::dice::Dice;
 use crate::plan::{Fault, Node};
+use crate::quiet::{Records, wait_until_unloaded};
 use crate::world::{now, sleep, sleep_until, within};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -132,6 +135,35 @@ pub(super) async fn cut_journal(context: &Context, dice: &Dice) -> usize {
         "a reader must not pass a loss, but got {received:?}"
     );
     8
+}
+
+/// The records of a resumed ledger return to an earlier end, as after a restore of the metadata store that nobody has noticed.
+/// The entries behind that end were confirmed, so no new message may take their ids.
+pub(super) async fn roll_back_ledger(context: &Context, dice: &Dice) -> usize {
+    let store = &context.cluster.metadata.store;
+    let route = AnyRoute::new(context, Protocol::Pulsar, DEFAULT_NAMESPACE, 0);
+    route.set_up().await;
+    send(&route, dice, 0..2).await;
+    wait_until_unloaded(&route).await;
+    let topic_key = layout::managed_ledger(&Records::managed_ledger_name(&route));
+    let topic = store.get(&topic_key).await.expect("the store is open").expect("the topic exists");
+    let earlier = Records::of(&route).await.ledgers;
+    let ledgers = earlier.len();
+    send(&route, dice, 2..3).await;
+    wait_until_unloaded(&route).await;
+    // The topic has a new ledger if a bookie has answered late.
+    if Records::of(&route).await.ledgers.len() == ledgers {
+        store.put(&topic_key, topic.bytes, Expect::Any).await.expect("the store is open");
+        for (key, value) in earlier {
+            store.put(&key, value, Expect::Any).await.expect("the store is open");
+        }
+    }
+    send(&route, dice, 3..4).await;
+    assert!(
+        Records::of(&route).await.ledgers.len() > ledgers,
+        "a new message must not overwrite an entry behind a ledger's recorded end"
+    );
+    expect_all(&route, dice, "a topic whose records were rolled back", [0, 1, 3]).await
 }
 
 /// A tenant without a quota is held before the disks are full, so another one can still write.

@@ -1,6 +1,7 @@
 //! Real brokers and bookies on simulated hosts, with a supervisor that restarts them.
 
 mod faults;
+mod ledger_states;
 mod losses;
 mod objects;
 mod replicas;
@@ -23,6 +24,7 @@ use magnetar_proto_bookkeeper::paths;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+use self::ledger_states::LedgerStates;
 use self::objects::ObjectServer;
 use crate::plan::{Node, Plan};
 use crate::world::{Host, MetadataServer, Process, World, now, sleep, sleep_until};
@@ -128,11 +130,13 @@ impl Cluster {
                 state: Mutex::default(),
             })
         };
+        let ledger_states = Mutex::new(LedgerStates::default());
         let cluster = Arc::new(Self {
             world: Arc::clone(world),
             metadata: MetadataServer::new(
                 world,
                 Host::new(format!("{}metadata", site.host_prefix), Ipv4Addr::new(site.network, 0, 3, 0)),
+                move |sender, ops| ledger_states.lock().check(sender, ops),
             ),
             clients: Arc::clone(clients),
             plan: Arc::clone(plan),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use magnetar_bookie::simulated::StoredEntries;
 use magnetar_common::clock::SharedClock;
 use magnetar_common::layout;
@@ -14,6 +15,7 @@ use magnetar_ledger::Client;
 use magnetar_ledger::replication::census::{self, Census};
 use magnetar_proto_base::ids::{EntryId, LedgerId};
 use magnetar_proto_bookkeeper::BookieId;
+use magnetar_proto_bookkeeper::entry::HEADER_BYTES;
 use magnetar_proto_bookkeeper::metadata_format::{LedgerMetadata, LedgerState};
 
 use super::{Cluster, roles};
@@ -24,6 +26,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const SETTLING_TIME_MAX: Duration = Duration::from_secs(600);
 /// The interval of the integrity check while the final comparison waits for it.
 const INTEGRITY_INTERVAL: Duration = Duration::from_secs(20);
+/// The size of an entry's header and its CRC32C.
+const PAYLOAD_OFFSET: usize = HEADER_BYTES + size_of::<u32>();
 
 /// One replica of an entry. Its place in the ledger's metadata stays the same when it moves to another bookie.
 #[derive(Clone, Copy, Debug)]
@@ -47,15 +51,26 @@ pub(super) struct Inspector<'a> {
 struct Disks(BTreeMap<BookieId, StoredEntries>);
 
 impl Disks {
+    fn payload(&self, bookie: &BookieId, ledger: LedgerId, entry: EntryId) -> Option<Bytes> {
+        Some(self.0.get(bookie)?.read(ledger, entry)?.slice(PAYLOAD_OFFSET..))
+    }
+
     fn has(&self, bookie: &BookieId, ledger: LedgerId, entry: EntryId) -> bool {
-        self.0.get(bookie).is_some_and(|stored| stored.read(ledger, entry).is_some())
+        self.payload(bookie, ledger, entry).is_some()
     }
 
     /// Returns the number of readable replicas of each entry. An open ledger ends at the first entry that has none.
+    /// Panics if two replicas differ.
     fn counts(&self, ledger: LedgerId, record: &LedgerMetadata) -> Vec<usize> {
         let count = |entry: u64| {
             let ensemble = record.ensemble_of(EntryId(entry));
-            write_set(record, entry).filter(|slot| self.has(&ensemble[*slot], ledger, EntryId(entry))).count()
+            let read = |slot: usize| self.payload(&ensemble[slot], ledger, EntryId(entry));
+            let payloads = Vec::from_iter(write_set(record, entry).filter_map(read));
+            assert!(
+                payloads.windows(2).all(|pair| pair[0] == pair[1]),
+                "an entry must never change, but the replicas of entry {entry} of ledger {ledger} differ"
+            );
+            payloads.len()
         };
         match record.state {
             LedgerState::Closed { last_entry, .. } => {

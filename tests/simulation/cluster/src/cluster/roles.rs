@@ -81,6 +81,7 @@ fn broker_config(server: &Server, plan: &ClusterPlan) -> Result<BrokerConfig, Bo
         dispatch_limits,
         cursor_chains: plan.thresholds.cursor_chains.unwrap_or(defaults.cursor_chains),
         compaction_bytes: plan.thresholds.compaction_bytes.unwrap_or(defaults.compaction_bytes),
+        awaited_topics_max: plan.thresholds.awaited_topics_max.unwrap_or(defaults.awaited_topics_max),
         memory_bytes: plan.memory_bytes.unwrap_or(defaults.memory_bytes),
         auth: plan.has_users.then(|| AuthConfig { roles, ..AuthConfig::default() }),
         cluster: server.cluster.into(),
@@ -113,6 +114,7 @@ fn broker_config(server: &Server, plan: &ClusterPlan) -> Result<BrokerConfig, Bo
 pub(super) fn bookie_config(server: &Server, plan: &ClusterPlan) -> magnetar_bookie::Config {
     let Node::Bookie(index) = server.node else { unreachable!("only bookies have this configuration") };
     let ledger_dirs = (0..plan.ledger_disks).map(|disk| format!("/ledgers-{disk}").into()).collect();
+    let defaults = magnetar_bookie::Config::new("/journal".into(), ledger_dirs);
     magnetar_bookie::Config {
         bind: SocketAddr::new(server.host.address, BOOKIE_PORT),
         rack: (plan.racks > 1).then(|| format!("/rack-{}", index % plan.racks)),
@@ -128,12 +130,13 @@ pub(super) fn bookie_config(server: &Server, plan: &ClusterPlan) -> magnetar_boo
         capacity_bytes: plan.elastic.map(|elastic| elastic.capacity_bytes),
         gc_interval: plan.gc_interval,
         gc_grace: Duration::from_secs(3),
+        merge_interval: plan.thresholds.merge_interval.unwrap_or(defaults.merge_interval),
         lease_ttl: plan.lease,
         // The third bookie has two journals, and so two shards.
         extra_journal_dirs: Vec::from_iter(
             matches!(server.node, Node::Bookie(2)).then(|| "/extra-journal".into()),
         ),
-        ..magnetar_bookie::Config::new("/journal".into(), ledger_dirs)
+        ..defaults
     }
 }
 

@@ -81,11 +81,16 @@ pub(crate) struct ElasticPlan {
     pub(crate) capacity_bytes: u64,
 }
 
+/// An interval with which each pass of a bookie's compaction begins a merge of short runs.
+pub(crate) const SHORT_MERGE_INTERVAL: Duration = Duration::from_secs(5);
+
 /// Low thresholds, with which the few messages of a run reach the mechanisms for large data. `None` keeps the default.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Thresholds {
     pub(crate) cursor_chains: Option<ChainLimits>,
     pub(crate) compaction_bytes: Option<usize>,
+    pub(crate) merge_interval: Option<Duration>,
+    pub(crate) awaited_topics_max: Option<u64>,
 }
 
 /// The brokers' object store.

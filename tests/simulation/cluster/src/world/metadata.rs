@@ -29,6 +29,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The watch events that a slow client can have unread before the store makes it resynchronize.
 const EVENTS_MAX: usize = 1024;
 
+/// A function that is called with the sender and the operations of each transaction that has been applied.
+type Observer = Box<dyn Fn(IpAddr, &[Op]) + Send + Sync>;
+
 pub(crate) struct MetadataServer {
     pub(crate) host: Arc<Host>,
     /// The stored data, which the checks read directly.
@@ -36,6 +39,7 @@ pub(crate) struct MetadataServer {
     /// Announces the sender of each transaction that has been applied.
     pub(crate) writers: broadcast::Sender<IpAddr>,
     pub(crate) traffic: Mutex<Traffic>,
+    observer: Observer,
     world: Arc<World>,
     runtime: Handle,
     /// Until this time a third of all responses are lost.
@@ -48,12 +52,17 @@ pub(crate) struct MetadataServer {
 
 impl MetadataServer {
     /// Creates a server that runs within the calling process.
-    pub(crate) fn new(world: &Arc<World>, host: Arc<Host>) -> Arc<Self> {
+    pub(crate) fn new(
+        world: &Arc<World>,
+        host: Arc<Host>,
+        observer: impl Fn(IpAddr, &[Op]) + Send + Sync + 'static,
+    ) -> Arc<Self> {
         Arc::new(Self {
             host,
             store: MemoryStore::new(),
             writers: broadcast::Sender::new(EVENTS_MAX),
             traffic: Mutex::default(),
+            observer: Box::new(observer),
             world: Arc::clone(world),
             runtime: Handle::current(),
             lossy_until: Mutex::default(),
@@ -286,7 +295,7 @@ impl MetadataStore for Client {
 
     fn transact(&self, ops: Vec<Op>) -> BoxFuture<'_, Result<Vec<Option<Version>>>> {
         self.server.traffic.lock().add_write();
-        let writers = self.server.writers.clone();
+        let server = Arc::clone(&self.server);
         let address = self.host.address;
         let stall = self.server.stalled_until.lock().get(&address).copied().filter(|(end, _)| now() < *end);
         self.call(async move |store| {
@@ -296,7 +305,12 @@ impl MetadataStore for Client {
                     return Err(MetadataError::Unavailable("the request was dropped".into()));
                 }
             }
-            store.transact(ops).await.inspect(|_| drop(writers.send(address)))
+            let outcome = store.transact(ops.clone()).await;
+            if outcome.is_ok() {
+                (server.observer)(address, &ops);
+                drop(server.writers.send(address));
+            }
+            outcome
         })
     }
 

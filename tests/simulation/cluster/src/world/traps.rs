@@ -30,6 +30,7 @@ impl World {
 pub(super) fn install(world: &Arc<World>) {
     let world = Arc::clone(world);
     crash_points::install(Box::new(move |point| {
+        crate::probes::note_path(&format!("{point:?}"));
         let host = running_host()?;
         let mut traps = world.traps.lock();
         traps.retain(|trap| !trap.caught.is_closed());

@@ -6,6 +6,8 @@ mod lifecycle;
 mod operations;
 mod settings;
 
+use std::time::Duration;
+
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hyper::body::Body;
 use hyper::client::conn::http1;
@@ -18,8 +20,11 @@ use super::pulsar::consumer::subscription_name;
 use super::{Context, PASSWORD, Retry, Socket, in_time};
 use crate::cluster::HTTP_PORT;
 use crate::plan::{StepId, TopicId, TopicKind};
+use crate::probes;
+use crate::world::sleep;
 
 const REDIRECTS_MAX: usize = 10;
+const DELETION_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The subscription that is left to expire.
 const UNUSED_SUBSCRIPTION: &str = "unused";
 const NO_BODY: &Value = &Value::Null;
@@ -71,17 +76,35 @@ impl Context {
         }
     }
 
-    /// As [`Self::admin`], but also retries until the response is a success or has the `accepted` status.
+    /// As [`Self::admin`], but also retries until the response is a success or has the `accepted` status. Waits for a
+    /// deletion that continues in the background.
     async fn admin_until(&self, method: &str, path: &str, body: &Value, accepted: StatusCode) -> Response {
         let mut has_unanswered_attempt = false;
         loop {
             let response = self.admin(method, path, body).await;
             has_unanswered_attempt |= response.has_unanswered_attempt;
+            if response.status == StatusCode::ACCEPTED {
+                self.wait_for_deletion(path).await;
+            }
             if response.status.is_success() || response.status == accepted {
                 return Response { has_unanswered_attempt, ..response };
             }
             let retry = Retry(format!("{method} {path} returned {} {}", response.status, response.body));
             retry.back_off(&self.cluster.world.dice).await;
+        }
+    }
+
+    /// Waits until the tenant or the namespace of a request is no longer being deleted.
+    async fn wait_for_deletion(&self, request_path: &str) {
+        probes::note_path("DeletionInBackground");
+        let target = request_path.split_once('?').map_or(request_path, |(target, _)| target);
+        let path = format!("{target}/deletion");
+        loop {
+            let Response { status, body, .. } = self.admin("GET", &path, NO_BODY).await;
+            if status == StatusCode::NOT_FOUND || body["isBeingDeleted"].as_bool() == Some(false) {
+                return;
+            }
+            sleep(DELETION_POLL_INTERVAL).await;
         }
     }
 

@@ -34,6 +34,7 @@ pub(crate) struct Consumer(Connection);
 
 pub(crate) struct Delivered {
     pub(crate) number: u64,
+    pub(crate) body_bytes: usize,
     tag: u64,
 }
 
@@ -148,7 +149,7 @@ impl Consumer {
         }
         let number = u64::from_be_bytes(*body.first_chunk().expect("a body begins with its number"));
         assert!(body == body_of(number, body.len()), "message {number} must arrive as it was sent");
-        Ok(Some(Delivered { number, tag }))
+        Ok(Some(Delivered { number, body_bytes: body.len(), tag }))
     }
 
     /// Returns the next delivery of a consumer that nothing disturbs.

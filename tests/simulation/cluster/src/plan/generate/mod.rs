@@ -16,8 +16,8 @@ use std::time::Duration;
 use magnetar_broker_log::cursor::ChainLimits;
 
 use super::{
-    Action, ClusterPlan, CompactionPlan, Fault, Node, Operation, Plan, ReaderClient, RetentionPlan, Stage,
-    Step, StepId, Thresholds, TopicId, TopicKind, TopicPlan,
+    Action, ClusterPlan, CompactionPlan, Fault, Node, Operation, Plan, ReaderClient, RetentionPlan,
+    SHORT_MERGE_INTERVAL, Stage, Step, StepId, Thresholds, TopicId, TopicKind, TopicPlan,
 };
 use crate::dice::Dice;
 
@@ -104,6 +104,8 @@ fn thresholds(seed: u64) -> Thresholds {
     Thresholds {
         cursor_chains: dice.percent(33).then_some(chains),
         compaction_bytes: dice.percent(33).then_some(compaction_bytes),
+        merge_interval: dice.percent(33).then_some(SHORT_MERGE_INTERVAL),
+        awaited_topics_max: dice.percent(33).then_some(0),
     }
 }
 
