@@ -15,9 +15,6 @@ use super::resume::JOB_NAME;
 /// The route at which a broker runs [`Deletions::own_progress`].
 pub const DELETION_PROGRESS: Endpoint<String, Vec<DeletionProgress>> = Endpoint::new(Route::DeletionProgress);
 
-/// Maximum number of topics for whose deletion a request waits. They take about a second.
-pub(super) const AWAITED_TOPICS_MAX: u64 = 5_000;
-
 /// The state of the deletion of a tenant or a namespace.
 #[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -128,12 +125,13 @@ impl Deletions {
             Target::Namespace(name) => name.as_str(),
             Target::Topic(_) => return Ok(false),
         };
+        let max = self.node.config.awaited_topics_max;
         // The store counts keys without reading them, but that includes the cursors.
         let prefix = format!("{}/{owner}/", layout::MANAGED_LEDGERS);
-        if self.node.metadata.count(&prefix).await? <= AWAITED_TOPICS_MAX {
+        if self.node.metadata.count(&prefix).await? <= max {
             return Ok(false);
         }
-        Ok(self.count_topics(target, AWAITED_TOPICS_MAX).await? > AWAITED_TOPICS_MAX)
+        Ok(self.count_topics(target, max).await? > max)
     }
 
     /// Counts the stored topics of a tenant or a namespace, and stops once there are more than `max`.
