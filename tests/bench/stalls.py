@@ -5,6 +5,7 @@ Usage: stalls.py BINARY [SECONDS], with the Python of `./tests/run`. The data go
 A Kafka producer sends 1,000 records a second without lingering, first on a new data directory, and then after a burst of
 1 GB whose topic is deleted. Two controls run beside it: a loop that syncs one block of its own file, and a loop that only
 sleeps. A pause that a control has too is the disk's or the machine's, although the server's own IO can be its cause.
+The disk is therefore also measured alone, before the server starts.
 """
 
 import mmap
@@ -98,6 +99,27 @@ def controls(folder: Path, server: int) -> Iterator[list[Event]]:
                 events.append((float(began), float(ended), what))
 
 
+def measure_disk(seconds: int) -> None:
+    """Syncs one block at the producer's rate. No server can have shorter pauses than this loop."""
+    latencies: list[float] = []
+    block = mmap.mmap(-1, 4096)
+    with tempfile.TemporaryDirectory() as folder:
+        file = os.open(Path(folder, "control"), os.O_CREAT | os.O_WRONLY | os.O_DIRECT | os.O_DSYNC)
+        end = time.monotonic() + seconds
+        while (began := time.monotonic()) < end:
+            os.pwrite(file, block, 0)
+            latencies.append(time.monotonic() - began)
+            time.sleep(max(0, 1 / RATE - latencies[-1]))
+        os.close(file)
+    report("the disk alone", latencies)
+
+
+def report(title: str, latencies: list[float]) -> None:
+    ordered = sorted(latencies)
+    p50, p99, p999 = (ordered[int(len(ordered) * share)] * 1e3 for share in (0.5, 0.99, 0.999))
+    print(f"{title}: p50 {p50:.1f}, p99 {p99:.1f}, p99.9 {p999:.1f}, max {ordered[-1] * 1e3:.0f} ms", flush=True)
+
+
 def light_load(bootstrap: str, seconds: int) -> list[tuple[float, float]]:
     """Returns the times at which each record was sent and acknowledged."""
     producer = Producer({"bootstrap.servers": bootstrap, "linger.ms": 0})
@@ -138,9 +160,7 @@ def burst(admin: AdminClient, bootstrap: str) -> None:
 def measure(title: str, bootstrap: str, folder: Path, server: int, seconds: int) -> None:
     with controls(folder, server) as events:
         times = light_load(bootstrap, seconds)
-    latencies = sorted(ended - began for began, ended in times)
-    p50, p99, p999 = (latencies[int(len(latencies) * share)] * 1e3 for share in (0.5, 0.99, 0.999))
-    print(f"{title}: p50 {p50:.1f}, p99 {p99:.1f}, p99.9 {p999:.1f}, max {latencies[-1] * 1e3:.0f} ms")
+    report(title, [ended - began for began, ended in times])
     pauses: list[tuple[float, float]] = []
     for began, ended in sorted(times):
         if ended - began <= PAUSE_SECONDS:
@@ -157,6 +177,7 @@ def measure(title: str, bootstrap: str, folder: Path, server: int, seconds: int)
 def main() -> None:
     binary = Path(sys.argv[1]).resolve()
     seconds = int(sys.argv[2]) if len(sys.argv) > 2 else 60
+    measure_disk(seconds)
     command = [str(binary), "standalone", "--broker-port", "0", "--http-port", "0", "--kafka-port", "0"]
     with tempfile.TemporaryDirectory() as folder, subprocess.Popen(command, cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as server:
         try:
