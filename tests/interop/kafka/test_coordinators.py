@@ -7,7 +7,7 @@ import shutil
 import unittest
 from urllib.request import urlopen
 
-from confluent_kafka import KafkaException, TopicPartition
+from confluent_kafka import ConsumerGroupTopicPartitions, KafkaException, TopicPartition
 from site_of_kafka import SOON, Site, full_run_only, take, values, wait_for
 from stage import BINARY
 from test_membership import start_cluster
@@ -107,6 +107,29 @@ class Growth(unittest.TestCase):
             self.assertIn("a power of two from 64", on.attempt(f"admin brokers raise-coordinators {count} --yes").stderr)
         on.admin("topics delete-partitioned-topic t --force")
         self.assertEqual(coordinated(on.process), 0)
+
+    def reseed_deleted_groups_after_a_raise(self, on: Site) -> None:
+        on.create("t")
+        commit(on, names("old"), 1)
+        on.admin("brokers raise-coordinators 64")
+        admin = on.kafka_admin()
+        for group in names("old"):
+            admin.delete_consumer_groups([group])[group].result(SOON)
+            wanted = [ConsumerGroupTopicPartitions(group, [TopicPartition("t", 0, 2)])]
+            altered = admin.alter_consumer_group_offsets(wanted)[group].result(SOON)
+            self.assertIsNone(altered.topic_partitions[0].error)
+            listed = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(group)])[group].result(SOON)
+            self.assertEqual([partition.offset for partition in listed.topic_partitions], [2])
+        self.assertEqual(committed(on, names("old")), [2] * GROUPS)
+
+    def test_a_group_that_is_deleted_after_a_raise_takes_offsets_at_once(self) -> None:
+        self.reseed_deleted_groups_after_a_raise(self.enterContext(Site()).broker())
+
+    @unittest.skipUnless("MAGNETAR_ETCD" in os.environ, "a cluster needs etcd")
+    def test_the_former_broker_of_a_deleted_group_relays_its_offsets(self) -> None:
+        on = self.enterContext(Site())
+        on.connect(start_cluster(on)[0])
+        self.reseed_deleted_groups_after_a_raise(on)
 
     def test_a_backup_is_restored_into_a_cluster_with_another_number(self):
         line = f"standalone --object-store {self.enterContext(Site()).folder}"

@@ -96,10 +96,12 @@ pub(super) async fn record(
     };
     let mut families = Families::new(&service.config.cluster);
     let census = Arc::clone(census);
+    // A tenant's scrape keeps only the series that name the tenant.
+    let rest = tenant.map_or_else(|| OTHER.to_owned(), |tenant| format!("{tenant}/{OTHER}"));
     let write = move || {
         record_named(&mut families, &census, &selection, &statistics, now_ms);
-        let loaded = record_namespaces(&mut families, &selection, &statistics);
-        let omitted_subscriptions = record_subscriptions(&mut families, &selection, &statistics, most);
+        let loaded = record_namespaces(&mut families, &selection, &statistics, &rest);
+        let omitted_subscriptions = record_subscriptions(&mut families, &selection, &statistics, most, &rest);
         let others: u64 = selection.others.iter().map(|(_, others)| others.usage.topics).sum();
         let omitted_topics = others as usize + statistics.silent;
         Recorded { families, statistics, loaded, omitted_topics, omitted_subscriptions }
@@ -142,13 +144,18 @@ fn record_named(
 
 /// Records each namespace's number of loaded topics, and its sums of the topics that are not named. Returns the number of
 /// all loaded topics.
-fn record_namespaces(families: &mut Families, selection: &Selection, statistics: &Statistics) -> u64 {
+fn record_namespaces(
+    families: &mut Families,
+    selection: &Selection,
+    statistics: &Statistics,
+    rest: &str,
+) -> u64 {
     let mut loaded = BTreeMap::<&str, u64>::new();
     for (topic, _) in &statistics.loaded {
         *loaded.entry(topic.namespace().as_str()).or_default() += 1;
     }
     for (namespace, others) in &selection.others {
-        let namespace = label(namespace.as_ref());
+        let namespace = label(namespace.as_ref(), rest);
         families.other_topics(namespace, &others.usage, others.subscriptions);
         if others.loaded > 0 {
             *loaded.entry(namespace).or_default() += others.loaded;
@@ -167,6 +174,7 @@ fn record_subscriptions(
     selection: &Selection,
     statistics: &Statistics,
     most: usize,
+    rest: &str,
 ) -> usize {
     let mut subscriptions = statistics.subscriptions();
     if subscriptions.len() > most {
@@ -183,7 +191,7 @@ fn record_subscriptions(
     }
     for (namespace, others) in selection.others.iter().filter(|(_, others)| others.subscriptions > 0) {
         omitted += others.subscriptions as usize;
-        *backlogs.entry(label(namespace.as_ref())).or_default() += others.subscription_backlog;
+        *backlogs.entry(label(namespace.as_ref(), rest)).or_default() += others.subscription_backlog;
     }
     for (namespace, backlog) in backlogs {
         families.other_subscriptions(namespace, backlog);
@@ -191,6 +199,7 @@ fn record_subscriptions(
     omitted
 }
 
-fn label(namespace: Option<&NamespaceName>) -> &str {
-    namespace.map_or(OTHER, NamespaceName::as_str)
+/// Returns a namespace's label, or `rest` for the sum of the namespaces beyond the limit.
+fn label<'a>(namespace: Option<&'a NamespaceName>, rest: &'a str) -> &'a str {
+    namespace.map_or(rest, NamespaceName::as_str)
 }

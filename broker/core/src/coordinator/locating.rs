@@ -83,6 +83,13 @@ impl<M: StateMachine> Coordinators<M> {
         Ok(shard)
     }
 
+    /// Makes the next [`Self::locate`] ask again whether a shard still keeps the name.
+    pub fn expire_location(&self, name: &str) {
+        if let Some(known) = self.locations.lock().by_name.get_mut(name) {
+            known.expires_at = Duration::ZERO;
+        }
+    }
+
     /// Returns a handle for requests about these names. Fails unless they all belong to one shard of this broker.
     pub async fn get_for(&self, node: &Arc<Node>, names: Vec<String>) -> Result<Coordinator<M>, Unavailable> {
         let mut found = None;

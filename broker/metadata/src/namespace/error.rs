@@ -62,7 +62,7 @@ impl From<RecordTooLarge> for StoreError {
 pub enum LoadError {
     #[error(transparent)]
     InvalidName(#[from] InvalidName),
-    #[error("namespace {0} does not exist; create it, or use another one")]
+    #[error("namespace {0} does not exist; create it, or use another one if it is being deleted")]
     UnknownNamespace(NamespaceName),
     #[error("topic {0} does not exist and cannot be auto-created; create it first")]
     NotFound(TopicName),

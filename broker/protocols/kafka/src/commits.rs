@@ -2,6 +2,7 @@
 //! offsets.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::time::Duration;
 
 use magnetar_broker_core::transactions;
 use magnetar_proto_kafka::frame::Header;
@@ -24,12 +25,16 @@ use super::error::{KafkaError, RETRIABLE, error_fields};
 use crate::group_requests::{identity, non_empty};
 use crate::groups::JoinedTransaction;
 use crate::groups::{CommittedOffset, Coordinator, GroupName, MemberIdentity, Partition};
+use crate::state::Kafka;
 
 /// Maximum size of the metadata string of a committed offset. Kafka has the same limit.
 const METADATA_BYTES_MAX: usize = 4_096;
 
 /// The partition numbers in a request, grouped by topic name.
 type RequestedPartitions = Vec<(Text, Vec<i32>)>;
+
+/// A group's committed offsets, and the partitions whose offsets may not be returned because of an open transaction.
+pub(super) type GroupOffsets = (BTreeMap<Partition, CommittedOffset>, BTreeSet<Partition>);
 
 /// Counts the groups and partitions in an OffsetFetch request, for the limit on the size of a request.
 pub(super) fn count_items(request: &OffsetFetchRequestData) -> usize {
@@ -42,8 +47,74 @@ pub(super) fn count_items(request: &OffsetFetchRequestData) -> usize {
     request.groups.len() + of_one.chain(of_groups).map(|numbers| numbers.len().max(1)).sum::<usize>()
 }
 
-fn code(error: KafkaError) -> Code {
+pub(super) fn code(error: KafkaError) -> Code {
     error.with_retriable_code(Code::CoordinatorLoadInProgress).code
+}
+
+/// The coordinator's part of the requests. The caller has checked the client's permissions.
+impl Kafka {
+    /// Returns the group's coordinator once its tenant may write.
+    pub(super) async fn coordinator_for_commit(&self, group: &GroupName) -> Result<Coordinator, KafkaError> {
+        let coordinator = self.coordinator_for_write(group).await?;
+        coordinator.throttle().await?;
+        Ok(coordinator)
+    }
+
+    /// Stores offsets at `coordinator`. A commit without a member id is relayed if that does not serve the group.
+    async fn commit_or_relay(
+        &self,
+        coordinator: Option<Coordinator>,
+        group: GroupName,
+        identity: MemberIdentity,
+        offsets: Vec<(Partition, CommittedOffset)>,
+    ) -> Result<(), Code> {
+        if let Some(coordinator) = coordinator {
+            if !identity.member.is_empty() {
+                return self.store_commit(&coordinator, group, identity, offsets, None).await;
+            }
+            let outcome =
+                self.store_commit(&coordinator, group.clone(), identity.clone(), offsets.clone(), None).await;
+            if outcome != Err(Code::NotCoordinator) {
+                return outcome;
+            }
+        }
+        Box::pin(self.relay_commit(&group, identity, offsets)).await
+    }
+
+    pub(super) async fn store_commit(
+        &self,
+        coordinator: &Coordinator,
+        group: GroupName,
+        identity: MemberIdentity,
+        offsets: Vec<(Partition, CommittedOffset)>,
+        transaction: Option<JoinedTransaction>,
+    ) -> Result<(), Code> {
+        let Some(first) =
+            coordinator.commit(group.clone(), identity.clone(), offsets, transaction, None).await?
+        else {
+            return Ok(());
+        };
+        let committed = BTreeSet::from_iter(first.offsets.iter().map(|(partition, _)| partition.clone()));
+        Box::pin(self.begin_reading(&group, &first.topics, &committed)).await?;
+        let admission = self.admit_offsets(coordinator, &group, first.topics).await.map_err(code)?;
+        coordinator.commit(group, identity, first.offsets, transaction, Some(admission)).await.map(drop)
+    }
+
+    pub(super) async fn committed_offsets(
+        &self,
+        group: &GroupName,
+        requires_stable: bool,
+    ) -> Result<GroupOffsets, KafkaError> {
+        let coordinator = self.charged_coordinator(group).await?;
+        let (offsets, mut unstable) = coordinator.offsets(group.clone()).await?;
+        unstable.retain(|_| requires_stable);
+        if !unstable.is_empty() {
+            for transaction in coordinator.pending_transactions(group.clone()).await? {
+                transactions::wake_coordinator(&self.service, transaction).await;
+            }
+        }
+        Ok((offsets, unstable))
+    }
 }
 
 impl Context {
@@ -59,8 +130,15 @@ impl Context {
         let expires_ms = (header.version <= 4 && request.retention_time_ms != -1)
             .then(|| self.service.clock.unix_ms().saturating_add_signed(request.retention_time_ms));
         let throttled = async {
-            let (coordinator, group) = self.coordinator_for_write(request.group_id.as_str()).await?;
-            coordinator.throttle().await?;
+            let group = self.group(request.group_id.as_str(), Operation::Read).await?;
+            let coordinator = match self.handler.kafka.coordinator_for_commit(&group).await {
+                Err(KafkaError { code: Code::NotCoordinator, .. })
+                    if request.member_id.as_str().is_empty() =>
+                {
+                    None
+                }
+                found => Some(found?),
+            };
             Ok::<_, KafkaError>((coordinator, group))
         };
         let found = throttled.await;
@@ -68,10 +146,12 @@ impl Context {
             let mut partitions = Vec::new();
             for requested in &topic.partitions {
                 let checked = match &found {
-                    Ok((coordinator, _)) => self
-                        .committed(coordinator, topic.name.as_str(), requested, expires_ms)
-                        .await
-                        .map(|offset| offsets.push(offset)),
+                    Ok((coordinator, _)) => {
+                        let purged_at = coordinator.as_ref().map_or(Duration::ZERO, Coordinator::purged_at);
+                        self.committed(purged_at, topic.name.as_str(), requested, expires_ms)
+                            .await
+                            .map(|offset| offsets.push(offset))
+                    }
                     Err(error) => Err(error.clone()),
                 };
                 let error = checked.map_or_else(code, |()| Code::None);
@@ -91,7 +171,8 @@ impl Context {
             request.generation_id_or_member_epoch,
         );
         if let Ok((coordinator, group)) = found
-            && let Err(refused) = self.commit(&coordinator, group, identity, offsets, None).await
+            && let Err(refused) =
+                self.handler.kafka.commit_or_relay(coordinator, group, identity, offsets).await
         {
             let taken = topics
                 .iter_mut()
@@ -105,34 +186,14 @@ impl Context {
         OffsetCommitResponseData { topics, ..Default::default() }
     }
 
-    pub(super) async fn commit(
-        &self,
-        coordinator: &Coordinator,
-        group: GroupName,
-        identity: MemberIdentity,
-        offsets: Vec<(Partition, CommittedOffset)>,
-        transaction: Option<JoinedTransaction>,
-    ) -> Result<(), Code> {
-        let Some(first) =
-            coordinator.commit(group.clone(), identity.clone(), offsets, transaction, None).await?
-        else {
-            return Ok(());
-        };
-        let committed = BTreeSet::from_iter(first.offsets.iter().map(|(partition, _)| partition.clone()));
-        Box::pin(self.handler.kafka.begin_reading(&group, &first.topics, &committed)).await?;
-        let admission = self.admit_offsets(coordinator, &group, first.topics).await.map_err(code)?;
-        coordinator.commit(group, identity, first.offsets, transaction, Some(admission)).await.map(drop)
-    }
-
     pub(super) async fn committed(
         &self,
-        coordinator: &Coordinator,
+        purged_at: Duration,
         name: &str,
         requested: &OffsetCommitRequestPartition,
         expires_ms: Option<u64>,
     ) -> Result<(Partition, CommittedOffset), KafkaError> {
-        let age_max =
-            DESCRIPTION_AGE_MAX.min(self.service.clock.now().saturating_sub(coordinator.purged_at()));
+        let age_max = DESCRIPTION_AGE_MAX.min(self.service.clock.now().saturating_sub(purged_at));
         let (topic, _) =
             self.partition_within(name, requested.partition_index, Operation::Read, age_max).await?;
         let metadata = requested.committed_metadata.as_ref().map_or("", Text::as_str);
@@ -219,14 +280,14 @@ impl Context {
         requested: Option<RequestedPartitions>,
         requires_stable: bool,
     ) -> Result<Vec<OffsetFetchResponseTopics>, KafkaError> {
-        let (coordinator, group) = self.coordinator(group, Operation::Describe).await?;
-        let (offsets, mut unstable) = coordinator.offsets(group.clone()).await?;
-        unstable.retain(|_| requires_stable);
-        if !unstable.is_empty() {
-            for transaction in coordinator.pending_transactions(group).await? {
-                transactions::wake_coordinator(&self.service, transaction).await;
+        let group = self.group(group, Operation::Describe).await?;
+        let kafka = &self.handler.kafka;
+        let (offsets, unstable) = match kafka.committed_offsets(&group, requires_stable).await {
+            Err(KafkaError { code: Code::NotCoordinator, .. }) => {
+                Box::pin(kafka.relay_fetch(&group, requires_stable)).await?
             }
-        }
+            found => found?,
+        };
         let is_all = requested.is_none();
         let requested = requested.unwrap_or_else(|| {
             let mut all = BTreeMap::<_, Vec<_>>::new();

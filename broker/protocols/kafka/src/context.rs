@@ -282,10 +282,7 @@ impl Context {
         operation: Operation,
     ) -> Result<(Coordinator, GroupName), KafkaError> {
         let group = self.group(name, operation).await?;
-        let coordinator = self.handler.kafka.coordinator_of(&group).await?;
-        let quota = self.service.rates.publish_quota(&self.namespace).await;
-        let quota = quota.map_err(|error| KafkaError::new(Code::CoordinatorLoadInProgress, error))?;
-        Ok((coordinator.charged_to(quota), group))
+        Ok((self.handler.kafka.charged_coordinator(&group).await?, group))
     }
 
     /// Works like [`Self::coordinator`], for a request that can create the group. Also checks that the
@@ -294,18 +291,8 @@ impl Context {
         &self,
         name: &str,
     ) -> Result<(Coordinator, GroupName), KafkaError> {
-        let (coordinator, group) = self.coordinator(name, Operation::Read).await?;
-        if self.known_share_group(name).is_ok_and(|known| known.topics.is_some()) {
-            return Err(KafkaError::new(Code::GroupIdNotFound, format!("group {name} is a share group")));
-        }
-        match self.handler.kafka.is_namespace_live(&self.namespace, coordinator.purged_at()).await {
-            Ok(true) => Ok((coordinator, group)),
-            Ok(false) => Err(KafkaError::new(
-                Code::GroupAuthorizationFailed,
-                format!("namespace {} does not exist or is being deleted", self.namespace),
-            )),
-            Err(error) => Err(KafkaError::new(Code::CoordinatorLoadInProgress, error)),
-        }
+        let group = self.group(name, Operation::Read).await?;
+        Ok((self.handler.kafka.coordinator_for_write(&group).await?, group))
     }
 
     /// Runs an administrative change and records its outcome in the audit log.

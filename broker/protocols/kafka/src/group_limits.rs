@@ -11,6 +11,7 @@ use super::REQUEST_ITEMS_MAX;
 use super::context::{Context, Operation};
 use super::error::KafkaError;
 use crate::groups::{Admission, Coordinator, GroupName, MemberIdentity};
+use crate::state::Kafka;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum LimitCheck {
@@ -64,7 +65,9 @@ impl Context {
             return Err(Code::GroupMaxSizeReached.into());
         }
         let topics = coordinator.new_topics(group.clone(), identity.clone(), topics).await?;
-        let admission = self.check_limits(coordinator, group, topics.clone(), LimitCheck::Member).await?;
+        let readable = self.readable_topics(&topics).await?;
+        let admission =
+            self.handler.kafka.check_limits(coordinator, group, readable, LimitCheck::Member).await?;
         if !topics.is_empty() {
             Box::pin(self.register_member(coordinator, group, topics)).await?;
         }
@@ -90,6 +93,24 @@ impl Context {
         Ok(())
     }
 
+    /// Omits the topics that the caller may not consume from, so that their limits are not revealed.
+    async fn readable_topics(&self, topics: &BTreeSet<TopicName>) -> Result<BTreeSet<TopicName>, KafkaError> {
+        let mut readable = BTreeSet::new();
+        for topic in topics {
+            match self.check_topic(topic, Operation::Read).await {
+                Ok(()) => {
+                    readable.insert(topic.clone());
+                }
+                Err(KafkaError { code: Code::TopicAuthorizationFailed, .. }) => {}
+                Err(error) => return Err(retry(error.message)),
+            }
+        }
+        Ok(readable)
+    }
+}
+
+impl Kafka {
+    /// Checks that a group may store its first offsets on topics that the client may read.
     pub(super) async fn admit_offsets(
         &self,
         coordinator: &Coordinator,
@@ -110,7 +131,7 @@ impl Context {
         if limited.is_empty() {
             return Ok(Admission::default());
         }
-        let lock = self.handler.kafka.state.admissions.lock(&self.namespace).await;
+        let lock = self.state.admissions.lock(&group.namespace).await;
         let topics = limited.iter().map(|(topic, _)| topic.clone()).collect();
         let own = coordinator.usage(Some(group.clone()), topics).await?;
         for (topic, limits) in &mut limited {
@@ -121,7 +142,7 @@ impl Context {
         }
         let counted = limited.iter().filter(|(_, limits)| limits.needs_total());
         let counted = BTreeSet::from_iter(counted.map(|(topic, _)| topic.clone()));
-        let of_groups = self.handler.kafka.usage(&counted).await.map_err(retry)?;
+        let of_groups = self.usage(&counted).await.map_err(retry)?;
         for (topic, limits) in limited {
             let mut total = of_groups.get(&topic).copied().unwrap_or_default();
             if limits.needs_total() {
@@ -147,8 +168,7 @@ impl Context {
         Ok(Admission { _lock: Some(lock) })
     }
 
-    /// Returns the topics that have limits, with those limits. Omits topics that the caller may not consume
-    /// from, so that their limits are not revealed.
+    /// Returns the topics that have limits, with those limits.
     async fn limited_topics(
         &self,
         topics: BTreeSet<TopicName>,
@@ -156,11 +176,6 @@ impl Context {
     ) -> Result<Vec<(TopicName, Limits)>, KafkaError> {
         let mut limited = Vec::new();
         for topic in topics {
-            match self.check_topic(&topic, Operation::Read).await {
-                Ok(()) => {}
-                Err(KafkaError { code: Code::TopicAuthorizationFailed, .. }) => continue,
-                Err(error) => return Err(retry(error.message)),
-            }
             let policies = self.service.policies.of(&topic).await.map_err(retry)?;
             let limits = Limits {
                 subscriptions: policies.subscriptions_max,

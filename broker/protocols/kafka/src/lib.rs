@@ -25,6 +25,7 @@ mod login;
 mod metadata;
 mod mirror;
 mod nodes;
+mod offset_relay;
 mod offsets;
 mod offsets_view;
 mod produce;

@@ -184,6 +184,19 @@ class Metrics(unittest.TestCase):
         self.assertEqual(series(brokers, "/metrics/", "magnetar_broker_in_messages_total"), [(78,)])
         self.assertRegex(on.text("/admin/v2/tenants/public/metrics"), r'pulsar_msg_backlog\{.*topic="\(other\)"\} [1-9]')
 
+    def test_a_tenants_scrape_sums_the_namespaces_beyond_its_limit(self) -> None:
+        on = self.on.broker("standalone --metrics-objects-max 2")
+        for number in range(6):
+            on.admin(f"namespaces create public/n{number}")
+            on.admin(f"topics create-subscription public/n{number}/t -s s")
+            on.send(f"public/n{number}/t", "x")
+
+        def backlogs() -> tuple[float, bool]:
+            found = series([on.process], "/admin/v2/tenants/public/metrics", "pulsar_msg_backlog", "namespace")
+            return sum(value for _, value in found), "public/(other)" in dict(found)
+
+        wait_for(lambda: backlogs() == (6, True), backlogs)
+
     def test_each_named_lag_keeps_its_committed_offset_beyond_the_limit(self):
         on = self.on.broker("standalone --kafka-port 0 --metrics-objects-max 2")
         produce(on, "t", [5, 6, 7, 8])

@@ -86,7 +86,12 @@ impl Deletions {
     pub async fn remove_leftovers(&self, namespace: &NamespaceName) -> Result<(), StoreError> {
         let target = Target::Namespace(namespace.clone());
         if self.node.store.namespace(namespace).await?.is_some() {
-            return Err(StoreError::Exists(target.to_string()));
+            let is_marked = self.node.store.mark_of(&target).await?.is_some();
+            return Err(if is_marked {
+                target.being_deleted()
+            } else {
+                StoreError::Exists(target.to_string())
+            });
         }
         let is_missing = Op::Check { key: target.record_key(), expect: Expect::Missing };
         self.node.store.remove(&layout::local_policies(namespace), &is_missing).await?;

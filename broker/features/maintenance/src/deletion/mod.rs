@@ -107,9 +107,25 @@ impl Deletions {
         if !force && self.node.store.mark_of(target).await?.is_none() {
             // Emptiness is checked before the mark is written, because the mark would reject the clients of a
             // namespace that is not going to be deleted.
+            if let Target::Tenant(name) = target {
+                self.check_not_emptying(name).await?;
+            }
             self.node.store.check_empty(target).await?;
         }
         self.node.store.mark(target, mode, None).await
+    }
+
+    /// Fails with a retriable error if the tenant has namespaces, and all of them are being deleted.
+    async fn check_not_emptying(&self, tenant: &str) -> Result<(), StoreError> {
+        let mut outcome = Ok(());
+        for namespace in self.node.store.namespaces(tenant).await? {
+            let target = Target::Namespace(namespace);
+            if self.node.store.mark_of(&target).await?.is_none() {
+                return Ok(());
+            }
+            outcome = Err(target.being_deleted());
+        }
+        outcome
     }
 
     /// Completes a marked deletion: deletes the target's contents, its other data, and finally its record and

@@ -639,6 +639,21 @@ async fn a_new_namespace_inherits_nothing_that_an_older_release_left() {
 }
 
 #[tokio::test]
+async fn requests_that_must_wait_for_a_namespaces_deletion_say_so() {
+    let world = world().await;
+    let topic = name("lone/shop/orders");
+    let broker = broker(&world);
+    create_namespace(&broker, topic.namespace()).await;
+    let target = Target::Namespace(topic.namespace().clone());
+    broker.node.store.mark(&target, Mode::Forced, None).await.unwrap();
+    let creation = broker.remove_leftovers(topic.namespace()).await.unwrap_err();
+    let deletion = broker.begin(&Target::Tenant("lone".into()), false).await.unwrap_err();
+    for error in [creation, deletion] {
+        assert_eq!(error.to_string(), target.being_deleted().to_string());
+    }
+}
+
+#[tokio::test]
 async fn an_unforced_deletion_is_withdrawn_if_a_topic_was_created_just_before_its_mark() {
     let world = world().await;
     let topic = name("t");

@@ -79,6 +79,10 @@ impl Coordinators {
         self.0.locate(node, group).await.map_err(code)
     }
 
+    pub(crate) fn expire_location(&self, group: &GroupName) {
+        self.0.expire_location(&group.to_string());
+    }
+
     pub(crate) async fn serves(&self, node: &Arc<Node>, shard: u32, group: String) -> Result<bool, Code> {
         self.0.serves(node, shard, group).await.map_err(code)
     }

@@ -21,7 +21,8 @@ pub(super) const OFFSET_RETENTION_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
 /// A topic (partitioned or not) and a partition number.
 pub(crate) type Partition = (TopicName, i32);
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// Brokers send this type to each other, so its fields keep their names.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct CommittedOffset {
     pub(crate) offset: i64,
     pub(crate) leader_epoch: i32,

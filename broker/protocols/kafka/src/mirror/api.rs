@@ -22,9 +22,10 @@ use serde_json::{Value, json};
 use super::source::{LATEST, Settings, Source};
 use super::{Stall, groups, record_key, status, topics};
 use crate::state::Kafka;
-use crate::{KafkaProtocol, share};
+use crate::{KafkaProtocol, offset_relay, share};
 
 const SHARE_GROUPS_PATH: &str = Route::KafkaShareGroups.path();
+const OFFSET_RELAY_PATH: &str = Route::KafkaOffsetRelay.path();
 const AUDITED: [&str; 3] = ["start", "promote", "failover"];
 
 struct Failure(StatusCode, String);
@@ -48,7 +49,7 @@ impl HttpServices for KafkaProtocol {
 
 impl HttpApi for KafkaProtocol {
     fn prefixes(&self) -> &'static [&'static str] {
-        &[MIRRORS_PATH, SHARE_GROUPS_PATH]
+        &[MIRRORS_PATH, OFFSET_RELAY_PATH, SHARE_GROUPS_PATH]
     }
 
     fn serve(
@@ -59,6 +60,9 @@ impl HttpApi for KafkaProtocol {
     ) -> BoxFuture<'static, Response> {
         let kafka = self.on(service);
         let is_on = self.is_on();
+        if request.uri().path().starts_with(OFFSET_RELAY_PATH) {
+            return offset_relay::serve_peer(kafka, caller, request.into_body()).boxed();
+        }
         if request.uri().path().starts_with(SHARE_GROUPS_PATH) {
             return share::serve_peer(kafka, caller, request.into_body()).boxed();
         }

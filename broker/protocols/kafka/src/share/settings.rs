@@ -8,6 +8,7 @@ use magnetar_broker_metadata::access::{Object, Otherwise, Permission, Scope, Sub
 use magnetar_broker_metadata::records::{Record, RecordType, key_of};
 use magnetar_broker_topic::accounts::Limit;
 use magnetar_broker_topic::check_subscription_name;
+use magnetar_common::topic_name::NamespaceName;
 use magnetar_proto_kafka::messages::describe_configs_response::DescribeConfigsResourceResult;
 use magnetar_proto_kafka::{Code, text};
 use serde::{Deserialize, Serialize};
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::configs::{Change, DELETE, SET, SOURCE_DEFAULT};
 use crate::context::{Context, Operation};
 use crate::error::KafkaError;
+use crate::state::Kafka;
 
 const OFFSET_RESET: &str = "share.auto.offset.reset";
 const LOCK_MS: &str = "share.record.lock.duration.ms";
@@ -138,10 +140,20 @@ impl ShareGroup {
     }
 }
 
+impl Kafka {
+    pub(crate) fn known_share_group(
+        &self,
+        namespace: &NamespaceName,
+        name: &str,
+    ) -> Result<Arc<ShareGroup>, KafkaError> {
+        Ok(self.service.records.get(&key_of::<ShareGroup>(namespace, name))?.unwrap_or_default())
+    }
+}
+
 impl Context {
     /// Returns this broker's copy of a group's record, or one with the default settings.
     pub(crate) fn known_share_group(&self, name: &str) -> Result<Arc<ShareGroup>, KafkaError> {
-        Ok(self.service.records.get(&key_of::<ShareGroup>(&self.namespace, name))?.unwrap_or_default())
+        self.handler.kafka.known_share_group(&self.namespace, name)
     }
 
     /// Works like [`Self::known_share_group`], and sees every change that another broker has completed.

@@ -10,6 +10,7 @@ use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 use magnetar_proto_kafka::Code;
 
 use super::Kafka;
+use crate::error::KafkaError;
 use crate::groups::{Coordinator, GroupName, Purge, STATE_TOPIC};
 
 pub(crate) fn groups_namespace() -> NamespaceName {
@@ -44,6 +45,32 @@ impl Kafka {
     #[magnetar_common::boxed]
     pub(crate) async fn coordinator_of(&self, group: &GroupName) -> Result<Coordinator, Code> {
         self.state.coordinators.get_for(&self.service.node, vec![group.to_string()]).await
+    }
+
+    /// Works like [`Self::coordinator_of`], and counts the writes against the publish rate limit of the group's tenant.
+    pub(crate) async fn charged_coordinator(&self, group: &GroupName) -> Result<Coordinator, KafkaError> {
+        let coordinator = self.coordinator_of(group).await?;
+        let quota = self.service.rates.publish_quota(&group.namespace).await;
+        let quota = quota.map_err(|error| KafkaError::new(Code::CoordinatorLoadInProgress, error))?;
+        Ok(coordinator.charged_to(quota))
+    }
+
+    /// Works like [`Self::charged_coordinator`], for a request that can create the group. Also checks that the namespace
+    /// exists.
+    pub(crate) async fn coordinator_for_write(&self, group: &GroupName) -> Result<Coordinator, KafkaError> {
+        let coordinator = self.charged_coordinator(group).await?;
+        let GroupName { namespace, local } = group;
+        if self.known_share_group(namespace, local).is_ok_and(|known| known.topics.is_some()) {
+            return Err(KafkaError::new(Code::GroupIdNotFound, format!("group {local} is a share group")));
+        }
+        match self.is_namespace_live(namespace, coordinator.purged_at()).await {
+            Ok(true) => Ok(coordinator),
+            Ok(false) => Err(KafkaError::new(
+                Code::GroupAuthorizationFailed,
+                format!("namespace {namespace} does not exist or is being deleted"),
+            )),
+            Err(error) => Err(KafkaError::new(Code::CoordinatorLoadInProgress, error)),
+        }
     }
 
     /// Works like [`Self::coordinator_of`], for the full names of groups that belong to one shard.

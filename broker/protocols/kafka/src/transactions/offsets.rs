@@ -39,7 +39,9 @@ impl Context {
                         committed_metadata: partition.committed_metadata.clone(),
                         ..Default::default()
                     };
-                    checked.push(self.committed(&coordinator, topic.name.as_str(), &requested, None).await);
+                    checked.push(
+                        self.committed(coordinator.purged_at(), topic.name.as_str(), &requested, None).await,
+                    );
                 }
             }
             let offsets = checked.iter().flatten().cloned().collect();
@@ -88,6 +90,6 @@ impl Context {
         let identity =
             identity(&request.member_id, request.group_instance_id.as_ref(), request.generation_id);
         let transaction = Some(JoinedTransaction { id: joined.id, asked_at });
-        Ok(self.commit(coordinator, group, identity, offsets, transaction).await?)
+        Ok(self.handler.kafka.store_commit(coordinator, group, identity, offsets, transaction).await?)
     }
 }
