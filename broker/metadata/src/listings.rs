@@ -157,7 +157,7 @@ impl Tenant {
         namespace: NamespaceName,
     ) -> Result<TopicSnapshot, StoreError> {
         let number = self.readings.fetch_add(1, Ordering::SeqCst);
-        let topics = store.topics(&namespace).await?;
+        let topics = store.many_topics(&namespace).await?;
         Ok(TopicSnapshot { number, namespace, topics })
     }
 }

@@ -15,6 +15,7 @@ use magnetar_broker_topic::{AMQP_SUBSCRIPTION, COMPACTION_CURSOR, StartPosition}
 use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 use serde_json::Value;
 
+use super::listed::{self, Listed};
 use super::unread::{self, Cut, Readers};
 use super::{Plan, Planned, held, no_plan};
 use crate::browse::Id;
@@ -77,8 +78,9 @@ async fn delete_namespaces(
     if !params.flag("force") {
         return Ok(Json(Plan::with_effect(format!("The {what} is deleted if it is empty."))));
     }
-    let topics = unread::topics_of(service, namespaces).await?;
-    let effect = format!("deleted with {}", unread::topics(topics.len()));
+    let topics = listed::topics_of(service, namespaces).await?;
+    let bound = if topics.has_more { "at least " } else { "" };
+    let effect = format!("deleted with {bound}{}", unread::topics(topics.topics.len()));
     let mut plan = delete_all(service, caller, topics, what, &effect).await;
     held::of_namespaces(service, namespaces, &mut plan).await;
     Ok(plan)
@@ -87,7 +89,7 @@ async fn delete_namespaces(
 async fn delete_all(
     service: &Arc<BrokerService>,
     caller: &Caller,
-    topics: Vec<TopicName>,
+    topics: impl Into<Listed>,
     subject: &str,
     effect: &str,
 ) -> Json<Plan> {
@@ -296,7 +298,7 @@ async fn skip_everywhere(
     readers: Readers,
 ) -> Planned {
     targets::policies(service, &namespace).await?;
-    let topics = unread::topics_of(service, &[namespace]).await?;
+    let topics = listed::topics_of(service, &[namespace]).await?;
     let mut plan = Plan::default();
     unread::count_alike(service, caller, topics, &[Cut::deleting(readers, Start::End)])
         .await

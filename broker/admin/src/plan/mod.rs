@@ -9,6 +9,7 @@ mod consequences;
 pub(crate) mod deletions;
 mod demand;
 mod held;
+mod listed;
 pub(crate) mod placement;
 pub(crate) mod policies;
 pub(crate) mod pools;

@@ -14,6 +14,7 @@ use serde_json::{Map, Value};
 
 use super::consequences::Change;
 use super::demand::{self, Demand};
+use super::listed;
 use super::writes::ClientLimits;
 use super::{Assumed, Plan, Planned, unread};
 use crate::Service;
@@ -167,7 +168,7 @@ async fn plan(
             plan.effects = change.effects(&format!("namespace {name}"));
             // A topic's own policies only take the place of the namespace's, so they cannot add a cut.
             if may_harm(service, &change) {
-                let topics = unread::topics_of(service, std::slice::from_ref(name)).await?;
+                let topics = listed::topics_of(service, std::slice::from_ref(name)).await?;
                 let records = &records;
                 let cuts_of = |topic| async move {
                     harms(service, &topic, &records.of_topic(service, &topic).await?).await
@@ -248,7 +249,7 @@ async fn plan_default(
     }
     let mut namespaces = service.store.all_namespaces().await?;
     namespaces.retain(|namespace| namespace.tenant() != SYSTEM_TENANT);
-    let topics = unread::topics_of(service, &namespaces).await?;
+    let topics = listed::topics_of(service, &namespaces).await?;
     let records_of = &records_of;
     let cuts_of = |topic: TopicName| async move {
         let records = records_of(targets::policies(service, topic.namespace()).await?)?;

@@ -1,7 +1,7 @@
 //! Counts the unread messages that a change takes from the readers of some topics, within a deadline.
 
 use std::cmp::{Reverse, max_by_key};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,11 +10,11 @@ use futures::stream::{self, StreamExt};
 use magnetar_broker_cluster::node::Node;
 use magnetar_broker_core::service::BrokerService;
 use magnetar_broker_metadata::access::{Caller, Permission, Scope};
-use magnetar_broker_metadata::namespace::internal_topics::is_internal;
 use magnetar_common::text::count;
-use magnetar_common::topic_name::{Domain, Form, NamespaceName, TopicName};
+use magnetar_common::topic_name::{Domain, Form, TopicName};
 
 use super::Plan;
+use super::listed::{Listed, STORED_MAX};
 use crate::http::error::{AdminError, AdminResult};
 use crate::http::targets;
 use crate::readers::{self, Lag, Reader, ReaderKind, Start, Stored, Wanted, Work, at_owner};
@@ -85,27 +85,14 @@ pub(super) struct Tally {
     /// Whether any cut has applied to a reader.
     pub(super) has_reader: bool,
     uncounted: usize,
+    /// Whether there are further topics, which were not even listed.
+    has_more: bool,
     failure: Option<AdminError>,
 }
 
 struct Loss {
     place: String,
     messages: Lag,
-}
-
-/// Returns the topics of users in these namespaces. A partitioned topic appears once, and a scalable topic as its segments.
-pub(super) async fn topics_of(node: &Node, namespaces: &[NamespaceName]) -> AdminResult<Vec<TopicName>> {
-    let mut topics = BTreeSet::new();
-    for namespace in namespaces {
-        let partitioned =
-            BTreeSet::from_iter(node.store.partitioned_topics(Domain::Persistent, namespace).await?);
-        for topic in node.store.stored_topics(namespace).await? {
-            let whole = topic.without_partition();
-            topics.insert(if partitioned.contains(&whole) { whole } else { topic });
-        }
-    }
-    topics.retain(|topic| !is_internal(topic));
-    Ok(Vec::from_iter(topics))
 }
 
 /// Returns the topics that store the messages of one name, or 404.
@@ -137,7 +124,7 @@ async fn is_scalable(node: &Node, topic: &TopicName) -> AdminResult<bool> {
 pub(super) async fn count_alike(
     service: &Arc<BrokerService>,
     caller: &Caller,
-    topics: Vec<TopicName>,
+    topics: impl Into<Listed>,
     cuts: &[Cut],
 ) -> Tally {
     count_each(service, caller, topics, |_| async { Ok((cuts.to_vec(), None)) }).await
@@ -147,10 +134,11 @@ pub(super) async fn count_alike(
 pub(super) async fn count_each<F: Future<Output = AdminResult<(Vec<Cut>, Option<String>)>>>(
     service: &Arc<BrokerService>,
     caller: &Caller,
-    topics: Vec<TopicName>,
+    topics: impl Into<Listed>,
     cuts_of: impl Fn(TopicName) -> F,
 ) -> Tally {
-    let mut tally = Tally { uncounted: topics.len(), ..Tally::default() };
+    let Listed { topics, has_more } = topics.into();
+    let mut tally = Tally { uncounted: topics.len(), has_more, ..Tally::default() };
     let counts = stream::iter(topics).take(TOPICS_MAX).map(|topic| {
         let cuts = cuts_of(topic.clone());
         async move {
@@ -326,7 +314,7 @@ impl Tally {
     }
 
     pub(super) fn is_complete(&self) -> bool {
-        self.uncounted == 0
+        self.uncounted == 0 && !self.has_more
     }
 
     /// Reports messages that the plan may have counted already, so the larger count stands.
@@ -361,8 +349,13 @@ impl Tally {
         self.lockouts.sort_unstable();
         plan.needs_consent |= !self.lockouts.is_empty();
         plan.warnings.extend(self.lockouts.iter().take(EXAMPLES_MAX).cloned());
-        if !self.is_complete() {
-            total.is_incomplete = true;
+        total.is_incomplete |= !self.is_complete();
+        if self.has_more {
+            let listed = count(STORED_MAX as u64);
+            plan.warnings
+                .push(format!("The topics and partitions beyond the first {listed} were not checked."));
+        }
+        if self.uncounted > 0 {
             let reason = match &self.failure {
                 Some(error) => error.to_string(),
                 None => format!("a plan counts at most {TOPICS_MAX} topics, for at most {COUNT_TIMEOUT:?}"),

@@ -13,6 +13,7 @@ use magnetar_common::topic_name::{NamespaceName, TopicName};
 use serde_json::Value;
 
 use super::consequences::{Change, tightened};
+use super::listed;
 use super::unread::{self, Cut, Readers};
 use super::{Assumed, Plan, Planned, replicas};
 use crate::Service;
@@ -150,7 +151,7 @@ pub(crate) async fn set_limits(
         None => Plan::default(),
     };
     if !of_clients.is_empty() {
-        let topics = unread::topics_of(service, &namespaces).await?;
+        let topics = listed::topics_of(service, &namespaces).await?;
         let lockout_of =
             |topic| async move { Ok((Vec::new(), of_clients.locked_out(service, &topic).await?)) };
         unread::count_each(service, &caller, topics, lockout_of).await.report("", &mut plan);
@@ -190,7 +191,7 @@ async fn limit_storage(
         Some(used_bytes) => used_bytes,
         // The brokers measure only the accounts that have a quota.
         None => {
-            let topics = unread::topics_of(service, namespaces).await?;
+            let topics = listed::topics_of(service, namespaces).await?;
             let keeps_all = [Cut::deleting(Readers::Nobody, Start::First)];
             let tally = unread::count_alike(service, caller, topics, &keeps_all).await;
             let used_bytes = tally.stored.bytes.saturating_mul(service.config.write_quorum.into());

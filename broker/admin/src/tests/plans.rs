@@ -1,6 +1,10 @@
 //! Tests that a plan changes nothing, and that no changing route is taken for harmless by mistake.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use magnetar_common::layout;
+use magnetar_common::metadata::{Expect, MemoryStore, SharedMetadata};
 
 use super::Admin;
 use crate::http::routes::Requirement;
@@ -97,4 +101,17 @@ async fn a_cap_on_replicas_needs_consent_holds_the_default_and_refuses_wider_pol
     let refused = admin.call("POST", &persistence, &wide.to_string()).await;
     assert!(refused.status == 412 && refused.body.contains("cap of 2 replicas"), "{}", refused.body);
     assert_eq!(admin.status("PUT", "/admin/v2/resourcegroups/any", json!({"maxReplicas": 2})).await, 412);
+}
+
+#[tokio::test]
+async fn the_plan_of_a_deletion_lists_a_bounded_number_of_topics_and_says_so() {
+    let metadata: SharedMetadata = Arc::new(MemoryStore::new());
+    let admin = Admin::over(Arc::clone(&metadata)).await;
+    for number in 0..6_000 {
+        let key = layout::managed_ledger(&format!("public/default/persistent/t{number}"));
+        metadata.put(&key, "".into(), Expect::Missing).await.unwrap();
+    }
+    let plan = admin.call("DELETE", &format!("/admin/plan{NAMESPACE}?force=true"), "").await.json();
+    assert_eq!(plan["effects"][0], "The namespace public/default is deleted with at least 5,000 topics.");
+    assert!(plan["warnings"].to_string().contains("beyond the first 5,000 were not checked"));
 }

@@ -1,7 +1,10 @@
 //! Provides typed reads and compare-and-set writes of JSON records in the metadata store.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use magnetar_common::metadata::{Expect, MetadataError, Op, SharedMetadata, Value, Version};
+use magnetar_common::topic_name::decode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
@@ -16,6 +19,11 @@ use magnetar_common::key_scan::KeyScan;
 const UPDATE_ATTEMPTS: usize = 200;
 /// Number of records per read of a range.
 const PAGE_SIZE: usize = 512;
+/// Maximum number of keys that are listed at one revision, which reads no values. With more keys, such a listing is slow and
+/// may outlast etcd's history.
+const AT_ONE_REVISION_MAX: u64 = 250_000;
+/// Number of records per read of a search that usually ends at its first record.
+const SEARCH_PAGE_SIZE: usize = 32;
 
 #[derive(Clone)]
 pub struct Records {
@@ -58,6 +66,43 @@ impl Records {
     /// Returns the sorted names of the records directly below a key.
     pub(super) async fn names(&self, key: &str) -> Result<Vec<String>, StoreError> {
         Ok(self.metadata.children(key).await?)
+    }
+
+    /// Works like [`Self::names`], for a key that may have millions of children.
+    pub(super) async fn many_names(&self, key: &str) -> Result<Vec<String>, StoreError> {
+        let prefix = format!("{key}/");
+        if self.metadata.count(&prefix).await? <= AT_ONE_REVISION_MAX {
+            return self.names(key).await;
+        }
+        self.scanned_names(&prefix).await
+    }
+
+    /// Returns the sorted names directly below a prefix. Each page is read at another revision.
+    pub(super) async fn scanned_names(&self, prefix: &str) -> Result<Vec<String>, StoreError> {
+        let mut names = BTreeSet::new();
+        let scan = self.each_with_prefix(prefix, |key, _| {
+            names.extend(key[prefix.len()..].split('/').next().map(str::to_owned));
+        });
+        scan.await?;
+        Ok(Vec::from_iter(names))
+    }
+
+    /// Returns whether the decoded name of any child of a key matches, and reads no further than the first that does.
+    pub(super) async fn has_child(
+        &self,
+        key: &str,
+        is_match: impl Fn(&str) -> bool,
+    ) -> Result<bool, StoreError> {
+        let prefix = format!("{key}/");
+        let mut scan = KeyScan::new(self.metadata.clone(), &prefix, SEARCH_PAGE_SIZE);
+        while !scan.is_over() {
+            let page = scan.next_page().await?;
+            let mut names = page.iter().filter_map(|(key, _)| decode(key[prefix.len()..].split('/').next()?));
+            if names.any(|name| is_match(&name)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Reads the records whose keys start with `prefix` in pages, and passes each to `visit` with its key, in key order.

@@ -277,14 +277,30 @@ impl NamespaceStore {
     pub async fn check_empty(&self, target: &Target) -> Result<(), StoreError> {
         let is_empty = match target {
             Target::Tenant(name) => self.records.names(&layout::tenant(name)).await?.is_empty(),
-            Target::Namespace(name) => {
-                self.partitioned_topics(Domain::NonPersistent, name).await?.is_empty()
-                    && self.scalable_topics(name).await?.is_empty()
-                    && self.topics(name).await?.iter().all(is_internal)
-            }
+            Target::Namespace(name) => !self.has_topics(name).await?,
             Target::Topic(_) => true,
         };
         if is_empty { Ok(()) } else { Err(StoreError::NotEmpty(target.to_string())) }
+    }
+
+    /// Returns whether a namespace has a topic that is not internal. The cost does not depend on the number of topics.
+    #[magnetar_common::boxed]
+    async fn has_topics(&self, namespace: &NamespaceName) -> Result<bool, StoreError> {
+        let parents = [
+            layout::partitioned_topics(namespace, Domain::Persistent.as_str()),
+            layout::partitioned_topics(namespace, Domain::NonPersistent.as_str()),
+            layout::scalable_topics(namespace),
+        ];
+        for parent in parents {
+            if self.records.has_child(&parent, |_| true).await? {
+                return Ok(true);
+            }
+        }
+        let is_of_user = |local: &str| {
+            TopicName::new(Domain::Persistent, namespace.clone(), local)
+                .is_ok_and(|topic| !is_internal(&topic))
+        };
+        self.records.has_child(&layout::managed_ledgers(namespace), is_of_user).await
     }
 
     /// Deletes the namespace's policies and the record of its bundles, in one transaction with `beside`. The owners of the
@@ -324,6 +340,22 @@ impl NamespaceStore {
     #[magnetar_common::boxed]
     pub async fn topics(&self, namespace: &NamespaceName) -> Result<Vec<TopicName>, StoreError> {
         let stored = self.records.names(&layout::managed_ledgers(namespace)).await?;
+        self.with_all_partitions(namespace, stored).await
+    }
+
+    /// Works like [`Self::topics`] in a namespace of any size, at the cost of a further request.
+    #[magnetar_common::boxed]
+    pub(crate) async fn many_topics(&self, namespace: &NamespaceName) -> Result<Vec<TopicName>, StoreError> {
+        let stored = self.records.many_names(&layout::managed_ledgers(namespace)).await?;
+        self.with_all_partitions(namespace, stored).await
+    }
+
+    /// Returns the topics with the `stored` keys, and every partition of the namespace's partitioned topics.
+    async fn with_all_partitions(
+        &self,
+        namespace: &NamespaceName,
+        stored: Vec<String>,
+    ) -> Result<Vec<TopicName>, StoreError> {
         let mut topics = parse_topics(Domain::Persistent, namespace, &stored);
         let prefix = format!("{}/", layout::partitioned_topics(namespace, Domain::Persistent.as_str()));
         let mut partitioned = Vec::new();

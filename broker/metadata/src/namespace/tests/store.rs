@@ -1,8 +1,12 @@
 //! Tests the records of clusters, tenants, namespaces, partitioned topics and schemas.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use magnetar_broker_message::schemas::Strategy;
 use magnetar_common::clock::ManualClock;
-use magnetar_common::metadata::Expect;
+use magnetar_common::metadata::intercepting::{Interceptor, StoreFuture};
+use magnetar_common::metadata::{Expect, MetadataStore, Value};
 use magnetar_proto_pulsar::api;
 
 use super::*;
@@ -185,4 +189,59 @@ async fn the_same_schema_keeps_its_version() {
     assert_eq!((data(1).await, data(3).await, add(b"one").await), (None, None, 5));
     schemas.forget(&topic("t")).await.expect("a delete");
     assert_eq!(add(b"one").await, 0);
+}
+
+/// A store that counts its scans, and refuses to list all children of a key.
+struct ScanCounter(SharedMetadata, AtomicUsize);
+
+impl Interceptor for ScanCounter {
+    fn inner(&self) -> &dyn MetadataStore {
+        &*self.0
+    }
+
+    fn on_children<'a>(&'a self, key: &'a str) -> StoreFuture<'a, Vec<String>> {
+        panic!("{key} was listed")
+    }
+
+    fn on_scan<'a>(
+        &'a self,
+        prefix: &'a str,
+        after: Option<&'a str>,
+        limit: usize,
+    ) -> StoreFuture<'a, Vec<(String, Value)>> {
+        self.1.fetch_add(1, Ordering::Relaxed);
+        self.0.scan(prefix, after, limit)
+    }
+}
+
+#[tokio::test]
+async fn the_check_for_emptiness_stops_at_the_first_topic_that_is_not_internal() {
+    let (metadata, _) = new_cluster().await;
+    let counter = Arc::new(ScanCounter(Arc::clone(&metadata), AtomicUsize::new(0)));
+    let store = NamespaceStore::new(Arc::clone(&counter) as SharedMetadata);
+    let target = Target::Namespace(namespace("public/default"));
+    write_topic(&metadata, "persistent://public/default/__rocketmq_half").await;
+    store.check_empty(&target).await.expect("an internal topic does not count");
+    let scans = counter.1.swap(0, Ordering::Relaxed);
+    for number in 0..2_000 {
+        write_topic(&metadata, &format!("persistent://public/default/t{number}")).await;
+    }
+    assert!(matches!(store.check_empty(&target).await, Err(StoreError::NotEmpty(_))));
+    assert_eq!(counter.1.load(Ordering::Relaxed), scans);
+}
+
+#[tokio::test]
+async fn a_scan_finds_the_same_names_as_a_listing_at_one_revision() {
+    let (metadata, store) = new_cluster().await;
+    let parent = layout::managed_ledgers(&namespace("public/default"));
+    for number in 0..300 {
+        for suffix in ["", "/cursor", "-partition-0"] {
+            metadata
+                .put(&format!("{parent}/t{number}{suffix}"), "".into(), Expect::Missing)
+                .await
+                .expect("a put");
+        }
+    }
+    let scanned = store.records.scanned_names(&format!("{parent}/")).await.expect("a scan");
+    assert_eq!(scanned, store.records.names(&parent).await.expect("a listing"));
 }
