@@ -106,7 +106,8 @@ pub async fn assign_bundles(node: Arc<Node>, cluster: Arc<Cluster>) {
     }
 }
 
-fn registered(cluster: &Cluster) -> BTreeSet<(String, u64)> {
+/// Returns the id and the start time of each registered broker.
+pub(super) fn registered(cluster: &Cluster) -> BTreeSet<(String, u64)> {
     cluster.directory().now().iter().map(|(id, record)| (id.clone(), record.start_timestamp)).collect()
 }
 
