@@ -99,13 +99,13 @@ class Group:
         self.commit()
 
 
-def start_cluster(on):
+def start_cluster(on: Site, flags: str = "") -> list[subprocess.Popen[str]]:
     """Returns its two brokers."""
     on.metadata = on.etcd()
     local = f"{on.metadata} --bind 127.0.0.1 --http-port 0"
     for number in range(3):
         on.serve(f"bookie {local} --port 0 --bookie-id b{number} --journal-dir j{number} --ledger-dir l{number}")
-    brokers = [on.serve(f"broker {local} --broker-port 0 --kafka-port 0") for _ in range(2)]
+    brokers = [on.serve(f"broker {local} --broker-port 0 --kafka-port 0 {flags}") for _ in range(2)]
     on.bootstrap = ",".join(broker.told["kafka"] for broker in brokers)
     wait_for(lambda: len(on.kafka_admin().list_topics(timeout=SOON).brokers) == 2)
     return brokers

@@ -32,6 +32,13 @@ use super::nodes::{Endpoint, distinct};
 use super::offsets_view::is_view;
 use super::state::{TopicDescription, shard_topic};
 
+const KEY_TYPE_GROUP: i8 = 0;
+const KEY_TYPE_TRANSACTION: i8 = 1;
+
+/// Time after which FindCoordinator makes no further attempt. It is longer than the default lease of a broker.
+const COORDINATOR_WAIT_MAX: Duration = Duration::from_secs(5);
+const COORDINATOR_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
 /// The lookup result for one requested topic: the name for the response, the topic id, and the description or
 /// error.
 type TopicLookup = (Option<Text>, u128, Result<TopicDescription, KafkaError>);
@@ -257,11 +264,9 @@ impl Context {
         header: &Header,
     ) -> FindCoordinatorResponseData {
         let mut coordinators = Vec::new();
+        let deadline = self.service.clock.now() + COORDINATOR_WAIT_MAX;
         for key in if header.version >= 4 { request.coordinator_keys } else { vec![request.key] } {
-            let found = self
-                .coordinating(key.as_str(), request.key_type)
-                .await
-                .map_err(|error| error.with_retriable_code(Code::CoordinatorNotAvailable));
+            let found = self.await_coordinator(key.as_str(), request.key_type, deadline).await;
             let (error_code, error_message) = error_fields(&found);
             let Endpoint { id, host, port, .. } =
                 found.unwrap_or(Endpoint { id: -1, host: String::new(), port: -1, rack: None });
@@ -290,9 +295,28 @@ impl Context {
         }
     }
 
+    /// Finds a coordinator, and waits until `deadline` for that of a group. When librdkafka's producer looks for a group's
+    /// coordinator, it stops asking after three errors, and `send_offsets_to_transaction` then never returns.
+    async fn await_coordinator(
+        &self,
+        key: &str,
+        kind: i8,
+        deadline: Duration,
+    ) -> Result<Endpoint, KafkaError> {
+        loop {
+            let found = self.coordinating(key, kind).await;
+            let found = found.map_err(|error| error.with_retriable_code(Code::CoordinatorNotAvailable));
+            let is_unavailable = matches!(found, Err(KafkaError { code: Code::CoordinatorNotAvailable, .. }));
+            // A wait during an outage of the metadata store would only delay the connection's other requests.
+            let may_wait = kind == KEY_TYPE_GROUP && has_lease(&self.service);
+            if !is_unavailable || !may_wait || self.service.clock.now() >= deadline {
+                return found;
+            }
+            self.service.clock.sleep(COORDINATOR_RETRY_INTERVAL).await;
+        }
+    }
+
     async fn coordinating(&self, key: &str, kind: i8) -> Result<Endpoint, KafkaError> {
-        const KEY_TYPE_GROUP: i8 = 0;
-        const KEY_TYPE_TRANSACTION: i8 = 1;
         let (topic, prepared) = match kind {
             KEY_TYPE_GROUP => {
                 let group = self.group(key, Operation::Describe).await?;
