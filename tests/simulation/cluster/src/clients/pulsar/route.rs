@@ -31,7 +31,11 @@ impl PulsarRoute<'_> {
             ..Default::default()
         };
         let mut payload = number.to_string().into_bytes();
-        payload.resize(payload.len().max(bytes_min), b' ');
+        if payload.len() < bytes_min {
+            payload.resize(bytes_min, b' ');
+            // Bookies store entries with equal ends only once, and these are meant to fill their disks.
+            payload.extend(format!("{} {number}", self.topic).bytes());
+        }
         let entry = entry::build(&metadata, &payload);
         connection.send_entry(api::CommandSend { sequence_id, ..Default::default() }, &entry);
         match in_time(connection.receive()).await?.command {
@@ -78,7 +82,8 @@ impl PulsarRoute<'_> {
             let frame = connection.receive().await?;
             let Command::Message(command) = frame.command else { return Err(unexpected(&frame.command)) };
             let payload = entry::split(&frame.payload.unwrap_or_default())?.payload;
-            note(String::from_utf8_lossy(&payload).trim_end().parse()?);
+            let text = String::from_utf8_lossy(&payload);
+            note(text.split(' ').next().unwrap_or_default().parse()?);
             connection.send(api::CommandAck {
                 ack_type: AckType::Cumulative as i32,
                 message_id: vec![command.message_id],
