@@ -39,6 +39,8 @@ pub(super) struct Engine {
     pub(super) opened: QueueOpened,
     /// The first place of a subscription that is not durable.
     pub(super) started_at: Option<Place>,
+    /// The entry at which such a subscription goes on after a move. Its client has received no later one.
+    resumed_at: Option<Position>,
     converter: Converter,
     /// The commands that [`Self::flush`] sends, and the epoch that they will have.
     pub(super) commands: Vec<QueueCommand>,
@@ -141,11 +143,15 @@ impl Engine {
             topic.close_consumer(founder).await?;
         }
         let converter = topic.converter().await?;
+        // A retroactive subscriber may be reading again what it has seen over an earlier connection.
+        let reads_once =
+            queue.subscriber().is_some_and(|subscriber| !subscriber.is_durable && !subscriber.is_retroactive);
         Ok(Engine {
             events,
             key,
             opened,
             started_at,
+            resumed_at: start.filter(|_| reads_once).map(Position::from),
             converter,
             commands: Vec::new(),
             epoch: 1,
@@ -154,6 +160,13 @@ impl Engine {
             delivered_epoch: 0,
             batch: None,
         })
+    }
+
+    /// Returns whether an earlier owner may have delivered a message without a record of it.
+    fn is_doubtful(&self, id: MessageId) -> bool {
+        // A resumed subscription repeats only the start of a batch that its client has received in part.
+        let may_repeat = self.resumed_at.is_none_or(|first| id.position == first && id.part.is_some());
+        may_repeat && Some(id.position) <= self.opened.doubtful_through
     }
 
     pub(super) fn configure(&mut self, queue: &Queue, dead_letters: Option<DeadLetters>) {
@@ -468,9 +481,7 @@ impl Task {
         Ok(Some(Delivery {
             id: holder.last_id,
             is_copy: false,
-            is_redelivered: stored.redelivery_count > 0
-                || stored.was_interrupted
-                || Some(id.position) <= engine.opened.doubtful_through,
+            is_redelivered: stored.redelivery_count > 0 || stored.was_interrupted || engine.is_doubtful(id),
             lease: Some(Lease::new(engine.opened.generation, id)),
             settled: holder.confirmed,
             message: Box::new(message),
