@@ -119,16 +119,6 @@ impl ReadCache {
         Found::Missing { window: state.readers.missed(ledger, entry, next_requested) }
     }
 
-    /// Returns the span that contains an entry if it is filled. Never blocks, and leaves the read-ahead cursors unchanged.
-    pub(crate) fn peek(&self, ledger: LedgerId, log: u64, entry: EntryId) -> Option<Arc<Span>> {
-        self.lock().find(ledger, log, entry).filter(|span| span.is_filled())
-    }
-
-    /// Records that a reader has got `entry` from a span that [`Self::peek`] has returned.
-    pub(crate) fn note_hit(&self, span: &Span, entry: EntryId) {
-        self.lock().readers.used(span, entry);
-    }
-
     /// Inserts an empty span after a cache miss, and returns the handle with which the caller fills it.
     pub(crate) fn keep(&self, span: Span) -> SpanFiller {
         let span = Arc::new(span);

@@ -49,11 +49,6 @@ impl Span {
         EntryId(self.key.first.0 + self.count)
     }
 
-    /// Returns whether [`Self::body`] returns without blocking.
-    pub(crate) fn is_filled(&self) -> bool {
-        self.bodies.get().is_some()
-    }
-
     /// Returns the body of an entry, or `None` if the span does not contain the entry or the entry could not
     /// be read. Blocks until the span is filled.
     pub(crate) fn body(&self, ledger: LedgerId, entry: EntryId) -> Option<Bytes> {

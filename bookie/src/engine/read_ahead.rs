@@ -33,22 +33,6 @@ impl<T: Send + 'static> Engine<T> {
         read
     }
 
-    /// Returns a span that has the entry at `place` in memory. Never blocks. A caller that uses the span must call
-    /// [`Self::note_hit`].
-    pub(crate) fn cached_span(&self, place: &EntryLocation) -> Option<Arc<Span>> {
-        let key = place.key();
-        self.reads
-            .peek(key.ledger, key.log, key.first)
-            .filter(|span| span.body(key.ledger, key.first).is_some())
-    }
-
-    /// Counts the use of a span from [`Self::cached_span`], and reads ahead of its reader. Never blocks.
-    pub(crate) fn note_hit(self: &Arc<Self>, span: &Span, place: &EntryLocation) {
-        self.metrics.storage.read_cache_hits.add(1);
-        self.reads.note_hit(span, place.entry);
-        self.read_ahead(place);
-    }
-
     fn read_span(
         self: &Arc<Self>,
         place: &EntryLocation,

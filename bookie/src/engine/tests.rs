@@ -433,20 +433,6 @@ fn read_cached(running: &Running, entry: u64, next_requested: bool) -> Result<By
 }
 
 #[test]
-fn an_entry_is_available_without_blocking_once_its_span_has_been_read() {
-    let (_, running) = new();
-    for entry in 0..4 {
-        running.turn(|turn| turn.add(large(entry, 1))).unwrap();
-    }
-    running.engine.flush_now().unwrap();
-    let Lookup::OnDisk(second) = running.lookup(1, Some(1)) else { panic!("the entry was flushed") };
-    assert!(running.engine.cached_span(&second).is_none());
-    read_cached(&running, 0, true).unwrap();
-    let span = running.engine.cached_span(&second).unwrap();
-    assert_eq!(span.body(LedgerId(1), EntryId(1)), Some(large(1, 1).body));
-}
-
-#[test]
 fn sequential_and_random_readers_get_every_entry_including_an_overwritten_one() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
     let _within = runtime.enter();

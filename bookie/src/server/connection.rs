@@ -76,7 +76,7 @@ async fn read(
     };
     peer.outbound.open(writer, plain);
     tasks.spawn(chained(write(peer.clone(), shared.clock.clone())));
-    tasks.spawn(chained(peer.reads.clone().run(shared.clone(), peer.outbound.clone())));
+    tasks.spawn(peer.reads.clone().run(shared.clone(), peer.outbound.clone()));
     let mut batch = Batch::new(shared.clone(), peer.clone());
     if let Some(first) = first {
         batch.push(first);

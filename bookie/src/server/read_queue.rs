@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use super::Shared;
 use super::admission::charge_for;
 use super::outbound::Outbound;
-use super::reply::{ReadOp, Reply, Source, read_queued};
+use super::reply::{ReadOp, Reply, read_from_disk};
 use crate::metrics::RequestKind;
 
 /// Maximum number of reads in one connection's queue. When the queue is full, the server stops reading from
@@ -71,7 +71,7 @@ impl ReadQueue {
         let mut reads =
             std::mem::take(&mut *self.waiting.lock().expect("the read queue lock is not poisoned"));
         while !reads.is_empty() {
-            outbound.push(read_queued(shared, Source::Disk, &mut reads, JOB_BYTES, || false), None);
+            outbound.push(read_from_disk(shared, &mut reads, JOB_BYTES, || false), None);
         }
     }
 
@@ -98,7 +98,8 @@ impl ReadQueue {
     }
 }
 
-/// Executes some of `reads` and returns the rest. Returns `None` if the runtime is shutting down.
+/// Executes some of `reads` on a blocking thread and returns the rest. Returns `None` if the runtime is
+/// shutting down.
 async fn job(
     shared: &Arc<Shared>,
     outbound: &Arc<Outbound>,
@@ -107,20 +108,18 @@ async fn job(
     // No job waits while it holds a part of the budget, because two such jobs could wait for each other.
     let _permit = shared.disk_jobs.acquire().await.ok()?;
     let mut ticket = shared.reply_bytes.acquire(JOB_BYTES).await;
-    // A reader that is catching up mostly finds its entries read ahead, which saves waking two threads.
-    let mut replies = read_queued(shared, Source::ReadCache, &mut reads, JOB_BYTES, || outbound.is_closed());
-    if replies.is_empty() {
+    let job = {
         let shared = shared.clone();
         let outbound = outbound.clone();
-        let job = spawn_blocking(move || {
-            let replies = read_queued(&shared, Source::Disk, &mut reads, JOB_BYTES, || outbound.is_closed());
+        spawn_blocking(move || {
+            let replies = read_from_disk(&shared, &mut reads, JOB_BYTES, || outbound.is_closed());
             if outbound.is_closed() {
                 reads.clear();
             }
             (reads, replies)
-        });
-        (reads, replies) = job.await.ok()?;
-    }
+        })
+    };
+    let (reads, replies) = job.await.ok()?;
     let bytes = charge_for(replies.iter().map(Reply::body_bytes).sum(), &shared.reply_bytes);
     if bytes > JOB_BYTES {
         // The last response exceeded the budget acquired in advance, so acquire the whole. Only a few

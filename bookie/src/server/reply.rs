@@ -165,22 +165,9 @@ pub(super) fn absence(lookup: &Lookup) -> Code {
     }
 }
 
-/// The place from which queued reads get the entries of entry logs.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Source {
-    /// Reads use only the read cache, and never block.
-    ReadCache,
-    /// Reads also use the disk, and must therefore run on a blocking thread.
-    Disk,
-}
-
-/// A view that also has the entries of entry logs.
-struct LogView<'a> {
+/// A view that also reads from disk, and must therefore run on a blocking thread.
+struct DiskView<'a> {
     shared: &'a Shared,
-    source: Source,
-    /// The spans that the current read has taken from [`Source::ReadCache`]. They move the read-ahead only when the read
-    /// is complete, because it starts again if it needs the disk.
-    hits: Vec<(Arc<Span>, EntryLocation)>,
     /// Whether the entry after the current one has also been requested.
     next_requested: bool,
     /// The most recently read span, which often contains the next entry too, and the entry id up to which the
@@ -188,19 +175,8 @@ struct LogView<'a> {
     span: Option<(Arc<Span>, EntryId)>,
 }
 
-impl LogView<'_> {
-    fn read_cached(&mut self, ledger: LedgerId, place: &EntryLocation) -> Result<Bytes, Miss> {
-        let span = self.shared.shards.of(ledger).cached_span(place).ok_or(Miss::Disk)?;
-        let body = body_in(&span, ledger, place.entry()).ok_or(Miss::Disk)?;
-        self.span = Some((Arc::clone(&span), place.stretch_end()));
-        self.hits.push((span, place.clone()));
-        Ok(body)
-    }
-
+impl DiskView<'_> {
     fn read(&mut self, ledger: LedgerId, place: &EntryLocation) -> Result<Bytes, Miss> {
-        if self.source == Source::ReadCache {
-            return self.read_cached(ledger, place);
-        }
         let metrics = self.shared.shards.metrics();
         let begun = metrics.now();
         let span = self.shared.shards.of(ledger).read(place, self.next_requested);
@@ -226,7 +202,7 @@ fn body_in(span: &Span, ledger: LedgerId, entry: EntryId) -> Option<Bytes> {
     Some(body)
 }
 
-impl View for LogView<'_> {
+impl View for DiskView<'_> {
     fn fetch(&mut self, ledger: LedgerId, entry: Option<EntryId>) -> Result<Bytes, Miss> {
         if let Some(((span, end), entry)) = self.span.as_ref().zip(entry)
             && entry < *end
@@ -251,33 +227,26 @@ impl View for LogView<'_> {
     }
 }
 
-/// Executes reads from the front of `reads` until the responses hold `bytes_max` bytes of entries, the
-/// connection closes, or `source` lacks an entry.
-pub(super) fn read_queued(
+/// Executes reads from the front of `reads` until the responses hold `bytes_max` bytes of entries or the
+/// connection closes. Blocks on disk I/O.
+pub(super) fn read_from_disk(
     shared: &Shared,
-    source: Source,
     reads: &mut VecDeque<QueuedRead>,
     bytes_max: usize,
     is_closed: impl Fn() -> bool,
 ) -> Vec<Reply> {
-    let mut view = LogView { shared, source, hits: Vec::new(), next_requested: false, span: None };
+    let mut view = DiskView { shared, next_requested: false, span: None };
     let metrics = shared.shards.metrics();
     let mut replies = Vec::new();
     let mut bytes = 0;
     while bytes < bytes_max && !is_closed() {
         let Some(QueuedRead { read, kind, since }) = reads.pop_front() else { break };
         view.next_requested = next_requested(&read, reads.front().map(|waiting| &waiting.read));
-        let Ok(reply) = read.reply(&mut view) else {
-            assert!(source == Source::ReadCache, "a read that may use the disk must get a response");
-            reads.push_front(QueuedRead { read, kind, since });
-            break;
-        };
-        for (span, place) in view.hits.drain(..) {
-            shared.shards.of(span.key.ledger).note_hit(&span, &place);
+        if let Ok(reply) = read.reply(&mut view) {
+            metrics.server.ended(kind, reply.is_ok(), metrics.now() - since);
+            bytes += reply.body_bytes();
+            replies.push(reply);
         }
-        metrics.server.ended(kind, reply.is_ok(), metrics.now() - since);
-        bytes += reply.body_bytes();
-        replies.push(reply);
     }
     metrics.server.read_bytes.add(bytes as u64);
     replies
