@@ -157,20 +157,15 @@ impl Inventory {
     /// Returns the timeout for a part of a view that the view can do without. It is short in a large cluster, where such
     /// parts regularly take long.
     pub fn timeout(&self, usual: Duration) -> Duration {
-        if self.is_cluster_large() { usual.min(LARGE_CLUSTER_TIMEOUT) } else { usual }
-    }
-
-    fn is_cluster_large(&self) -> bool {
         let brokers = self.node.cluster.as_ref().map_or(1, |cluster| cluster.directory().now().len().max(1));
-        self.census.last.lock().0.size() * brokers >= LARGE_TOPICS_MIN
+        let topics = self.census.last.lock().0.size();
+        if topics * brokers >= LARGE_TOPICS_MIN { usual.min(LARGE_CLUSTER_TIMEOUT) } else { usual }
     }
 
     /// Returns the namespace of each bundle in the cluster that has stored topics and no owner, or `None` if that is unknown.
     pub async fn unowned_bundles(&self) -> Option<Vec<NamespaceName>> {
         let search = self.unloaded.unowned_bundles(&self.node);
-        let found = within(&self.node.clock, self.timeout(UNOWNED_TIMEOUT), search).await;
-        // The search of a large cluster outlasts the short timeout, and is repeated after every move of a bundle.
-        found.unwrap_or_else(|| self.unloaded.was_covered(&self.node).then(Vec::new))
+        within(&self.node.clock, self.timeout(UNOWNED_TIMEOUT), search).await?
     }
 
     /// Returns at most `most` loaded topics: the throttled ones, followed by those with the highest rates. It does not wake
@@ -290,11 +285,7 @@ impl Inventory {
             drop(last);
             census
         };
-        let census = spawn_blocking(finish).await.ok()?;
-        if self.is_cluster_large() {
-            self.unloaded.prepare_coverage(&self.node);
-        }
-        Some(census)
+        spawn_blocking(finish).await.ok()
     }
 
     /// Collects the gauges of about `expected` topics. Also returns the topics whose gauges are outdated, each with its

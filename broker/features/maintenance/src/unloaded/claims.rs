@@ -106,8 +106,7 @@ pub async fn assign_bundles(node: Arc<Node>, cluster: Arc<Cluster>) {
     }
 }
 
-/// Returns the id and the start time of each registered broker.
-pub(super) fn registered(cluster: &Cluster) -> BTreeSet<(String, u64)> {
+fn registered(cluster: &Cluster) -> BTreeSet<(String, u64)> {
     cluster.directory().now().iter().map(|(id, record)| (id.clone(), record.start_timestamp)).collect()
 }
 

@@ -12,25 +12,22 @@ use magnetar_broker_cluster::ownership::Cluster;
 use magnetar_broker_metadata::namespace::{StoreError, is_heartbeat};
 use magnetar_common::bundles::BundleRange;
 use magnetar_common::layout;
-use magnetar_common::topic_name::{NamespaceName, TopicName, decode};
+use magnetar_common::topic_name::{Domain, NamespaceName, TopicName, decode};
 
-use super::claims::registered;
-use super::{Pages, Unloaded};
+use super::Unloaded;
 
 /// Timeout for each search. A summary must be served while the metadata store is unavailable.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Lifetime of the finding that every bundle has an owner, unless an owner changes.
 const COMPLETE_TTL: Duration = Duration::from_secs(10 * 60);
-/// Time beyond [`COMPLETE_TTL`] for which such a finding stands in for a search that takes too long.
-const STAND_IN_TIME: Duration = Duration::from_secs(5 * 60);
-/// Minimum interval between the searches that no caller has asked for.
-const PREPARATION_INTERVAL: Duration = Duration::from_secs(60);
 /// Minimum lifetime of a finding, as a multiple of the time that its search took.
 const SLOW_TTL_FACTOR: u32 = 10;
 /// Maximum number of namespaces that are searched concurrently.
 const CONCURRENCY: usize = 16;
 /// Maximum number of uninspected namespaces whose topics are listed for one caller. The bundles of the others all count.
 const LISTED_NAMESPACES_MAX: usize = 16;
+/// Number of a namespace's first records that are searched for topics of unowned bundles, before all topics are listed.
+const SAMPLED_RECORDS: usize = 128;
 
 type Bundle = (NamespaceName, BundleRange);
 
@@ -40,22 +37,6 @@ pub(super) struct Coverage {
     inspected: parking_lot::Mutex<BTreeSet<Bundle>>,
     /// The last finding. The lock is held during a search.
     unowned: Arc<tokio::sync::Mutex<Option<Finding>>>,
-    /// The last search, if it has found an owner for every bundle. It can be read during the next one.
-    complete: Arc<parking_lot::Mutex<Option<CompleteSearch>>>,
-    next_preparation: parking_lot::Mutex<Duration>,
-}
-
-struct CompleteSearch {
-    began: Duration,
-    /// The id and the start time of each broker that was registered then.
-    brokers: BTreeSet<(String, u64)>,
-}
-
-impl CompleteSearch {
-    /// Moves and splits leave every bundle with an owner, but a broker's departure may not.
-    fn holds(&self, now: Duration, age_max: Duration, brokers: &BTreeSet<(String, u64)>) -> bool {
-        now < self.began + age_max && self.brokers.is_subset(brokers)
-    }
 }
 
 struct Finding {
@@ -94,36 +75,10 @@ impl Coverage {
 }
 
 impl Unloaded {
-    /// Returns whether the last search has found an owner for every bundle, is recent, and no broker has left since.
-    pub(crate) fn was_covered(&self, node: &Node) -> bool {
-        self.was_covered_within(node, COMPLETE_TTL + STAND_IN_TIME)
-    }
-
-    fn was_covered_within(&self, node: &Node, age_max: Duration) -> bool {
-        let Some(cluster) = &node.cluster else { return true };
-        let brokers = registered(cluster);
-        let complete = self.coverage.complete.lock();
-        complete.as_ref().is_some_and(|search| search.holds(node.clock.now(), age_max, &brokers))
-    }
-
-    /// Starts a search in the background if [`Self::was_covered`] is false, or soon will be.
-    pub(crate) fn prepare_coverage(self: &Arc<Self>, node: &Arc<Node>) {
-        let now = node.clock.now();
-        let mut next = self.coverage.next_preparation.lock();
-        if now < *next || self.was_covered_within(node, COMPLETE_TTL) {
-            return;
-        }
-        *next = now + PREPARATION_INTERVAL;
-        let unloaded = Arc::clone(self);
-        let node = Arc::clone(node);
-        tokio::spawn(async move { drop(unloaded.unowned_bundles(&node).await) });
-    }
-
     /// Returns the namespace of each bundle in the cluster that has stored topics and no owner, or `None` if that is unknown.
     pub async fn unowned_bundles(&self, node: &Arc<Node>) -> Option<Vec<NamespaceName>> {
         let Some(cluster) = node.cluster.clone() else { return Some(Vec::new()) };
         let lock = Arc::clone(&self.coverage.unowned);
-        let complete = Arc::clone(&self.coverage.complete);
         let searcher = Arc::clone(node);
         let search = async move {
             let mut last = lock.lock_owned().await;
@@ -136,11 +91,7 @@ impl Unloaded {
             }
             // The task outlives a caller that gives up.
             let task = tokio::spawn(async move {
-                let brokers = registered(&cluster);
-                let found = find_unowned(&searcher, &cluster).await.ok();
-                let is_complete = found.as_ref().is_some_and(Vec::is_empty);
-                *complete.lock() = is_complete.then_some(CompleteSearch { began, brokers });
-                let namespaces = found?;
+                let namespaces = find_unowned(&searcher, &cluster).await.ok()?;
                 let at = searcher.clock.now();
                 let lifetime_min = Finding::lifetime_after(at.saturating_sub(began), namespaces.is_empty());
                 *last = Some(Finding { namespaces: namespaces.clone(), ownership_changes, at, lifetime_min });
@@ -233,26 +184,29 @@ pub(super) async fn unserved(
     if unowned.is_empty() {
         return Ok(Vec::new());
     }
-    let mut found = Vec::new();
-    // In a large namespace, the first pages have a topic of every bundle.
-    for scheme in layout::STORED_SCHEMES {
-        let mut pages = Pages::new(Arc::clone(&node.metadata), namespace.clone(), scheme);
-        while !unowned.is_empty() {
-            let Some(page) = pages.next().await? else { break };
-            for (topic, _) in page {
-                if !is_heartbeat(&topic) && unowned.remove(&bundles.of_hash(topic.bundle_hash())) {
-                    found.push(topic);
-                }
-            }
-        }
-    }
+    let mut found = sampled_topics(node, namespace).await?;
+    found.retain(|topic| unowned.remove(&bundles.of_hash(topic.bundle_hash())));
     if !unowned.is_empty() {
         let mut topics = node.store.scalable_topics(namespace).await?;
+        topics.extend(stored_topics(node, namespace).await?);
         topics.retain(|topic| unowned.remove(&bundles.of_hash(topic.bundle_hash())));
         found.extend(topics);
     }
     found.sort_by_key(TopicName::bundle_hash);
     Ok(found)
+}
+
+/// Returns the first few topics of a namespace, which usually include one from each of its bundles.
+async fn sampled_topics(node: &Node, namespace: &NamespaceName) -> Result<Vec<TopicName>, StoreError> {
+    let prefix = format!("{}/", layout::managed_ledgers(namespace));
+    let mut topics = Vec::new();
+    for (key, _) in node.metadata.scan(&prefix, None, SAMPLED_RECORDS).await? {
+        // A cursor's key has a further part.
+        let name = key[prefix.len()..].split('/').next().and_then(decode);
+        let topic = name.and_then(|name| TopicName::new(Domain::Persistent, namespace.clone(), &name).ok());
+        topics.extend(topic.filter(|topic| !is_heartbeat(topic)));
+    }
+    Ok(topics)
 }
 
 /// Lists the topics that have a managed ledger, except for the heartbeat topics, which belong to no bundle.
@@ -269,20 +223,6 @@ async fn stored_topics(node: &Node, namespace: &NamespaceName) -> Result<Vec<Top
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_complete_search_holds_until_a_broker_leaves_or_restarts() {
-        let brokers = |starts: &[u64]| {
-            BTreeSet::from_iter(starts.iter().enumerate().map(|(id, start)| (id.to_string(), *start)))
-        };
-        let search = CompleteSearch { began: Duration::ZERO, brokers: brokers(&[1, 1]) };
-        let holds = |now, starts: &[u64]| search.holds(now, COMPLETE_TTL, &brokers(starts));
-        assert!(holds(TIMEOUT, &[1, 1]));
-        assert!(holds(TIMEOUT, &[1, 1, 2]));
-        assert!(!holds(TIMEOUT, &[1]));
-        assert!(!holds(TIMEOUT, &[1, 2]));
-        assert!(!holds(COMPLETE_TTL, &[1, 1]));
-    }
 
     #[test]
     fn a_search_that_finds_unowned_bundles_is_not_repeated_at_once() {
