@@ -32,9 +32,8 @@ pub const LARGE_TOPICS_MIN: usize = 50_000;
 const INCOMPLETE_TTL_DIVISOR: u32 = 10;
 /// Time for which an expired large census is still returned while the next one is taken.
 const GRACE_PERIOD: Duration = Duration::from_secs(30);
-/// See [`Inventory::timeout`]. A view waits for two such timeouts in a row, and must take less than a second.
+/// See [`Inventory::timeout`]. A view may wait for two such timeouts in a row, and must take less than a second.
 const LARGE_CLUSTER_TIMEOUT: Duration = Duration::from_millis(250);
-const UNOWNED_TIMEOUT: Duration = Duration::from_secs(2);
 /// Total timeout for refreshing the gauges of active topics. Topics that do not respond in time keep gauges
 /// that are a few seconds old.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(50);
@@ -164,8 +163,7 @@ impl Inventory {
 
     /// Returns the namespace of each bundle in the cluster that has stored topics and no owner, or `None` if that is unknown.
     pub async fn unowned_bundles(&self) -> Option<Vec<NamespaceName>> {
-        let search = self.unloaded.unowned_bundles(&self.node);
-        within(&self.node.clock, self.timeout(UNOWNED_TIMEOUT), search).await?
+        self.unloaded.unowned_bundles(&self.node).await
     }
 
     /// Returns at most `most` loaded topics: the throttled ones, followed by those with the highest rates. It does not wake

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join_all, try_join};
 use magnetar_broker_cluster::jobs::within;
 use magnetar_broker_cluster::node::Node;
 use magnetar_broker_cluster::ownership::Cluster;
@@ -139,8 +139,8 @@ impl Unloaded {
 }
 
 async fn find_unowned(node: &Node, cluster: &Cluster) -> Result<Vec<NamespaceName>, StoreError> {
-    let owned: HashSet<String> = cluster.owners().await?.into_keys().collect();
-    let namespaces = node.store.all_namespaces().await?;
+    let (owners, namespaces) = try_join(cluster.owners(), node.store.all_namespaces()).await?;
+    let owned: HashSet<String> = owners.into_keys().collect();
     let mut found = Vec::new();
     for chunk in namespaces.chunks(CONCURRENCY) {
         let mut searches = Vec::new();

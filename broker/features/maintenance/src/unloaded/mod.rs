@@ -5,14 +5,15 @@
 //! this broker acquires its bundle, when it is unloaded, and when its policies or readers change. An inspection costs a
 //! fraction of a metadata request, and yields the topic's statistics and the time at which maintenance is
 //! due. At that time the topic is visited: it is loaded, performs the maintenance, and is unloaded again
-//! unless a client has connected. All of this work alternates with pauses, so it uses only a fraction of one
-//! CPU however many topics there are. A round without such work makes no request and touches no topic.
+//! unless a client has connected. A topic that was just unloaded is inspected at once. All other work alternates with pauses,
+//! so it uses only a fraction of one CPU however many topics there are. A round without such work makes no request and touches no topic.
 
 mod claims;
 mod coverage;
 mod figures;
 mod namespaces;
 mod own_records;
+mod pace;
 mod records;
 #[cfg(test)]
 mod request_tests;
@@ -27,6 +28,7 @@ use std::time::Duration;
 
 pub use claims::assign_bundles;
 use figures::Due;
+use futures::future::{join_all, join3};
 use magnetar_broker_cluster::node::Node;
 use magnetar_broker_topic::replication::Replicators;
 
@@ -42,6 +44,8 @@ use magnetar_common::layout;
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 use namespaces::Namespaces;
 use own_records::OwnPolicies;
+use pace::Pace;
+pub(crate) use pace::pause_after_work;
 pub use records::{Pages, TopicRecords};
 use serde_json::Map;
 use stored_topic::{RecordError, StoredTopic};
@@ -50,13 +54,12 @@ use stored_topic::{RecordError, StoredTopic};
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 /// Time after which a round starts no further scan, or no further visit, so that each kind of work gets its turn.
 const TURN_TIME: Duration = Duration::from_secs(2);
+/// Number of namespaces that are scanned concurrently. In a busy cluster, a scan spends most of its time waiting.
+const CONCURRENT_SCANS: usize = 8;
 
 /// Interval between scans for topics whose task has failed. Usually their clients have reloaded them long
 /// before.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
-/// The length of a pause as a multiple of the preceding work, so that maintenance uses a fifth of one
-/// thread's time.
-const PAUSE_FACTOR: u32 = 4;
 
 /// Minimum interval between maintenance visits to a topic. A tenth of the topic's message TTL is used instead
 /// if that is longer.
@@ -120,13 +123,12 @@ impl Job for Maintenance {
             upkeep.unloaded.retain(&namespace, |_| false);
         }
         Box::pin(scans::inspect_departed(upkeep)).await;
-        for (namespace, topics) in self.namespaces.take_changed_topics() {
-            // The scan of the whole namespace has a backoff, and is listed if it fails too.
-            if Box::pin(scans::inspect_changed(upkeep, &namespace, &topics)).await.is_err() {
-                self.namespaces.enqueue(namespace, node.clock.now());
-            }
-        }
-        let has_more_scans = Box::pin(self.scan_namespaces(upkeep)).await;
+        let pace = Pace::default();
+        let scanning = async {
+            self.scan_changed_topics(upkeep, &pace).await;
+            self.scan_namespaces(upkeep, &pace).await
+        };
+        let has_more_scans = Box::pin(pace.limit(&*node.clock, scanning)).await;
         let has_more_visits = visit::visit_due(upkeep).await;
         self.is_busy = has_more_scans || has_more_visits;
         Ok(listed?)
@@ -143,32 +145,56 @@ impl Maintenance {
         }
     }
 
-    /// Scans the queued namespaces for one turn. Returns whether the turn has run out of time.
-    async fn scan_namespaces(&mut self, upkeep: &Upkeep) -> bool {
-        let node = &upkeep.node;
-        let end = node.clock.now() + TURN_TIME;
-        while let Some(namespace) = self.namespaces.next() {
-            let began = node.clock.now();
-            let subject = format!("namespace {namespace}");
-            match scans::inspect_namespace(upkeep, &namespace).await {
-                Ok(()) => {
-                    node.failing_jobs.succeeded(INSPECTION, &subject);
-                    upkeep.unloaded.coverage.note_inspected(self.namespaces.held_of(&namespace));
-                }
-                Err(error) => {
-                    let now = node.clock.now();
-                    let delay =
-                        node.failing_jobs.failed(INSPECTION, &subject, now.saturating_sub(began), error);
-                    self.namespaces.enqueue(namespace, now + delay);
-                    // The other namespaces wait for the next round, because the metadata store may be unavailable.
-                    return false;
-                }
-            }
-            if node.clock.now() >= end {
-                return true;
+    async fn scan_changed_topics(&mut self, upkeep: &Upkeep, pace: &Pace) {
+        for (namespace, topics) in self.namespaces.take_changed_topics() {
+            // The scan of the whole namespace has a backoff, and is listed if it fails too.
+            if scans::inspect_changed(upkeep, &namespace, &topics, pace).await.is_err() {
+                self.namespaces.enqueue(namespace, upkeep.node.clock.now());
             }
         }
-        false
+    }
+
+    /// Scans the queued namespaces for one turn. Returns whether the turn has run out of time.
+    async fn scan_namespaces(&mut self, upkeep: &Upkeep, pace: &Pace) -> bool {
+        let node = &upkeep.node;
+        let end = node.clock.now() + TURN_TIME;
+        while node.clock.now() < end {
+            let due = Vec::from_iter(std::iter::from_fn(|| self.namespaces.next()).take(CONCURRENT_SCANS));
+            if due.is_empty() {
+                return false;
+            }
+            let began = node.clock.now();
+            let mut scans = Vec::new();
+            for namespace in &due {
+                scans.push(scans::inspect_namespace(upkeep, namespace, pace));
+            }
+            let outcomes = join_all(scans).await;
+            let has_failed = outcomes.iter().any(Result::is_err);
+            for (namespace, outcome) in due.into_iter().zip(outcomes) {
+                self.note_scan(namespace, outcome, began);
+            }
+            // The other namespaces wait for the next round, because the metadata store may be unavailable.
+            if has_failed {
+                return false;
+            }
+        }
+        true
+    }
+
+    fn note_scan(&mut self, namespace: NamespaceName, outcome: Result<(), StoreError>, began: Duration) {
+        let Upkeep { node, unloaded, .. } = &*self.upkeep;
+        let subject = format!("namespace {namespace}");
+        match outcome {
+            Ok(()) => {
+                node.failing_jobs.succeeded(INSPECTION, &subject);
+                unloaded.coverage.note_inspected(self.namespaces.held_of(&namespace));
+            }
+            Err(error) => {
+                let now = node.clock.now();
+                let delay = node.failing_jobs.failed(INSPECTION, &subject, now.saturating_sub(began), error);
+                self.namespaces.enqueue(namespace, now + delay);
+            }
+        }
     }
 }
 
@@ -246,8 +272,11 @@ async fn inspect_topic(upkeep: &Upkeep, topic: &TopicName, visited: Option<Visit
     {
         return upkeep.unloaded.forget(topic);
     }
-    let records = TopicRecords::read(&upkeep.node.metadata, topic).await.map_err(StoreError::from);
-    match (records, upkeep.node.policies.of(topic).await, upkeep.node.store.topic_record(topic).await) {
+    let node = &upkeep.node;
+    let records = TopicRecords::read(&node.metadata, topic);
+    let (records, policies, readers) =
+        join3(records, node.policies.of(topic), node.store.topic_record(topic)).await;
+    match (records.map_err(StoreError::from), policies, readers) {
         (Ok(records), Ok(policies), Ok(record)) => {
             note(upkeep, topic, &records, (&policies, &record), visited).await
         }
@@ -380,11 +409,4 @@ fn next_visit(
 
 fn later(now_ms: u64, by: Duration) -> u64 {
     now_ms.saturating_add(u64::try_from(by.as_millis()).unwrap_or(u64::MAX))
-}
-
-/// Sleeps in proportion to the work done since `began`, to limit the load on the CPU, the metadata store and
-/// the bookies.
-pub(crate) async fn pause_after_work(node: &Node, began: Duration) {
-    let elapsed = node.clock.now().saturating_sub(began);
-    node.clock.sleep(elapsed * PAUSE_FACTOR).await;
 }

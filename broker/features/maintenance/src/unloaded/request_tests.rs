@@ -24,7 +24,7 @@ use magnetar_common::metadata::{Expect, MetadataStore, SharedMetadata, Value};
 use magnetar_common::topic_name::{NamespaceName, TopicName};
 
 use super::figures::Due;
-use super::{Figures, Maintenance, ROUND_INTERVAL, Unloaded, Upkeep, scans, stored_bytes};
+use super::{Figures, Maintenance, Pace, ROUND_INTERVAL, Unloaded, Upkeep, scans, stored_bytes};
 use crate::deletion::{Deletions, Dependents};
 use crate::idle::UnloadIdleTopics;
 
@@ -183,7 +183,7 @@ async fn a_change_of_one_topic_inspects_only_that_topic_and_its_partitions() {
     broker.node.topics.unload(&partition).await.unwrap();
     broker.take_reads();
     let changed = BTreeSet::from([whole]);
-    scans::inspect_changed(broker.upkeep(), partition.namespace(), &changed).await.unwrap();
+    scans::inspect_changed(broker.upkeep(), partition.namespace(), &changed, &Pace::default()).await.unwrap();
     assert!(broker.take_reads() < 10);
     assert_eq!(broker.upkeep().unloaded.count(), 1);
     assert!(broker.upkeep().unloaded.unused_ms(&partition).is_some());
@@ -196,7 +196,7 @@ async fn the_damaged_policies_of_one_topic_do_not_hide_the_other_topics() {
     let key = topic_policies_key(&damaged);
     broker.node.metadata.put(&key, Bytes::from_static(b"{"), Expect::Missing).await.unwrap();
     broker.node.policies.changes().note();
-    scans::inspect_namespace(broker.upkeep(), damaged.namespace()).await.unwrap();
+    scans::inspect_namespace(broker.upkeep(), damaged.namespace(), &Pace::default()).await.unwrap();
     assert_eq!(broker.upkeep().unloaded.count(), TOPICS_PER_NAMESPACE);
     let failing = Vec::from_iter(broker.node.failing_jobs.all().into_iter().map(|job| job.subject));
     assert_eq!(failing, [damaged.as_str()]);

@@ -11,20 +11,25 @@ use magnetar_common::topic_name::{Domain, NamespaceName, TopicName};
 use serde_json::{Map, Value};
 
 use super::own_records::{OwnPolicies, ReaderRecords};
+use super::pace::Pace;
 use super::records::Pages;
-use super::{Upkeep, inspect_topic, is_owned_and_unloaded, note, pause_after_work};
+use super::{Upkeep, inspect_topic, is_owned_and_unloaded, note};
 
 /// Minimum number of topics for which a scan of their namespace is considered.
 const SCANNED_TOPICS_MIN: usize = 16;
 /// A scan reads this many topics for about the cost of reading one topic by itself.
-const SCANNED_TOPICS_PER_READ: usize = 32;
+const SCANNED_TOPICS_PER_READ: usize = 8;
 /// Maximum number of topics that are read one by one at the same time. The metadata store combines their requests.
-const CONCURRENCY: usize = 64;
+const CONCURRENCY: usize = 128;
 
 /// Inspects every topic of a namespace that this broker owns and has not loaded.
-pub(super) async fn inspect_namespace(upkeep: &Upkeep, namespace: &NamespaceName) -> Result<(), StoreError> {
+pub(super) async fn inspect_namespace(
+    upkeep: &Upkeep,
+    namespace: &NamespaceName,
+    pace: &Pace,
+) -> Result<(), StoreError> {
     upkeep.unloaded.retain(namespace, |topic| upkeep.node.ownership.is_held(topic));
-    scan(upkeep, namespace, "", |_| true).await
+    scan(upkeep, namespace, "", pace, |_| true).await
 }
 
 /// Inspects the topics of a namespace whose own policies or readers have changed, with their partitions and segments.
@@ -32,18 +37,21 @@ pub(super) async fn inspect_changed(
     upkeep: &Upkeep,
     namespace: &NamespaceName,
     changed: &BTreeSet<TopicName>,
+    pace: &Pace,
 ) -> Result<(), StoreError> {
     if is_scan_cheaper(upkeep, namespace, changed.len()) {
-        return scan(upkeep, namespace, "", |topic| changed.contains(&topic.whole())).await;
+        return scan(upkeep, namespace, "", pace, |topic| changed.contains(&topic.whole())).await;
     }
     for whole in changed {
-        scan(upkeep, namespace, whole.local(), |topic| topic.whole() == *whole).await?;
+        scan(upkeep, namespace, whole.local(), pace, |topic| topic.whole() == *whole).await?;
     }
     Ok(())
 }
 
 /// Inspects the topics that were unloaded or deleted since the last call. Their old entries are dropped, because they may have
 /// been in use until then.
+///
+/// This work has no pauses. It costs a small part of what loading the topics did, and would otherwise fall behind the clients.
 pub(super) async fn inspect_departed(upkeep: &Upkeep) {
     let mut namespaces = BTreeMap::<NamespaceName, BTreeSet<TopicName>>::new();
     for topic in upkeep.node.topics.take_departed() {
@@ -61,22 +69,19 @@ pub(super) async fn inspect_departed(upkeep: &Upkeep) {
         single.extend(topics);
     }
     for chunk in single.chunks(CONCURRENCY) {
-        let began = upkeep.node.clock.now();
         let mut inspections = Vec::new();
         for topic in chunk {
             upkeep.unloaded.forget(topic);
             inspections.push(inspect_topic(upkeep, topic, None));
         }
         join_all(inspections).await;
-        if chunk.len() == CONCURRENCY {
-            pause_after_work(&upkeep.node, began).await;
-        }
     }
 }
 
 /// Inspects the `departed` topics with a scan of their namespace. If that fails, the set keeps those that were not reached.
 async fn scan_departed(upkeep: &Upkeep, namespace: &NamespaceName, departed: &mut BTreeSet<TopicName>) {
-    let scanning = scan(upkeep, namespace, "", |topic| {
+    let unlimited = Pace::default();
+    let scanning = scan(upkeep, namespace, "", &unlimited, |topic| {
         let has_departed = departed.remove(topic);
         if has_departed {
             upkeep.unloaded.forget(topic);
@@ -106,10 +111,11 @@ async fn scan(
     upkeep: &Upkeep,
     namespace: &NamespaceName,
     start: &str,
+    pace: &Pace,
     mut is_wanted: impl FnMut(&TopicName) -> bool + Send,
 ) -> Result<(), StoreError> {
     let node = &upkeep.node;
-    let mut began = node.clock.now();
+    let mut step = pace.step().await;
     let Some(shared) = node.store.policies_in_force(namespace).await? else {
         // The namespace has been deleted. Only a heartbeat topic can exist without its namespace's record.
         upkeep.unloaded.retain(namespace, is_heartbeat);
@@ -137,8 +143,8 @@ async fn scan(
                 };
                 note(upkeep, &topic, &records, (&policies.of(&topic), &readers.of(&topic)), None).await;
             }
-            pause_after_work(node, began).await;
-            began = node.clock.now();
+            drop(step);
+            step = pace.step().await;
         }
     }
     Ok(())
