@@ -29,7 +29,7 @@ pub enum MlError {
 /// The reason why an append was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendErrorKind {
-    /// No ledger is open for appends yet. Wait for [`super::ManagedLedger::make_writable`].
+    /// No ledger is open for appends yet. Call [`super::ManagedLedger::start_writing`], and wait for its result.
     #[error("no ledger is open for appends yet")]
     NotWritable,
     /// Too many entries are waiting for a rollover to finish, or for the ledger's writer to accept them.

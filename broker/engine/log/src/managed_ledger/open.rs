@@ -105,7 +105,7 @@ impl ManagedLedger {
     ///
     /// Afterwards every entry that was ever confirmed is readable. A previous owner cannot get more entries
     /// confirmed, because its ledgers are fenced and it cannot change the list. No ledger is opened for
-    /// appends; see [`Self::make_writable`].
+    /// appends; see [`Self::start_writing`].
     #[magnetar_common::boxed]
     pub async fn open(env: MlEnv, name: &str, config: MlConfig) -> Result<Self, MlError> {
         let found = Self::look(&env, name, false).await?;
@@ -117,7 +117,7 @@ impl ManagedLedger {
     ///
     /// With `for_writing`, `open_found` also creates a ledger for appends, unless the managed ledger is
     /// terminated, there are too few bookies or the last ledger may be resumed. In that case
-    /// [`Self::make_writable`] opens the ledger later.
+    /// [`Self::start_writing`] opens the ledger later.
     #[magnetar_common::boxed]
     pub async fn look(env: &MlEnv, name: &str, for_writing: bool) -> Result<Found, MlError> {
         let record = env.metadata.get(&layout::managed_ledger(name)).await?;

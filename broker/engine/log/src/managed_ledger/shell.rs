@@ -13,7 +13,6 @@ use magnetar_ledger::{ClosedLedger, Draft, LedgerError, Writer};
 use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 
 use super::append_queue::AppendQueue;
-use super::changes::LogChanges;
 use super::config::{MlConfig, MlEnv};
 use super::error::{AppendErrorKind, AppendRefused, MlError};
 use super::idle::Idle;
@@ -220,22 +219,6 @@ impl ManagedLedger {
             self.create_error = None;
             self.create_ledger();
         }
-    }
-
-    /// Waits until appends are accepted. Cancel-safe: [`Self::next`] continues any work that this call
-    /// started.
-    ///
-    /// # Errors
-    ///
-    /// Fails if no ledger can be created now, in which case the caller may retry, or if the managed ledger
-    /// has failed.
-    pub(crate) async fn make_writable(&mut self) -> Result<(), MlError> {
-        self.create_error = None;
-        while !self.try_open_ledger()? {
-            let step = self.step().await;
-            self.on_step(step);
-        }
-        Ok(())
     }
 
     /// Waits for the next event. Cancel-safe. After [`MlEvent::Failed`], nothing more is confirmed or

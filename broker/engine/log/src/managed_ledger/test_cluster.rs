@@ -10,8 +10,9 @@ use magnetar_proto_base::ids::{EntryId, LedgerId, Position};
 use magnetar_proto_bookkeeper::paths::parse_ledger_path;
 use magnetar_test_bookies::Bookies;
 
+use super::changes::LogChanges;
 use super::test_store::FailingStore;
-use super::{ManagedLedger, MlConfig, MlEnv, MlEvent};
+use super::{ManagedLedger, MlConfig, MlEnv, MlError, MlEvent};
 use crate::failing_jobs::FailingJobs;
 
 pub struct Cluster {
@@ -82,6 +83,18 @@ pub async fn confirmed(ml: &mut ManagedLedger, position: Position) {
         if let MlEvent::Failed(error) = ml.next().await {
             panic!("{error}");
         }
+    }
+}
+
+impl ManagedLedger {
+    /// Waits until appends are accepted. Fails if no ledger can be created now, or if the managed ledger has failed.
+    pub(crate) async fn make_writable(&mut self) -> Result<(), MlError> {
+        self.create_error = None;
+        while !self.try_open_ledger()? {
+            let step = self.step().await;
+            self.on_step(step);
+        }
+        Ok(())
     }
 }
 
