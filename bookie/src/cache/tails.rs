@@ -16,8 +16,9 @@ use crate::body::{Body, Tail, TailId};
 /// Minimum size of a tail. A tail costs its readers another disk read, which is at least one block.
 const TAIL_BYTES_MIN: usize = 4 << 10;
 
-/// Number of bytes at the end of an entry that select its candidate.
-const FINGERPRINT_BYTES: usize = 64;
+/// Number of bytes at the end of an entry that select its candidate. With fewer, messages that have a constant trailer would
+/// displace each other.
+const FINGERPRINT_BYTES: usize = TAIL_BYTES_MIN;
 
 /// Number of equal bytes that stay in the head. The headers of two entries may agree by chance where a third differs.
 const MARGIN_BYTES: usize = 64;
@@ -128,6 +129,18 @@ mod tests {
         let second = tail_of(2, 0).unwrap();
         assert!(Arc::ptr_eq(&second, &tail_of(3, 0).unwrap()));
         assert_eq!(tail_of(3, 1), None, "a ledger that repeats itself is no fanout");
+    }
+
+    #[test]
+    fn messages_with_the_same_trailer_are_shared_while_several_are_in_flight() {
+        let mut finder = TailFinder::default();
+        let messages =
+            [1u8, 2].map(|filling| Bytes::from([vec![filling; 3 * TAIL_BYTES_MIN], vec![0; 500]].concat()));
+        for ledger in 0..3 {
+            for message in &messages {
+                assert_eq!(finder.split(LedgerId(ledger), message.clone()).tail.is_some(), ledger > 0);
+            }
+        }
     }
 
     #[test]
