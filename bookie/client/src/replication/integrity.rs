@@ -29,9 +29,9 @@ use std::time::Duration;
 const RECHECK_DELAY: Duration = Duration::from_secs(15);
 /// Delay between the checks of two ledgers, which limits the rate to 50 ledgers per second.
 const LEDGER_DELAY: Duration = Duration::from_millis(20);
-/// Maximum random delay before the first integrity check, so that bookies that start together do not check
+/// Maximum random delay of the integrity check after a start or a return, so that bookies that come together do not check
 /// together.
-const FIRST_CHECK_DELAY_MAX: Duration = Duration::from_secs(300);
+const ARRIVAL_DELAY_MAX: Duration = Duration::from_secs(300);
 /// Initial backoff after an integrity check that failed or skipped some ledgers. It doubles with each retry.
 const BACKOFF_MIN: Duration = Duration::from_secs(60);
 
@@ -56,15 +56,13 @@ pub(crate) struct IntegrityCheck {
 }
 
 impl IntegrityCheck {
-    /// Runs integrity checks until cancelled. The first check runs soon after startup, because a bookie
-    /// misses entries even during an outage that is too short for it to count as lost.
+    /// Runs integrity checks until cancelled. A check runs soon after startup, and whenever the bookie is writable again,
+    /// because it misses entries while it is read-only, or in an outage that is too short for it to count as lost.
     pub(crate) async fn run(&self) {
-        let env = self.client.env();
-        let first = u64::try_from(self.interval.min(FIRST_CHECK_DELAY_MAX).as_millis()).unwrap_or(u64::MAX);
-        let mut wait = Duration::from_millis(env.random.below(first));
+        self.wait_after_arrival().await;
         let mut backoff = Backoff::new(BACKOFF_MIN, self.interval);
         loop {
-            env.clock.sleep(wait).await;
+            let registration = self.writable_registration();
             let is_complete = match self.check().await {
                 Ok(untold) => untold == 0,
                 Err(error) => {
@@ -72,13 +70,40 @@ impl IntegrityCheck {
                     false
                 }
             };
-            if is_complete {
+            let wait = if is_complete {
                 backoff.reset();
-                wait = self.interval;
+                self.interval
             } else {
-                wait = backoff.after_failure();
+                backoff.after_failure()
+            };
+            tokio::select! {
+                biased;
+                () = self.client.env().clock.sleep(wait) => {}
+                () = self.wait_for_return(registration) => {}
             }
         }
+    }
+
+    async fn wait_after_arrival(&self) {
+        let env = self.client.env();
+        let delay_ms_max =
+            u64::try_from(self.interval.min(ARRIVAL_DELAY_MAX).as_millis()).unwrap_or(u64::MAX);
+        env.clock.sleep(Duration::from_millis(env.random.below(delay_ms_max))).await;
+    }
+
+    /// Resolves shortly after this bookie has become writable with another registration than `known`.
+    async fn wait_for_return(&self, known: Option<u64>) {
+        let mut directory = self.client.directory().clone();
+        while self.writable_registration().is_none_or(|registration| Some(registration) == known) {
+            directory.changed().await;
+        }
+        self.wait_after_arrival().await;
+    }
+
+    /// Returns the number of this bookie's registration, or `None` if the bookie is not writable.
+    fn writable_registration(&self) -> Option<u64> {
+        let bookies = self.client.directory().now();
+        bookies.registration(&self.me).filter(|_| bookies.writable().any(|(bookie, _)| *bookie == self.me))
     }
 
     /// Checks every ledger that uses this bookie, and marks the incomplete ones. Returns the number of

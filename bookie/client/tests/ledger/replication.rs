@@ -352,6 +352,39 @@ async fn a_restarted_bookie_gets_the_entries_that_it_missed_in_a_ledger_that_is_
     recovery.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_bookie_that_is_writable_again_gets_the_missed_entries_long_before_its_daily_check() {
+    let mut cluster = Cluster::start(3).await;
+    let mut writer = cluster.client.create(options()).await.expect("a ledger");
+    append(&mut writer, 0..10).await;
+    until("the bookie has the last entry", async || cluster.holds(0, writer.id(), 9).await).await;
+
+    let clock = ManualClock::new();
+    let env = Environment { clock: clock.clone(), ..Environment::system() };
+    let client = Client::new(cluster.metadata.clone(), env, ClientConfig::default()).await.expect("a client");
+    let day = Duration::from_secs(24 * 3600);
+    let settings = Settings { integrity_interval: day, lost_bookie_delay: day, ..Settings::default() };
+    let recovery = AutoRecovery::start(client, Bookies::id(0), settings).await.expect("started");
+    // The first check begins within five minutes.
+    until("the first check is over", async || {
+        clock.advance(Duration::from_millis(500));
+        clock.now() > Duration::from_secs(400)
+    })
+    .await;
+
+    cluster.stop(0).await;
+    append(&mut writer, 10..20).await;
+    append(&mut writer, 20..21).await;
+    cluster.start_bookie(0).await;
+    until("copied", async || {
+        clock.advance(Duration::from_millis(500));
+        assert!(clock.now() < Duration::from_secs(3600), "the bookie still lacks entries");
+        cluster.holds(0, writer.id(), 10).await && cluster.holds(0, writer.id(), 19).await
+    })
+    .await;
+    recovery.stop().await;
+}
+
 /// Regression test: an integrity check that could not list the bookie's entries counted as complete, and was
 /// not repeated for a day.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
