@@ -524,10 +524,11 @@ impl StateMachine for Table {
         Arc::clone(&self.last_purge)
     }
 
-    /// A replay can bring an unused group back from its tombstones, so such a group does not count.
+    /// A replay can bring a deleted group back from its tombstones, without an epoch, so such a group does not count. A group that
+    /// has only lost its members stays until the sweep, because its epochs would begin again at another coordinator.
     fn holds(&mut self, name: &str) -> bool {
         let Some(name) = GroupName::parse(name) else { return false };
-        if self.groups.get(&name).is_some_and(is_unused) {
+        if self.groups.get(&name).is_some_and(|group| is_unused(group) && group.epoch() == 0) {
             self.remove(&name);
         }
         self.groups.contains_key(&name)

@@ -7,6 +7,7 @@ mod stored;
 use std::time::Duration;
 
 use bytes::Bytes;
+use magnetar_broker_core::coordinator::StateMachine;
 use magnetar_proto_kafka::Code;
 use tokio::sync::oneshot::{self, Receiver};
 
@@ -241,6 +242,19 @@ fn offsets_survive_a_failover_and_expire_a_week_after_the_last_member_leaves() {
     world.pass(SWEEP_INTERVAL);
     world.fail_over();
     assert!(world.table.groups.is_empty());
+}
+
+#[test]
+fn a_group_whose_members_have_timed_out_stays_at_its_coordinator_until_the_sweep() {
+    let mut world = World::stable(None);
+    world.pass(2 * SESSION);
+    world.fail_over();
+    assert!(world.table.groups[&world.name].is_empty());
+    assert!(world.table.holds("public/default/g"));
+    world.pass(SWEEP_INTERVAL);
+    assert!(!world.table.holds("public/default/g"));
+    world.fail_over();
+    assert!(!world.table.holds("public/default/g"));
 }
 
 #[test]
