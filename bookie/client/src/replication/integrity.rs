@@ -29,9 +29,11 @@ use std::time::Duration;
 const RECHECK_DELAY: Duration = Duration::from_secs(15);
 /// Delay between the checks of two ledgers, which limits the rate to 50 ledgers per second.
 const LEDGER_DELAY: Duration = Duration::from_millis(20);
-/// Maximum random delay of the integrity check after a start or a return, so that bookies that come together do not check
+/// Maximum random delay of the integrity check after a registration, so that bookies that register together do not check
 /// together.
-const ARRIVAL_DELAY_MAX: Duration = Duration::from_secs(300);
+const REGISTRATION_DELAY_MAX: Duration = Duration::from_secs(300);
+/// Maximum interval between the checks of a read-only bookie. A writer that finds no replacement goes on without it.
+const READ_ONLY_INTERVAL: Duration = Duration::from_secs(600);
 /// Initial backoff after an integrity check that failed or skipped some ledgers. It doubles with each retry.
 const BACKOFF_MIN: Duration = Duration::from_secs(60);
 
@@ -42,6 +44,13 @@ enum Finding {
     /// This is the first entry that the bookie lacks.
     Lacks(EntryId),
     Unknown,
+}
+
+/// One registration of this bookie.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Registration {
+    number: u64,
+    is_writable: bool,
 }
 
 /// The task that periodically checks whether this bookie stores all the entries that the ledger metadata
@@ -56,13 +65,13 @@ pub(crate) struct IntegrityCheck {
 }
 
 impl IntegrityCheck {
-    /// Runs integrity checks until cancelled. A check runs soon after startup, and whenever the bookie is writable again,
+    /// Runs integrity checks until cancelled. A check runs soon after startup, and whenever the bookie registers again,
     /// because it misses entries while it is read-only, or in an outage that is too short for it to count as lost.
     pub(crate) async fn run(&self) {
-        self.wait_after_arrival().await;
+        self.wait_after_registration().await;
         let mut backoff = Backoff::new(BACKOFF_MIN, self.interval);
         loop {
-            let registration = self.writable_registration();
+            let registration = self.registration();
             let is_complete = match self.check().await {
                 Ok(untold) => untold == 0,
                 Err(error) => {
@@ -76,34 +85,36 @@ impl IntegrityCheck {
             } else {
                 backoff.after_failure()
             };
+            let is_read_only = registration.is_some_and(|registration| !registration.is_writable);
+            let wait = if is_read_only { wait.min(READ_ONLY_INTERVAL) } else { wait };
             tokio::select! {
                 biased;
                 () = self.client.env().clock.sleep(wait) => {}
-                () = self.wait_for_return(registration) => {}
+                () = self.wait_for_other_registration(registration) => {}
             }
         }
     }
 
-    async fn wait_after_arrival(&self) {
+    async fn wait_after_registration(&self) {
         let env = self.client.env();
         let delay_ms_max =
-            u64::try_from(self.interval.min(ARRIVAL_DELAY_MAX).as_millis()).unwrap_or(u64::MAX);
+            u64::try_from(self.interval.min(REGISTRATION_DELAY_MAX).as_millis()).unwrap_or(u64::MAX);
         env.clock.sleep(Duration::from_millis(env.random.below(delay_ms_max))).await;
     }
 
-    /// Resolves shortly after this bookie has become writable with another registration than `known`.
-    async fn wait_for_return(&self, known: Option<u64>) {
+    /// Resolves shortly after this bookie has another registration than `known`.
+    async fn wait_for_other_registration(&self, known: Option<Registration>) {
         let mut directory = self.client.directory().clone();
-        while self.writable_registration().is_none_or(|registration| Some(registration) == known) {
+        while self.registration().is_none_or(|registration| Some(registration) == known) {
             directory.changed().await;
         }
-        self.wait_after_arrival().await;
+        self.wait_after_registration().await;
     }
 
-    /// Returns the number of this bookie's registration, or `None` if the bookie is not writable.
-    fn writable_registration(&self) -> Option<u64> {
+    fn registration(&self) -> Option<Registration> {
         let bookies = self.client.directory().now();
-        bookies.registration(&self.me).filter(|_| bookies.writable().any(|(bookie, _)| *bookie == self.me))
+        let is_writable = bookies.writable().any(|(bookie, _)| *bookie == self.me);
+        Some(Registration { number: bookies.registration(&self.me)?, is_writable })
     }
 
     /// Checks every ledger that uses this bookie, and marks the incomplete ones. Returns the number of

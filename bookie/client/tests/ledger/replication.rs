@@ -7,7 +7,7 @@ use magnetar_common::clock::{Clock, ManualClock, SystemClock};
 use magnetar_common::layout;
 use magnetar_common::metadata::intercepting::{Interceptor, StoreFuture};
 use magnetar_common::metadata::{Expect, MetadataStore, Op, SharedMetadata, Version};
-use magnetar_ledger::replication::{AutoRecovery, DamageReporter, Settings, drain, status};
+use magnetar_ledger::replication::{AutoRecovery, DamageReporter, Settings, drain, set_paused, status};
 use magnetar_ledger::{Client, ClientConfig, LedgerOptions};
 use magnetar_proto_base::ids::LedgerId;
 use magnetar_proto_bookkeeper::BookieId;
@@ -352,13 +352,8 @@ async fn a_restarted_bookie_gets_the_entries_that_it_missed_in_a_ledger_that_is_
     recovery.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bookie_that_is_writable_again_gets_the_missed_entries_long_before_its_daily_check() {
-    let mut cluster = Cluster::start(3).await;
-    let mut writer = cluster.client.create(options()).await.expect("a ledger");
-    append(&mut writer, 0..10).await;
-    until("the bookie has the last entry", async || cluster.holds(0, writer.id(), 9).await).await;
-
+/// Starts the repair of bookie 0 with a daily integrity check, and returns when the first check is over.
+async fn after_first_daily_check(cluster: &Cluster) -> (Arc<ManualClock>, AutoRecovery) {
     let clock = ManualClock::new();
     let env = Environment { clock: clock.clone(), ..Environment::system() };
     let client = Client::new(cluster.metadata.clone(), env, ClientConfig::default()).await.expect("a client");
@@ -371,7 +366,47 @@ async fn a_bookie_that_is_writable_again_gets_the_missed_entries_long_before_its
         clock.now() > Duration::from_secs(400)
     })
     .await;
+    (clock, recovery)
+}
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_entries_that_a_read_only_bookie_refuses_count_as_missing_until_it_has_them() {
+    let cluster = Cluster::start(3).await;
+    let mut writer = cluster.client.create(options()).await.expect("a ledger");
+    let ledger = writer.id();
+    append(&mut writer, 0..10).await;
+    until("the bookie has the last entry", async || cluster.holds(0, ledger, 9).await).await;
+    let (clock, recovery) = after_first_daily_check(&cluster).await;
+
+    // Otherwise the repair would remove the mark at once, because only a full bookie refuses copies too.
+    set_paused(&cluster.metadata, true).await.expect("paused");
+    cluster.bookie(0).set_read_only(true);
+    append(&mut writer, 10..20).await;
+    writer.close().await.expect("closed");
+    until("the ledger is marked", async || {
+        clock.advance(Duration::from_millis(500));
+        assert!(clock.now() < Duration::from_secs(3600), "the ledger still counts as complete");
+        is_marked(&cluster.metadata, ledger).await
+    })
+    .await;
+
+    set_paused(&cluster.metadata, false).await.expect("resumed");
+    until("the bookie has the refused entries", async || {
+        clock.advance(Duration::from_millis(500));
+        cluster.holds(0, ledger, 10).await && cluster.holds(0, ledger, 19).await
+    })
+    .await;
+    recovery.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_bookie_that_is_writable_again_gets_the_missed_entries_long_before_its_daily_check() {
+    let mut cluster = Cluster::start(3).await;
+    let mut writer = cluster.client.create(options()).await.expect("a ledger");
+    append(&mut writer, 0..10).await;
+    until("the bookie has the last entry", async || cluster.holds(0, writer.id(), 9).await).await;
+
+    let (clock, recovery) = after_first_daily_check(&cluster).await;
     cluster.stop(0).await;
     append(&mut writer, 10..20).await;
     append(&mut writer, 20..21).await;
