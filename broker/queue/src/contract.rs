@@ -162,7 +162,7 @@ pub(crate) struct Publish {
 /// The state of a publish, which says whether its message may be stored already.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Attempt {
-    /// The message has no id of its own, so an equal one is another message.
+    /// The message has neither an id nor a serial, so an equal one is another message.
     #[default]
     Anonymous,
     First,

@@ -104,10 +104,11 @@ impl Host {
     }
 
     /// Prepares a message. `user` is the name under which the client has logged in, and `reply_address` is that of its
-    /// channel. The caller checks the permission for each queue.
+    /// channel. `serial` lets a queue recognise the entry if it is resent. The caller checks the permission for each queue.
     pub(crate) async fn prepare(
         &self,
         mut message: Message,
+        serial: u64,
         user: &str,
         reply_address: Option<&str>,
         view: View,
@@ -169,7 +170,8 @@ impl Host {
             Bytes::new()
         } else {
             let own = blind_keys.as_deref().map(|keys| (BLIND_KEYS, keys));
-            message.to_plain_entry(own.as_slice(), &headers, self.amqp.service.clock.unix_ms(), delay_ms)
+            let now_ms = self.amqp.service.clock.unix_ms();
+            message.to_plain_entry(serial, own.as_slice(), &headers, now_ms, delay_ms)
         };
         if let Err(error) = check_entry_size(entry.len(), self.amqp.service.config.amqp_max_message_bytes) {
             self.note_oversized(entry.len());

@@ -22,6 +22,9 @@ use crate::contract;
 /// The version that a topic's statistics show for the producer of a queue that does not follow JMS.
 pub(crate) const CLIENT_VERSION: &str = "AMQP 0-9-1";
 
+/// The producer name in every entry.
+const PRODUCER_NAME: &str = "amqp";
+
 /// The names of the entry's properties. They are part of the stored format.
 const PREFIX: &str = "amqp.";
 const EXCHANGE: &str = "amqp.exchange";
@@ -127,9 +130,22 @@ impl Message {
         entry::build(&metadata, &self.body)
     }
 
-    /// Builds the entry of a new message, which is never compressed. `own` replaces the headers of the same names.
-    pub fn to_plain_entry(&self, own: &[(&str, &str)], headers: &Table, now_ms: u64, delay_ms: u64) -> Bytes {
-        entry::build(&self.metadata(own, headers, now_ms, delay_ms), &self.body)
+    /// Builds the entry of a new message, which is never compressed. `own` replaces the headers of the same names, and
+    /// `serial` comes from [`crate::Links::next_serial`].
+    pub fn to_plain_entry(
+        &self,
+        serial: u64,
+        own: &[(&str, &str)],
+        headers: &Table,
+        now_ms: u64,
+        delay_ms: u64,
+    ) -> Bytes {
+        // As a sequence id, the serial would affect deduplication and spread the messages over Key_Shared consumers.
+        let metadata = MessageMetadata {
+            uuid: Some(format!("{serial:x}")),
+            ..self.metadata(own, headers, now_ms, delay_ms)
+        };
+        entry::build(&metadata, &self.body)
     }
 
     fn metadata(&self, own: &[(&str, &str)], headers: &Table, now_ms: u64, delay_ms: u64) -> MessageMetadata {
@@ -147,7 +163,7 @@ impl Message {
             properties.extend(table::as_text(value).map(|text| property(name.as_str(), text.to_owned())));
         }
         MessageMetadata {
-            producer_name: "amqp".into(),
+            producer_name: PRODUCER_NAME.into(),
             publish_time: now_ms,
             deliver_at_time: (delay_ms > 0).then(|| (now_ms + delay_ms).cast_signed()),
             properties,
@@ -170,6 +186,12 @@ impl Message {
         }
         Message { properties: properties.encode(), ..self.clone() }
     }
+}
+
+/// Returns the serial of a message that a client has published. With the publish time, it identifies that publish.
+pub(crate) fn serial_of(metadata: &MessageMetadata) -> Option<u64> {
+    let serial = metadata.uuid.as_deref().filter(|_| metadata.producer_name == PRODUCER_NAME)?;
+    u64::from_str_radix(serial, 16).ok()
 }
 
 /// Adds each encoded AMQP property to an entry's properties as text, under a name such as `amqp.correlation_id`. Headers

@@ -1,7 +1,7 @@
 //! Connects one client to its queues, on whichever brokers they run, and follows them when they move.
 //!
 //! A link keeps each publish until its outcome is known, and resends the open ones in order after a move. A planned move
-//! stores each message once. After a crash or a broken tunnel, a message without an id can be stored twice.
+//! stores each message once. After a crash or a broken tunnel, a message without an id or a serial can be stored twice.
 //!
 //! A link also knows the messages that its client holds, and claims them from the queue's next owner. It repeats the
 //! acknowledgements and rejections that the earlier owner may not have seen, and adds the client's consumers again.
@@ -187,7 +187,7 @@ pub struct Links<T> {
     ready: VecDeque<LinkEvent<T>>,
     /// The queues with unsent settlements.
     unflushed: Vec<u64>,
-    /// The source of serials and of the numbers of publishes.
+    /// The source of the serials of links and messages, and of the numbers of publishes.
     counter: u64,
     swept_at: Duration,
 }
@@ -256,12 +256,18 @@ impl<T> Links<T> {
         link
     }
 
+    /// Returns an id for a message that has none of its own. The ids of other clients begin at other random numbers.
+    pub fn next_serial(&mut self) -> u64 {
+        self.counter += 1;
+        self.name + self.counter
+    }
+
     /// Publishes an entry. Exactly one [`LinkEvent::Published`] with `note` follows.
     pub fn publish(&mut self, queue: &Arc<Queue>, entry: Bytes, claim: Option<Box<Claim>>, note: T) {
         self.send_publish(queue, Publish { claim, ..Publish::of(entry) }, note);
     }
 
-    /// Publishes like [`Self::publish`] outside a transaction. The queue stores a message that has an id only once.
+    /// Publishes like [`Self::publish`] outside a transaction. The queue stores a message with an id or a serial only once.
     pub fn publish_once(&mut self, queue: &Arc<Queue>, entry: Bytes, attempt: Attempt, note: T) {
         self.send_publish(queue, Publish { attempt, ..Publish::of(entry) }, note);
     }
@@ -435,7 +441,7 @@ impl<T> Links<T> {
 
     fn on_closed(&mut self, queue: u64, closed: Closed) {
         let mut link = self.by_queue.remove(&queue).expect("the caller has found the link");
-        link.attachment = None;
+        let has_sent_publishes = link.attachment.take().is_some();
         link.unconfirmed.retain(Settled::is_final);
         let now = self.layer.service.clock.now();
         let mut outage = match link.outage.filter(|outage| now < outage.failed_at + RECOVERY_TIME) {
@@ -487,7 +493,7 @@ impl<T> Links<T> {
             link.id =
                 self.open(&link.queue, outage.backoff.after_failure(), link.resumption(self.name, self.form));
             for (publish, _) in link.publishes.values_mut() {
-                if publish.attempt == Attempt::First {
+                if has_sent_publishes && publish.attempt == Attempt::First {
                     publish.attempt = Attempt::Repeated;
                 }
             }

@@ -36,7 +36,8 @@ impl Task {
     async fn pause_if_empty(&mut self) -> Result<Option<PublishingPause>, QueueError> {
         let described = self.queue.describe();
         let refuse = |state: &str| Err(ErrorCode::Refused.because(format_args!("{described} {state}")));
-        if !self.admitting.is_empty() || !self.log.writer.is_empty() {
+        let is_comparing = self.resends.as_ref().is_some_and(|resends| resends.has_waiting_publishes());
+        if is_comparing || !self.admitting.is_empty() || !self.log.writer.is_empty() {
             return refuse("not empty");
         }
         let topic = self.log.topic.clone();

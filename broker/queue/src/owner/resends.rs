@@ -2,7 +2,10 @@
 //!
 //! A queue remembers nothing while all is well. When a publish says that it may be a repetition, the queue holds its
 //! publishes, and reads the fingerprints of its newest messages from the log. So it also knows those that an earlier owner
-//! has stored. It then compares all messages that have an id for a while, because an original may arrive after its repetition.
+//! has stored. It then compares all messages that have an id or a serial for a while, because an original may arrive after its repetition.
+//!
+//! A JMS client resends its messages itself, and may do so at any time. An AMQP message is resent by the broker that has
+//! received it, as the same entry. The log is then read only back to the time of that entry.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -13,11 +16,13 @@ use magnetar_broker_message::selector::properties::find;
 use magnetar_broker_message::{Expansion, contents, jms};
 use magnetar_broker_topic::accounts::{Account, Charge, Purpose};
 use magnetar_broker_topic::{Handle, TopicError};
+use magnetar_proto_base::ids::{EntryId, Position};
 use ring::digest;
 
 use super::requests::Answer;
 use super::task::Task;
 use super::{Attempt, ClientId, Outcome, Publish};
+use crate::forms::amqp;
 use crate::guards;
 
 /// Number of the newest messages that are compared, and the size up to which they are read from the log.
@@ -27,15 +32,22 @@ const READ_BYTES_MAX: usize = 16 << 20;
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after the last repetition for which messages are compared.
 const COMPARING_TIME: Duration = Duration::from_secs(120);
+/// The time by which the log is read further back than the oldest repetition, because the brokers' clocks differ.
+const CLOCK_MARGIN_MS: u64 = 5_000;
+/// Number of older messages in a row that end the read. A single one proves little, because it may have been delayed.
+const OLDER_MESSAGES_MIN: u64 = 16;
 /// The memory that is counted for one fingerprint.
 const FINGERPRINT_BYTES: usize = 80;
 
-/// A hash of a message's id and all that its sender has chosen. The id alone would not do, because the copies of one
-/// message for several subscribers have the same.
+/// The publish time and the serial of an AMQP message, or a hash of a JMS message's id and all that its sender has chosen.
+/// The id alone would not do, because the copies of one message for several subscribers have the same.
 pub(super) type Fingerprint = [u8; 16];
 
 fn fingerprint_of(entry: &Bytes) -> Option<Fingerprint> {
     let (metadata, payload) = contents::open_within(entry, &mut Expansion::new(READ_BYTES_MAX)).ok()?;
+    if let Some(serial) = amqp::serial_of(&metadata) {
+        return Some((u128::from(metadata.publish_time) << u64::BITS | u128::from(serial)).to_be_bytes());
+    }
     find(&metadata.properties, jms::MESSAGE_ID)?;
     let mut hash = digest::Context::new(&digest::SHA256);
     for text in metadata.properties.iter().flat_map(|property| [&property.key, &property.value]) {
@@ -46,19 +58,35 @@ fn fingerprint_of(entry: &Bytes) -> Option<Fingerprint> {
     hash.finish().as_ref().first_chunk().copied()
 }
 
-/// Returns the fingerprints of a topic's newest messages, oldest first. It reads backwards, in blocks that double.
-async fn read_newest(topic: Handle) -> Result<VecDeque<Fingerprint>, TopicError> {
+/// Returns the earliest publish time that the original of a repetition can have.
+fn earliest_original_ms(entry: &Bytes) -> u64 {
+    match contents::open_within(entry, &mut Expansion::new(READ_BYTES_MAX)) {
+        Ok((metadata, _)) if amqp::serial_of(&metadata).is_some() => metadata.publish_time,
+        _ => 0,
+    }
+}
+
+/// Returns the fingerprints of a topic's newest messages, oldest first. It reads backwards, in blocks that double, until it
+/// reaches the ledgers or the messages from before `from_ms`.
+async fn read_newest(topic: Handle, from_ms: u64) -> Result<VecDeque<Fingerprint>, TopicError> {
     let history = topic.whole_history(None).await?;
     let ledgers = history.ledgers();
+    let may_be_recent = |ledger: &_| ledgers.span(*ledger).1.is_none_or(|closed_ms| closed_ms >= from_ms);
+    let Some(first_ledger) = ledgers.iter().map(|(ledger, _)| ledger).find(may_be_recent) else {
+        return Ok(VecDeque::new());
+    };
+    let first = ledgers.valid_from(Position::new(first_ledger, EntryId::ZERO));
     let mut unread = ledgers.count_after(ledgers.skip_expired(ledgers.earliest()));
     let mut newest = VecDeque::new();
     let mut end = history.end();
     let mut bytes = 0;
-    let mut block = 16;
-    while unread > 0 && block < MESSAGES_MAX as u64 && bytes < READ_BYTES_MAX {
+    let mut block = 1;
+    let mut is_recent = true;
+    while is_recent && first < end && unread > 0 && block < MESSAGES_MAX as u64 && bytes < READ_BYTES_MAX {
         unread = unread.saturating_sub(block);
+        is_recent = block < OLDER_MESSAGES_MIN;
         block *= 2;
-        let Some(start) = ledgers.nth(unread) else { break };
+        let Some(start) = ledgers.nth(unread).map(|start| start.max(first)) else { break };
         let mut of_block = VecDeque::new();
         let mut next = start;
         while next < end && bytes < 2 * READ_BYTES_MAX {
@@ -67,6 +95,7 @@ async fn read_newest(topic: Handle) -> Result<VecDeque<Fingerprint>, TopicError>
             next = history.next(last.position);
             for entry in entries.iter().filter(|entry| entry.position < end) {
                 bytes += entry.bytes.len().max(entry.summary.uncompressed_size as usize);
+                is_recent |= entry.summary.publish_time >= from_ms;
                 // The message of a transaction that is not committed cannot stand for a repetition.
                 if history.transaction_state(entry.position).is_none() {
                     of_block.extend(fingerprint_of(&entry.bytes));
@@ -98,6 +127,9 @@ enum Verdict {
 pub(super) struct Resends {
     stage: Stage,
     until: Duration,
+    /// The publish time back to which the log must be known, and that back to which it was last read.
+    needed_from_ms: u64,
+    read_from_ms: u64,
     /// The publishes that have not been compared, in their order. The publishers' windows bound them.
     waiting: VecDeque<(ClientId, Publish)>,
     /// Whether each known message is stored. Otherwise it is being written.
@@ -116,12 +148,25 @@ impl Resends {
         Resends {
             stage: Stage::Draining,
             until: Duration::ZERO,
+            needed_from_ms: u64::MAX,
+            read_from_ms: u64::MAX,
             waiting: VecDeque::new(),
             known: BTreeMap::new(),
             stored: VecDeque::new(),
             unconfirmed: BTreeMap::new(),
             awaited: None,
             charge: account.charge(Purpose::Queues, 0),
+        }
+    }
+
+    pub(super) fn has_waiting_publishes(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Has the log read again if a repetition is older than all that was read.
+    fn read_further_if_needed(&mut self) {
+        if self.stage == Stage::Comparing && self.needed_from_ms < self.read_from_ms {
+            self.stage = Stage::Draining;
         }
     }
 
@@ -181,6 +226,9 @@ impl Task {
         if guards::RESENT_MESSAGE_IS_COMPARED.stops(may_be_stored) {
             let resends = self.resends.get_or_insert_with(|| Box::new(Resends::new(&self.account)));
             resends.until = self.layer.service.clock.now() + COMPARING_TIME;
+            let from_ms = earliest_original_ms(&publish.entry).saturating_sub(CLOCK_MARGIN_MS);
+            resends.needed_from_ms = resends.needed_from_ms.min(from_ms);
+            resends.read_further_if_needed();
         }
         // A dead letter must pass the messages that a quota holds.
         match self.resends.as_mut().filter(|_| !publish.is_dead_letter) {
@@ -196,9 +244,12 @@ impl Task {
             && self.admitting.is_empty()
         {
             resends.stage = Stage::Reading;
+            // The second margin spares another read for the slightly older repetitions of other publishers.
+            let from_ms = resends.needed_from_ms.saturating_sub(CLOCK_MARGIN_MS);
+            resends.read_from_ms = from_ms;
             let layer = self.layer.clone();
             let topic = self.log.topic.clone();
-            let read = async move { layer.within(READ_TIMEOUT, read_newest(topic)).await?.ok() };
+            let read = async move { layer.within(READ_TIMEOUT, read_newest(topic, from_ms)).await?.ok() };
             self.answers.push(read.map(|newest| Some(Answer::Fingerprints(newest))).boxed());
         }
         while let Some(verdict) = self.resends.as_mut().and_then(|resends| resends.next_verdict()) {
@@ -218,14 +269,15 @@ impl Task {
         for fingerprint in newest.unwrap_or_default() {
             resends.note_stored(fingerprint);
         }
+        resends.read_further_if_needed();
         self.end_comparing_if_due();
     }
 
     /// Forgets the fingerprints if no repetition has come for a while, and otherwise looks again later.
     pub(super) fn end_comparing_if_due(&mut self) {
         let clock = &self.layer.service.clock;
-        let is_due = |resends: &Resends| resends.until <= clock.now() && resends.waiting.is_empty();
-        if self.resends.take_if(|resends| is_due(resends)).is_none() {
+        self.resends.take_if(|resends| resends.until <= clock.now() && resends.waiting.is_empty());
+        if self.resends.is_some() {
             self.answers.push(clock.sleep(COMPARING_TIME).map(|()| Some(Answer::ComparingTime)).boxed());
         }
     }

@@ -53,7 +53,7 @@ fn no_guarantee_is_violated_under_fixed_seeds() {
 #[test]
 fn every_guard_against_a_loss_is_reached_and_holds() {
     // Consecutive seeds have different cases.
-    let report = search("aim", 27, 540);
+    let report = search("aim", 28, 560);
     assert!(!report.contains("no seed has reached"), "{report}");
 }
 

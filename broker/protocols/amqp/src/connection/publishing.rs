@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use magnetar_broker_core::session::{Payer, Permit, RequestCharge, UNCHARGED_BYTES};
-use magnetar_broker_queue::Outcome;
 use magnetar_broker_queue::forms::amqp::Message;
 use magnetar_broker_queue::host::{Publisher, may_produce};
 use magnetar_broker_queue::session::{CommitCopies, CopyCost, PublishWindow};
 use magnetar_broker_queue::topology::DeclaredQueue;
+use magnetar_broker_queue::{Attempt, Outcome};
 use magnetar_broker_topic::accounts::Purpose;
 use magnetar_broker_topic::transactions::Claim;
 use magnetar_proto_amqp::frame::{self, Frame, MethodId};
@@ -285,8 +285,9 @@ impl Connection {
             }
         }
         let publisher = self.exchange_permit(&message.exchange).await?;
+        let serial = self.links.next_serial();
         let address = self.channels[&number].requester.as_ref().map(|(_, address)| &*address.text);
-        let publication = self.host.prepare(message, &self.opened.user, address, view).await?;
+        let publication = self.host.prepare(message, serial, &self.opened.user, address, view).await?;
         for queue in &publication.queues {
             self.permit(queue, publisher).await?;
         }
@@ -327,8 +328,12 @@ impl Connection {
         if matches!(awaiting, Awaiting::Commit) {
             self.publishing.commit.on_sent();
         }
-        let claim = claim.cloned().map(Box::new);
-        self.links.publish(queue, publication.entry.clone(), claim, Sent { awaiting, cost, _charge: charge });
+        let entry = publication.entry.clone();
+        let sent = Sent { awaiting, cost, _charge: charge };
+        match claim {
+            Some(claim) => self.links.publish(queue, entry, Some(Box::new(claim.clone())), sent),
+            None => self.links.publish_once(queue, entry, Attempt::First, sent),
+        }
     }
 
     /// Passes a direct reply on, or returns a mandatory message that has no route. That precedes the message's confirm.

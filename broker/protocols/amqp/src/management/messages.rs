@@ -6,7 +6,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use magnetar_broker_queue::forms::amqp::Message;
 use magnetar_broker_queue::host::{may_consume, may_produce};
 use magnetar_broker_queue::{
-    Delivery, LinkEvent, Links, Outcome, REQUEST_TIMEOUT, Reply, Request, Settlement,
+    Attempt, Delivery, LinkEvent, Links, Outcome, REQUEST_TIMEOUT, Reply, Request, Settlement,
 };
 use magnetar_proto_amqp::properties::{Kind, NAMED, Properties, Property};
 use magnetar_proto_amqp::table;
@@ -110,20 +110,14 @@ impl Call {
         };
         host.check_body_size(body.len() as u64)?;
         let properties = properties_from_json(&properties)?.encode();
-        let publication = host
-            .prepare(
-                Message { exchange: exchange.into(), routing_key, properties, body: body.into() },
-                "guest",
-                None,
-                View::Current,
-            )
-            .await?;
+        let message = Message { exchange: exchange.into(), routing_key, properties, body: body.into() };
+        let mut links = Links::new(&self.amqp.layer);
+        let publication = host.prepare(message, links.next_serial(), "guest", None, View::Current).await?;
         for queue in &publication.queues {
             host.check(may_produce(queue, publisher)).await?;
         }
-        let mut links = Links::new(&self.amqp.layer);
         for queue in &publication.queues {
-            links.publish(queue, publication.entry.clone(), None, ());
+            links.publish_once(queue, publication.entry.clone(), Attempt::First, ());
         }
         let stored = async {
             for _ in &publication.queues {

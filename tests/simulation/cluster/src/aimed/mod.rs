@@ -49,6 +49,7 @@ pub(crate) enum Case {
     BranchInDoubt,
     BlockedTarget,
     RolledBackLedger,
+    UnconfirmedPublish,
 }
 
 impl Case {
@@ -109,6 +110,7 @@ impl Case {
             Case::BranchInDoubt => jms::leave_branch_in_doubt(context, dice).await,
             Case::BlockedTarget => jms::block_scheduled_target(context, dice).await,
             Case::RolledBackLedger => storage::roll_back_ledger(context, dice).await,
+            Case::UnconfirmedPublish => producers::crash_before_receipts(context, dice).await,
         }
     }
 }

@@ -6,6 +6,7 @@ use futures::future::join;
 use serde_json::json;
 
 use super::{owner_of, send, set_policy, unload};
+use crate::clients::amqp::numbers::Queues;
 use crate::clients::amqp::options::Queue;
 use crate::clients::amqp::route::AmqpRoute;
 use crate::clients::protocols::{AnyRoute, DEFAULT_NAMESPACE, Protocol};
@@ -47,6 +48,26 @@ pub(super) async fn reuse_ids(context: &Context, dice: &Dice) -> usize {
         checked += expect_all(&reader, dice, &format!("a topic with a producer of {library}"), 0..6).await;
     }
     checked
+}
+
+/// A queue's owner crashes when it has stored entries without reporting them. The publisher's broker resends those.
+pub(super) async fn crash_before_receipts(context: &Context, dice: &Dice) -> usize {
+    let name = "unconfirmed";
+    Queues { context, namespace: DEFAULT_NAMESPACE, dice }.declare(name, 0..1).await;
+    let owner = owner_of(context, name);
+    let of_survivor = context.with(ClientSettings { user: None, broker: Some(1 - owner) });
+    let queues = Queues { context: &of_survivor, namespace: DEFAULT_NAMESPACE, dice };
+    let kill = Fault::Kill { nodes: vec![Node::Broker(owner)], downtime: dice.millis(0..=5_000) };
+    let crash = async { context.cluster.inject(&kill).await.expect("no storage is lost") };
+    let mut confirmed =
+        queues.publish_during(name, 1..201, crash).await.expect("a publisher must outlast its queue's owner");
+    confirmed.sort_unstable();
+    assert_eq!(confirmed, Vec::from_iter(1..201), "the next owner must confirm each publish");
+
+    sleep(context.plan.cluster.lease + Duration::from_secs(30)).await;
+    let stored = queues.drain(&[name]).await;
+    assert_eq!(stored, Vec::from_iter(0..201), "each publish must be stored once and in order");
+    stored.len()
 }
 
 /// A broker wakes up with a message in its socket, after another one has taken its topic over.

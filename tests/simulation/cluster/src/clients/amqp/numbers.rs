@@ -1,6 +1,11 @@
 //! An AMQP client whose messages are plain numbers, for a scenario that does not use the history.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
 use bytes::BufMut;
+use futures::future::join;
 use magnetar_proto_amqp::frame::{self, Frame};
 use magnetar_proto_amqp::properties::Properties;
 use magnetar_proto_amqp::{Method, basic, confirm, queue, tx};
@@ -8,7 +13,7 @@ use magnetar_proto_amqp::{Method, basic, confirm, queue, tx};
 use super::{CHANNEL, Connection};
 use crate::clients::{Context, Retry, in_time};
 use crate::dice::Dice;
-use crate::world::sleep;
+use crate::world::{sleep, within};
 
 /// The queues of one virtual host.
 #[derive(Clone, Copy)]
@@ -18,7 +23,52 @@ pub(crate) struct Queues<'a> {
     pub(crate) dice: &'a Dice,
 }
 
+/// The publishes of a channel with confirms.
+#[derive(Default)]
+struct Confirms {
+    sent: u64,
+    /// The messages without an answer, by their delivery tags.
+    open: BTreeMap<u64, u8>,
+    confirmed: Vec<u8>,
+}
+
+impl Confirms {
+    fn note(&mut self, answer: Frame) -> Result<(), Retry> {
+        let (tag, is_multiple, is_stored) = match answer {
+            Frame::Method(_, Method::Basic(basic::AMQPMethod::Ack(ack))) => {
+                (ack.delivery_tag, ack.multiple, true)
+            }
+            Frame::Method(_, Method::Basic(basic::AMQPMethod::Nack(nack))) => {
+                (nack.delivery_tag, nack.multiple, false)
+            }
+            other => return Err(Retry(format!("{other:?}"))),
+        };
+        let first = if is_multiple { 0 } else { tag };
+        let answered = self.open.extract_if(first..=tag, |_, _| true);
+        self.confirmed.extend(answered.filter(|_| is_stored).map(|(_, number)| number));
+        Ok(())
+    }
+}
+
 impl Connection {
+    /// Publishes a number every millisecond, without waiting for its confirm.
+    async fn stream_numbers(
+        &mut self,
+        queue: &str,
+        numbers: Range<u8>,
+        confirms: &mut Confirms,
+    ) -> Result<(), Retry> {
+        for number in numbers {
+            self.publish_number(queue, number);
+            confirms.sent += 1;
+            confirms.open.insert(confirms.sent, number);
+            if let Some(answer) = within(Duration::from_millis(1), self.next_frame()).await {
+                confirms.note(answer?)?;
+            }
+        }
+        Ok(())
+    }
+
     fn publish_number(&mut self, queue: &str, number: u8) {
         let publish = basic::Publish {
             exchange: "".into(),
@@ -61,7 +111,7 @@ impl Connection {
 
 impl Queues<'_> {
     /// Declares a queue with these messages. The cluster must be healthy.
-    pub(crate) async fn declare(self, name: &str, numbers: std::ops::Range<u8>) {
+    pub(crate) async fn declare(self, name: &str, numbers: Range<u8>) {
         let declare = async {
             let mut connection = Connection::open_in(self.context, self.namespace).await?;
             let declare = queue::Declare { queue: name.into(), durable: true, ..Default::default() };
@@ -74,6 +124,28 @@ impl Queues<'_> {
             Ok(())
         };
         declare.await.unwrap_or_else(|Retry(reason)| panic!("a healthy cluster must fill a queue: {reason}"))
+    }
+
+    /// Publishes each number once, and starts `fault` after half of them. Returns those that were confirmed.
+    pub(crate) async fn publish_during(
+        self,
+        name: &str,
+        numbers: Range<u8>,
+        fault: impl Future<Output = ()>,
+    ) -> Result<Vec<u8>, Retry> {
+        let mut connection = Connection::open_in(self.context, self.namespace).await?;
+        connection.call(Method::Confirm(confirm::AMQPMethod::Select(Default::default()))).await?;
+        let middle = numbers.start.midpoint(numbers.end);
+        let mut confirms = Confirms::default();
+        connection.stream_numbers(name, numbers.start..middle, &mut confirms).await?;
+        let finish = async {
+            connection.stream_numbers(name, middle..numbers.end, &mut confirms).await?;
+            while !confirms.open.is_empty() {
+                confirms.note(connection.next_frame().await?)?;
+            }
+            Ok(confirms.confirmed)
+        };
+        join(finish, fault).await.0
     }
 
     /// Moves messages from one queue to another until the future is dropped. Without a transaction, a message is
