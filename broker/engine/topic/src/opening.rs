@@ -17,6 +17,7 @@ use tokio::sync::{Semaphore, mpsc};
 use super::accounts::{self, Accounts};
 use super::actor::{TOPIC_FAILURES, Topic, run};
 use super::compaction;
+use super::counting::Counts;
 use super::cut_off::find_cut_off;
 use super::delivery::{TailBudget, TailCache};
 use super::error::TopicError;
@@ -268,8 +269,8 @@ async fn start(
         meters: env.meters.clone().filter(|_| name.namespace().tenant() != SYSTEM_TENANT),
         traffic: env.meters.as_ref().and_then(|meters| meters.traffic.of(&name)),
         cut_off: None,
+        counts: Counts::new(log.ledgers()),
         log,
-        counts: Default::default(),
         index: None,
         converter: std::sync::OnceLock::new(),
         shared_reads: std::sync::OnceLock::new(),

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use magnetar_broker_log::managed_ledger::MlReader;
+use magnetar_broker_log::managed_ledger::{LedgerList, MlReader};
 use magnetar_common::clock::SharedClock;
 use magnetar_proto_base::ids::{EntryId, Position};
 use magnetar_proto_pulsar::message::Summary;
@@ -40,20 +40,30 @@ pub struct MessageCount {
 }
 
 /// The state that a topic keeps for counting.
-#[derive(Default)]
 pub(crate) struct Counts {
-    /// The newest entry that this owner has stored, and the contents of its ledger up to it.
+    /// The newest stored entry, and the contents of its ledger up to it.
     confirmed: Option<(Position, Count)>,
     /// The lock is held while a ledger without stamps is read, so that a topic reads one at a time.
     checkpoints: Arc<Mutex<Checkpoints>>,
 }
 
 impl Counts {
-    /// Counts the next entry, which has become durable. An owner writes each of its ledgers from the start.
+    /// Begins with the contents of the last ledger of a log that was just opened, because that ledger may be resumed.
+    pub(crate) fn new(ledgers: &LedgerList) -> Self {
+        let with_count = |last: Position| Some((last, ledgers.get(last.ledger_id)?.tally?.count));
+        Counts { confirmed: ledgers.last_confirmed().and_then(with_count), checkpoints: Arc::default() }
+    }
+
+    /// Counts the next entry, which has become durable. If the entry before it was not counted, the stamps are read instead.
     pub(crate) fn confirm(&mut self, position: Position, summary: &Summary) {
-        let before = self.confirmed.filter(|(last, _)| last.ledger_id == position.ledger_id);
-        self.confirmed =
-            Some((position, before.map_or(Count::default(), |(_, count)| count) + Count::of(summary)));
+        let before = match position.entry_id.prev() {
+            None => Some(Count::default()),
+            Some(entry_id) => {
+                let previous = Position { entry_id, ..position };
+                self.confirmed.filter(|(last, _)| *last == previous).map(|(_, count)| count)
+            }
+        };
+        self.confirmed = before.map(|before| (position, before + Count::of(summary)));
     }
 }
 

@@ -54,6 +54,23 @@ async fn a_topic_that_is_unloaded_between_its_messages_takes_at_most_4_kb_for_a_
 }
 
 #[tokio::test]
+async fn the_count_of_a_resumed_ledger_includes_the_messages_of_its_earlier_owners() {
+    let world = world_with_a_week_of_retention().await;
+    let mut sent = Vec::new();
+    for _ in 0..3 {
+        let topic = world.topic().await;
+        sent.extend(Peer::producing(&topic).await.send_all(["a", "b"]).await);
+        let history = topic.history(None).await.unwrap();
+        for (skipped, from) in sent.iter().enumerate() {
+            assert_eq!(history.count_from(*from).await.messages as usize, sent.len() - skipped);
+        }
+        topic.close(CloseReason::Shutdown).await.unwrap();
+        topic.closed().await;
+    }
+    assert!(sent.iter().all(|position| position.ledger_id == sent[0].ledger_id), "{sent:?}");
+}
+
+#[tokio::test]
 async fn a_loaded_topic_whose_consumer_keeps_up_has_few_ledgers_and_still_deletes_old_messages() {
     let world = world_with_a_week_of_retention().await;
     let topic = world.topic().await;
